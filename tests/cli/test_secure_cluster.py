@@ -28,7 +28,7 @@ class Machines:
         self.commands = {start["what"]: shlex.split(start["command"])[1:] for start in told["starts"]}
         self.processes: list[subprocess.Popen[bytes]] = []
 
-    def found(self, cluster: str, folder: Path) -> dict[str, str]:
+    def found(self, cluster: str, folder: Path):
         words = ["--members", self.members, "--dir", str(folder), "--agents", "1", "--json"]
         return synod_alone("init", "--cluster", cluster, *words).json
 
@@ -82,7 +82,7 @@ def test_the_printed_commands_make_a_cluster_that_strangers_stay_out_of(machines
     other = machines.found("other", machines.folder / "other")
     assert "is not of the cluster that the token is of" in join(
         shlex.split(other["starts"][-1]["command"])[-1]
-    )  # type: ignore[index]
+    )
     old = synod("token", "create", "reader", "--minutes", "0.0001", "--json").json["token"]
     assert "was valid until" in join(old)
     plain = synod_alone("get", "a", *machines.target[:2])
