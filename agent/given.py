@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import re
+import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -68,29 +71,34 @@ class Giver:
         return texts
 
     async def _files(self, local: LocalTask) -> dict[str, str]:
-        files = {file.value for container in local.containers for file in container.environment_files}
-        return {name: await trio.to_thread.run_sync(self._read, name) for name in sorted(files)}
+        return {name: await trio.to_thread.run_sync(self._read, name) for name in local.files}
 
     def _read(self, name: str) -> str:
-        """Return an environment file. Raises ``SecretMissing``."""
+        """Return a file of a bucket. Raises ``SecretMissing``."""
         bucket, slash, key = name.removeprefix(_BUCKET).partition("/")
         folder = self._file_systems.get(bucket)
         why = f"unable to download env file with key {key} from bucket {bucket}"
         if folder is None or not slash or not name.startswith(_BUCKET):
             raise SecretMissing(f"{why}: this agent has no folder of that name (--volume {bucket}=PATH)")
+        if "\0" in key:
+            raise SecretMissing(f"{why}: no file can have that name")
         root = Path(folder).resolve()
-        path = (root / key).resolve()
+        path = Path(os.path.realpath(root / key))
         if not path.is_relative_to(root):
             raise SecretMissing(f"{why}: it is outside of the bucket")
         try:
+            if not stat.S_ISREG(path.stat().st_mode):  # a pipe would be waited for for ever
+                raise SecretMissing(f"{why}: it is not a file")
             with path.open("rb") as file:
                 data = file.read(FILE_BYTES_MAX + 1)
         except OSError as error:
             raise SecretMissing(f"{why}: {error.strerror}") from None
         if len(data) > FILE_BYTES_MAX:
             raise SecretMissing(f"{why}: it is over {FILE_BYTES_MAX} bytes")
+        if b"\0" in data:  # UTF-16, most likely
+            raise SecretMissing(f"{why}: it is not UTF-8")
         try:
-            return data.decode()
+            return data.decode("utf-8-sig")
         except UnicodeDecodeError:
             raise SecretMissing(f"{why}: it is not UTF-8") from None
 
@@ -127,7 +135,7 @@ def login_of(local: LocalTask, container: ContainerDefinition) -> dict[str, str]
 
 def _lines(file: EnvironmentFile, texts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the variables of a file: all behind the ``=`` is the value, quotes and blanks, too."""
-    for line in texts[file.value].splitlines():
-        name, equals, value = line.partition("=")
+    for line in re.split(r"[\r\n]", texts[file.value]):
+        name, equals, value = line.lstrip().partition("=")
         if equals and name and not name.startswith("#"):
             yield name, value

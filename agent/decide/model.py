@@ -94,6 +94,16 @@ class LocalTask:
     def container(self, name: str) -> ContainerDefinition:
         return next(container for container in self.containers if container.name == name)
 
+    @property
+    def files(self) -> list[str]:
+        """Return the ARNs of what it wants from buckets: environment files, a log router's configuration."""
+        found = {file.value for container in self.containers for file in container.environment_files}
+        for container in self.containers:
+            options = (container.extra.get("firelensConfiguration") or {}).get("options") or {}
+            if options.get("config-file-type") == "s3" and options.get("config-file-value"):
+                found.add(options["config-file-value"])
+        return sorted(found)
+
 
 @dataclass(frozen=True, slots=True)
 class Signalled:

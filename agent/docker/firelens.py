@@ -39,9 +39,12 @@ def routed(
         kind, options = router.get("type"), router.get("options") or {}
         if kind not in CONFIGS:
             raise Unfit(f"firelensConfiguration: type {kind!r} is neither fluentd nor fluentbit")
-        if options.get("config-file-type") == "s3":
-            raise Unfit("firelensConfiguration: a configuration in S3 is not there yet")
         (folder / "socket").mkdir(parents=True, exist_ok=True)
+        if options.get("config-file-type") == "s3" and options.get("config-file-value"):
+            external, inside = folder / "external.conf", str(Path(CONFIGS[kind]).with_name("external.conf"))
+            external.write_text(local.given.texts[options["config-file-value"]], "utf-8")
+            host["Binds"] = [*host["Binds"], f"{external}:{inside}:ro"]
+            options = {**options, "config-file-value": inside}
         file = folder / "router.conf"
         make = _fluentbit if kind == "fluentbit" else _fluentd
         if secrets := [f"{name}={value}" for name, value in _secrets(local)]:

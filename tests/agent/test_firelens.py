@@ -7,14 +7,16 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import trio
 
 from agent.decide.model import LocalTask, Phase
+from agent.decide.reconcile import needs_more
 from agent.decide.volumes import Unfit
 from agent.docker.firelens import routed
+from agent.given import Giver
 from cluster.records import LogConfiguration
 from tests.agent.test_docker import host, of_task
 from tests.agent.test_process import local_task
@@ -81,6 +83,18 @@ def test_a_router_is_told_where_each_container_wants_its_output(tmp_path: Path) 
     assert f"<match main-firelens-{local.id}>" in written and "record_transformer" not in written
 
 
+async def test_a_router_includes_its_configuration_from_a_bucket(tmp_path: Path) -> None:
+    (tmp_path / "more.conf").write_text("[FILTER]\n")
+    options = {"config-file-type": "s3", "config-file-value": "arn:aws:s3:::settings/more.conf"}
+    local = with_router(local_task("x", image="i"), **options)
+    assert needs_more(local)
+    giver = Giver(cast("Any", None), "default", "i-1", {"settings": str(tmp_path)})
+    binds = configured(replace(local, given=await giver.given(local)), tmp_path, "router")["Binds"]
+    assert f"{tmp_path}/external.conf:/fluent-bit/etc/external.conf:ro" in binds
+    assert (tmp_path / "external.conf").read_text() == "[FILTER]\n"
+    assert "@INCLUDE /fluent-bit/etc/external.conf\n" in (tmp_path / "router.conf").read_text()
+
+
 def test_what_cannot_be_routed_is_refused(tmp_path: Path) -> None:
     local = with_router(local_task("x", image="i"))
     alone = of_task(local, container_definitions=(local.container("main"),))
@@ -90,8 +104,6 @@ def test_what_cannot_be_routed_is_refused(tmp_path: Path) -> None:
         configured(local, tmp_path / ("x" * 100), "main")
     with pytest.raises(Unfit, match="neither fluentd nor fluentbit"):
         configured(with_router(local_task("x", image="i"), "syslog"), tmp_path, "router")
-    with pytest.raises(Unfit, match="S3 is not there yet"):
-        configured(with_router(local_task("x"), **{"config-file-type": "s3"}), tmp_path, "router")
     logs = LogConfiguration(log_driver="awsfirelens", options={"Name": "x\n[OUTPUT]"})
     sneaky = replace(local.container("main"), log_configuration=logs)
     with pytest.raises(Unfit, match="has a line end"):

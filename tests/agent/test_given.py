@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -42,6 +43,12 @@ def test_of_variables_with_one_name_the_nearest_counts() -> None:
     assert found == {"A": "'first'  ", "B": "definition", "C": "secret", "D": "a=b"}
 
 
+def test_only_line_ends_end_the_lines_of_an_environment_file() -> None:
+    local = local_task("true", environment_files=(EnvironmentFile(value="one"),))
+    text = "A=1\u2028B=2\r\n  # C=3\r\n\tD=4\r"
+    assert variables_of(given(local, one=text), "main") == {"A": "1\u2028B=2", "D": "4"}
+
+
 @pytest.mark.parametrize(
     ("name", "why"),
     [
@@ -55,11 +62,17 @@ def test_of_variables_with_one_name_the_nearest_counts() -> None:
             "with key a.env from bucket other: this agent has no folder of that name",
         ),
         (f"{BUCKET}/latin.env", "with key latin.env from bucket settings: it is not UTF-8"),
+        (f"{BUCKET}/wide.env", "with key wide.env from bucket settings: it is not UTF-8"),
+        (f"{BUCKET}/pipe", "with key pipe from bucket settings: it is not a file"),
+        (f"{BUCKET}/loop", "with key loop from bucket settings: Too many levels"),
     ],
 )
 def test_environment_files_come_from_the_folder_of_their_bucket(tmp_path: Path, name: str, why: str) -> None:
     (tmp_path / "settings" / "shop").mkdir(parents=True)
-    (tmp_path / "settings" / "shop" / "a.env").write_text("A=1")
+    (tmp_path / "settings" / "shop" / "a.env").write_text("A=1", "utf-8-sig")
+    (tmp_path / "settings" / "wide.env").write_text("A=1", "utf-16-le")
+    (tmp_path / "settings" / "loop").symlink_to("loop")
+    os.mkfifo(tmp_path / "settings" / "pipe")
     (tmp_path / "settings" / "latin.env").write_bytes(b"A=\xe9")
     (tmp_path / "outside.env").write_text("A=1")
     folders = {"settings": str(tmp_path / "settings")}
