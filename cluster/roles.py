@@ -37,6 +37,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("taskdef/**", "put change delete"),
         Write("account/**", "put change delete"),
         Write("loggroup/**", "put change delete"),
+        Write("sqs/**", "put change delete"),
         Write("secret/**", "put change delete"),
         Write("balancer/**", "put change delete"),
     ),
@@ -49,7 +50,8 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("cluster/{cluster}/queue/*", "put delete"),
         Write("cluster/{cluster}/slot/*/*", "put delete"),
         Write("cluster/{cluster}/away/*", "put delete"),
-        Write("cluster/{cluster}/schedule/*/progress", "put"),
+        Write("cluster/{cluster}/schedule/*", "delete"),
+        Write("cluster/{cluster}/schedule/*/progress", "put delete"),
         Write("cluster/{cluster}/schedule/*/run/*", "put delete"),
     ),
     Role.AGENT: (

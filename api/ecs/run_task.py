@@ -75,7 +75,7 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         if known is not None:
             return None, _repeated(call, cluster, known.record, digest)
         require_cluster(state, cluster)
-        definition, task = _task(call, state)
+        definition, task = wanted_task(call, state)
         where = choose(
             call,
             state,
@@ -151,7 +151,7 @@ async def start_task(call: Call) -> Mapping[str, Any]:
 
     def decide(state: ClusterState) -> tuple[Offer | None, Outcome]:
         require_cluster(state, cluster)
-        definition, task = _task(call, state)
+        definition, task = wanted_task(call, state)
         placed, failures, parts = [], [], []
         taken: set[str] = set()
         for given, task_id in zip(named, ids, strict=True):
@@ -187,7 +187,7 @@ async def start_task(call: Call) -> Mapping[str, Any]:
 # -- what both share ------------------------------------------------------------------
 
 
-def _task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
+def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
     """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``."""
     definition = definition_of(state, call.arns, call.get("taskDefinition", ""))
     propagate = call.get("propagateTags", "NONE")

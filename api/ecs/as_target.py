@@ -1,0 +1,87 @@
+"""ECS as the target of a rule or a schedule: a RunTask for later, checked and authorized as one is now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from api import calls
+from api.aws.errors import ApiError, invalid
+from api.aws.model import load
+from api.aws.protocols import json
+from api.aws.shapes import check
+from api.ecs import SERVICE
+from api.ecs.arns import EcsArns
+from api.ecs.calls import Call
+from api.ecs.find import cluster_of
+from api.ecs.run_task import COUNT_MAX, constraints_of, strategy_of, wanted_task
+from api.iam.needs import Need
+from cluster.records import QueuedRun
+
+_RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
+
+
+def run_of(call: calls.Call[Any], target: Mapping[str, Any], started_by: str) -> tuple[str, QueuedRun]:
+    """Return the cluster of a target (``Arn``, ``EcsParameters``, ``Input``), and what to queue there.
+
+    A task definition without a revision stays without one. Raises ``ApiError``.
+    """
+    try:
+        run = _as_run_task(call, target)
+        cluster = cluster_of(run)
+        _, task = wanted_task(run, call.state)
+        if not 1 <= run.get("count", 1) <= COUNT_MAX:
+            raise invalid(f"TaskCount must be between 1 and {COUNT_MAX}.")
+        return cluster, QueuedRun(
+            task_definition=run.arns.read_definition(run.get("taskDefinition")),
+            count=run.get("count", 1),
+            overrides=task.overrides,
+            placement_constraints=constraints_of(run),
+            placement_strategy=strategy_of(run),
+            started_by=started_by,
+            group=run.get("group", ""),
+            tags=tuple(tag for tag in task.tags if not tag.key.startswith("aws:")),
+            propagate_tags=task.propagate_tags,
+            enable_execute_command=task.enable_execute_command,
+            enable_ecs_managed_tags=task.enable_ecs_managed_tags,
+            launch_type=task.launch_type,
+            reference_id=task.reference_id,
+        )
+    except ApiError as error:
+        raise invalid(f"Target: {error.message}") from None
+
+
+def needs_of(call: calls.Call[Any], target: Mapping[str, Any]) -> Iterable[Need]:
+    """Return what the caller would need to run the target's task itself. Raises ``ApiError``."""
+    return SERVICE.rights["RunTask"](_as_run_task(call, target))
+
+
+def _as_run_task(call: calls.Call[Any], target: Mapping[str, Any]) -> Call:
+    given = dict(target.get("EcsParameters") or {})
+    if not given:
+        raise invalid("EcsParameters are required where the target is a cluster.")
+    tags = [tag for item in given.pop("Tags", None) or () for tag in _tags(item)]
+    params = {**_in_ecs_names(given), "tags": tags, "cluster": target["Arn"]}
+    try:
+        params["overrides"] = json.load((target.get("Input") or "").encode())
+    except ApiError as error:
+        raise invalid(f"Input must be RunTask's overrides. {error.message}") from None
+    check(load(SERVICE.name, SERVICE.version).operations["RunTask"].input, params)
+    arns = EcsArns(call.arns.region, call.arns.account)
+    return replace(call, operation="RunTask", params=params, arns=arns)
+
+
+def _tags(item: Mapping[str, str]) -> list[dict[str, str]]:
+    """A rule has ``{Key, Value}``. A schedule has any map: ``{key, value}``, or the tags themselves."""
+    if {name.lower() for name in item} == {"key", "value"}:
+        return [{name.lower(): text for name, text in item.items()}]
+    return [{"key": key, "value": value} for key, value in item.items()]
+
+
+def _in_ecs_names(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_in_ecs_names(item) for item in value]
+    if isinstance(value, dict):
+        return {_RENAMED.get(key, key[0].lower() + key[1:]): _in_ecs_names(it) for key, it in value.items()}
+    return value

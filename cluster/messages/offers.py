@@ -1,0 +1,103 @@
+"""Every change of a message queue, as an offer. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from cluster.messages.records import (
+    QUEUE_BYTES_MAX,
+    QUEUE_MESSAGES_MAX,
+    Envelope,
+    Message,
+    Queue,
+    Size,
+    body_key,
+    envelope_key,
+    queue_key,
+    size_key,
+)
+from journal.offers import Adjust, Delete, Mutation, Offer, Put, Reason, Rejected
+
+
+class Stored(NamedTuple):
+    """A message's envelope as the journal has it."""
+
+    id: str
+    envelope: Envelope
+    created: int
+    revision: int
+
+
+def put_queue(queue: Queue, before: Queue | None = None, revision: int = 0) -> Offer:
+    """Create a queue, or change the one that is ``before`` at ``revision``. Another store purges it."""
+    key = queue_key(queue.name)
+    mutations: list[Mutation] = [Put(key, queue.pack())]
+    if before is None or before.store != queue.store:
+        mutations.append(Put(size_key(queue.store), Size().pack()))
+        mutations += [Delete(size_key(before.store))] if before else []
+    what = "create" if before is None else "change" if before.store == queue.store else "purge"
+    return Offer(tuple(mutations), expect=((key, revision),), label=f"{what} queue {queue.name}")
+
+
+def delete_queue(queue: Queue, revision: int) -> Offer:
+    key = queue_key(queue.name)
+    mutations = (Delete(key), Delete(size_key(queue.store)))
+    return Offer(mutations, expect=((key, revision),), label=f"delete queue {queue.name}")
+
+
+def send(queue: Queue, messages: Sequence[Message], now: float, delays_s: Sequence[int] = ()) -> Offer:
+    """Append messages, in this order; each takes three of an offer's operations.
+
+    It is rejected if the queue ``is_full``, if it was purged or deleted since it was read (``ABSENT``), or
+    if it holds a message of one of these ids. ``delays_s``: of each message, in place of the queue's.
+    """
+    mutations: list[Mutation] = []
+    for position, message in enumerate(messages):
+        visible_at = now + (delays_s[position] if delays_s else queue.delay_seconds)
+        envelope = Envelope(
+            group=message.group, position=position, size=message.size, sent_at=now, visible_at=visible_at
+        )
+        mutations.append(Put(envelope_key(queue.store, message.id), envelope.pack()))
+        mutations.append(Put(body_key(queue.store, message.id), message.pack()))
+    more = {"messages": len(messages), "bytes": sum(message.size for message in messages)}
+    most = {"messages": QUEUE_MESSAGES_MAX, "bytes": QUEUE_BYTES_MAX}
+    return Offer(
+        (Adjust(size_key(queue.store), more, maximum=most), *mutations),
+        expect=tuple((envelope_key(queue.store, message.id), 0) for message in messages),
+        label=f"send {len(messages)} to queue {queue.name}",
+    )
+
+
+def is_full(queue: Queue, receipt: Rejected) -> bool:
+    """Say whether an offer was rejected because the queue has no room for what it sends."""
+    return receipt.reason is Reason.BOUNDS and receipt.key == size_key(queue.store)
+
+
+def hide(queue: Queue, changed: Sequence[Stored]) -> Offer:
+    """Write new envelopes over those that were read: of two receivers, one gets the message."""
+    return Offer(
+        tuple(Put(envelope_key(queue.store, it.id), it.envelope.pack()) for it in changed),
+        expect=_unchanged(queue.store, changed),
+        label=f"hide {len(changed)} in queue {queue.name}",
+    )
+
+
+def remove(queue: Queue, messages: Sequence[Stored]) -> Offer:
+    """Delete messages and give their room back, once."""
+    less = {"messages": -len(messages), "bytes": -sum(it.envelope.size for it in messages)}
+    return Offer(
+        (Adjust(size_key(queue.store), less), *discard(queue.store, messages).mutations),
+        expect=_unchanged(queue.store, messages),
+        label=f"delete {len(messages)} from queue {queue.name}",
+    )
+
+
+def discard(store: str, messages: Sequence[Stored]) -> Offer:
+    """Delete messages from a store that is no queue's any more."""
+    mutations = (Delete(key(store, it.id)) for it in messages for key in (envelope_key, body_key))
+    return Offer(tuple(mutations), label=f"discard {len(messages)} purged messages")
+
+
+def _unchanged(store: str, messages: Sequence[Stored]) -> tuple[tuple[bytes, int], ...]:
+    return tuple((envelope_key(store, it.id), it.revision) for it in messages)

@@ -1,0 +1,137 @@
+"""The records of message queues, and their keys. PURE.
+
+================================  ==========================================================
+``sqs/queue/<name>``              a queue's settings, and the name of its store
+``sqs/size/<store>``              how many messages and bytes a store holds; only adjusted
+``sqs/envelope/<store>/<id>``     when a message is visible, how often it was received
+``sqs/body/<store>/<id>``         what it says
+``sqs/sent/<store>/<digest>``     a deduplication id of a FIFO queue
+================================  ==========================================================
+
+Purging gives a queue a new store, so it takes one small offer however many messages there are. What is left
+in a store of no queue is deleted later.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from cluster.codec import Record, empty_map
+from cluster.keys import NameInvalid
+
+EVERYTHING = b"sqs/"
+QUEUES = b"sqs/queue/"
+ENVELOPES = b"sqs/envelope/"
+SENT = b"sqs/sent/"
+
+MESSAGE_BYTES_MAX = 256 * 1024
+QUEUE_MESSAGES_MAX = 100_000
+QUEUE_BYTES_MAX = 256 * 1024 * 1024
+DEDUPLICATION_S = 300
+
+_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Queue(Record):
+    """A queue's settings, under SQS's names. Times are seconds."""
+
+    name: str
+    store: str
+    visibility_timeout: int = 30
+    delay_seconds: int = 0
+    receive_message_wait_time_seconds: int = 0
+    message_retention_period: int = 4 * 86_400
+    maximum_message_size: int = MESSAGE_BYTES_MAX
+    content_based_deduplication: bool = False
+    dead_letter_queue: str = ""
+    max_receive_count: int = 0
+    policy: str = ""
+    """Kept for who asks; it grants nothing."""
+    tags: Mapping[str, str] = empty_map()
+    created_at: float = 0.0
+    changed_at: float = 0.0
+
+    @property
+    def is_fifo(self) -> bool:
+        return self.name.endswith(".fifo")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Size(Record):
+    messages: int = 0
+    bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Envelope(Record):
+    """All that it takes to choose the next message."""
+
+    group: str = ""
+    """Messages of one group are received in order. Empty: it waits for no other."""
+    position: int = 0
+    """Among the messages of its commit."""
+    size: int
+    sent_at: float
+    visible_at: float
+    receives: int = 0
+    first_received_at: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Attribute(Record):
+    data_type: str
+    value: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Message(Record):
+    """What a sender says."""
+
+    id: str
+    body: str
+    group: str = ""
+    attributes: Mapping[str, Attribute] = empty_map()
+    system: Mapping[str, str] = empty_map()
+    """Those of SQS's system attributes that are known when it is sent."""
+
+    @property
+    def size(self) -> int:
+        """In bytes, as SQS counts."""
+        named = (len(name) + len(it.data_type) + len(it.value) for name, it in self.attributes.items())
+        return len(self.body.encode()) + sum(named)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sent(Record):
+    """The message that was sent under a deduplication id."""
+
+    id: str
+    position: int
+    sent_at: float
+
+
+def queue_key(name: str) -> bytes:
+    """Raises ``NameInvalid``."""
+    if not _NAME.fullmatch(name):
+        raise NameInvalid(f"queue {name[:100]!r} is not 1 to 80 letters, digits, hyphens and underscores")
+    return QUEUES + name.encode()
+
+
+def size_key(store: str) -> bytes:
+    return f"sqs/size/{store}".encode()
+
+
+def envelope_key(store: str, message_id: str) -> bytes:
+    return ENVELOPES + f"{store}/{message_id}".encode()
+
+
+def body_key(store: str, message_id: str) -> bytes:
+    return f"sqs/body/{store}/{message_id}".encode()
+
+
+def sent_key(store: str, deduplication_id: str) -> bytes:
+    return SENT + f"{store}/{hashlib.sha256(deduplication_id.encode()).hexdigest()}".encode()
