@@ -8,37 +8,48 @@ client reads, with a request id, and never ends the process.
 
 from __future__ import annotations
 
+import json
 import uuid
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import formatdate
+from functools import partial
+from itertools import islice
 from typing import Any
 
 import trio
 
+from api.audit import ApiAudit
 from api.aws import requests
-from api.aws.errors import DENIED, REFUSALS, ApiError, invalid, malformed, server, throttled, unsupported
-from api.aws.model import Model, load
+from api.aws.errors import (
+    REFUSALS,
+    THROTTLED,
+    ApiError,
+    malformed,
+    server,
+    throttled,
+    unknown_operation,
+    unsupported,
+)
+from api.aws.model import Model, Operation, load
 from api.aws.protocols import JSON
-from api.aws.requests import Asked, Credential
+from api.aws.requests import Asked
 from api.aws.shapes import answer, check
-from api.calls import Api, Call, Service
+from api.calls import Api, Call, Needs, Service
 from api.gate import OPEN, Gate
-from api.iam.documents import Verdict, judge
-from api.iam.needs import Need
-from api.iam.users import ROOT, Principal
+from api.iam.needs import Need, by_action
+from api.iam.users import ANONYMOUS, NEEDS_MAX, ROOT, Principal
 from api.labelled import JournalOf
 from api.reset import reset
+from api.routes import Route, Visit, while_allowed
 from journal.errors import JournalError
 from journal.http import Reply, Request, text
-from journal.security.audit import Audit
 from journal.status import LATENCY_BOUNDS_S, Histogram
 
 OK = "OK"
 """The result of a request that was answered as asked."""
 RESET = "/_synod/reset"
-NEEDS_MAX = 1_000
-"""Things that one call may name: more than any operation takes."""
 
 
 @dataclass(slots=True)
@@ -48,8 +59,8 @@ class App:
     api: Api
     services: Collection[Service[Any]]
     gate: Gate = OPEN
-    audit: Audit = field(default_factory=lambda: Audit(None))
-    """Of calls that were refused for who made them."""
+    audit: ApiAudit = field(default_factory=ApiAudit)
+    routes: Collection[Route] = ()
     inflight: int = 0
     served: dict[tuple[str, str, str], Histogram] = field(default_factory=dict)
     """How long requests took, in seconds, by (service, operation, result)."""
@@ -64,12 +75,17 @@ class App:
     async def respond(self, request: Request) -> Reply:
         """Return the reply to any request. Raises nothing but ``trio.Cancelled``."""
         request_id = str(uuid.uuid4())
-        if requests.is_call(request):
+        fitting = [route for route in self.routes if route.fits(request.path)]
+        if fitting:
+            reply = await self._visit(max(fitting, key=lambda route: len(route.path)), request, request_id)
+        elif requests.is_call(request):
             reply = await self._answer(request, request_id)
         else:
             reply = await self._page(request.path)
         sent_at = formatdate(self.api.wall(), usegmt=True)  # by it some clients put their clocks right
-        return _with(reply, {"x-amzn-requestid": request_id, "date": sent_at})
+        return _with(
+            reply, {"x-amzn-requestid": request_id, "date": sent_at, "x-content-type-options": "nosniff"}
+        )
 
     async def _page(self, path: str) -> Reply:
         if path in ("/", "/livez"):
@@ -89,12 +105,15 @@ class App:
         is_reset = request.path == RESET and request.method == "POST"
         asked = Asked(JSON) if is_reset else requests.read(request, self._models, signed)
         try:
-            reply = await self._bounded(request, asked, signed, request_id)
+            with self._bounded(request_id):
+                who = await self._identify(request, asked)
+                with self.gate.share(who):
+                    reply = await (
+                        self._reset(who) if is_reset else self._call(request, asked, request_id, who)
+                    )
         except ApiError as error:
-            if error.code in REFUSALS:
-                what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
-                key = signed.access_key if signed else ""
-                self.audit.write("refused", request.caller, what=what, key=key, why=str(error))
+            what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
+            self._note(error, request, what or f"{request.method} {request.path}")
             names = asked.protocol.names
             if asked.model is not None:
                 names = {**names, **self._by_name[asked.model.name].errors}
@@ -110,21 +129,41 @@ class App:
         self.served[labels].observe(trio.current_time() - began)
         return reply
 
-    async def _bounded(
-        self, request: Request, asked: Asked, signed: Credential | None, request_id: str
-    ) -> Reply:
-        """Answer within the limits of time and number. Raises ``ApiError``."""
+    async def _visit(self, route: Route, request: Request, request_id: str) -> Reply:
+        """Answer a request to a route."""
+        try:
+            with self._bounded(request_id):
+                who = ANONYMOUS if route.is_public else await self._identify(request, Asked(JSON))
+                call = partial(self._run_named, request, who)
+                visit = Visit(api=self._api_of(who), request=request, who=who, call=call)
+                with self.gate.share(who):
+                    reply = await route.respond(visit)
+        except ApiError as error:
+            self._note(error, request, f"{request.method} {request.path}")
+            body = json.dumps({"__type": error.code, "message": error.message}).encode()
+            return Reply(body, 429 if error.code == THROTTLED else error.status, "application/json")
+        return while_allowed(reply, lambda: self.gate.holds(who, request.caller, self.api.live))
+
+    async def _identify(self, request: Request, asked: Asked) -> Principal:
+        who = await self.gate.identify(request, asked, self.api.live)
+        self.audit.heard(request.caller, who)
+        return who
+
+    def _note(self, error: ApiError, request: Request, what: str) -> None:
+        if error.code in REFUSALS:
+            signed = requests.credential(request)
+            self.audit.refused(request.caller, what, signed.access_key if signed else "", str(error))
+
+    @contextmanager
+    def _bounded(self, request_id: str) -> Iterator[None]:
+        """Serve within the limits of time and number. Whatever goes wrong is raised as ``ApiError``."""
         settings = self.api.settings
         if self.inflight >= settings.requests_inflight_max:
             raise throttled()
         self.inflight += 1
         try:
             with trio.fail_after(settings.request_timeout_s):
-                who = await self.gate.identify(request, asked, self.api.live)
-                with self.gate.share(who):
-                    if request.path == RESET and request.method == "POST":
-                        return await self._reset(who)
-                    return await self._call(request, asked, signed, request_id, who)
+                yield
         except trio.TooSlowError:
             raise server(f"The request took longer than {settings.request_timeout_s:g} s.") from None
         except ApiError:
@@ -137,27 +176,40 @@ class App:
         finally:
             self.inflight -= 1
 
-    async def _call(
-        self, request: Request, asked: Asked, signed: Credential | None, request_id: str, who: Principal
-    ) -> Reply:
+    async def _call(self, request: Request, asked: Asked, request_id: str, who: Principal) -> Reply:
         if asked.problem is not None:
             raise asked.problem
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"
-        service, operation = self._by_name[asked.model.name], asked.operation
         try:
-            params = asked.protocol.parameters(operation, request, asked.form)
+            params = asked.protocol.parameters(asked.operation, request, asked.form)
         except RecursionError:
             raise malformed("The request is nested too deep.") from None
+        shown = await self._run(request, who, asked.model, asked.operation, params)
+        reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
+        return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
+
+    async def _run_named(
+        self, request: Request, who: Principal, service: str, operation: str, params: Mapping[str, Any]
+    ) -> Mapping[str, Any]:
+        model = next((each for each in self._models if each.name == service), None)
+        if model is None or operation not in model.operations:
+            raise unknown_operation(f"{service[:60]}:{operation[:60]} is not served here.")
+        return await self._run(request, who, model, model.operations[operation], params)
+
+    async def _run(
+        self, request: Request, who: Principal, model: Model, operation: Operation, params: Mapping[str, Any]
+    ) -> Mapping[str, Any]:
+        """Check an operation's parameters and the caller's rights, and run it."""
+        service, settings, signed = self._by_name[model.name], self.api.settings, requests.credential(request)
         if operation.input is not None:
             check(operation.input, params)
         handler = service.handlers.get(operation.name)
         if handler is None:
             raise unsupported(f"{operation.name} is not supported here.")
-        settings = self.api.settings
         if not settings.local_reads:
             await self.api.live.latest()
         call = Call(
-            api=self.api if who is ROOT else replace(self.api, journal=JournalOf(self.api.journal, who.name)),
+            api=self._api_of(who),
             operation=operation.name,
             params=params,
             arns=service.arns(signed.region if signed else settings.region, settings.account),
@@ -166,45 +218,28 @@ class App:
             who=who,
         )
         if who is not ROOT:
-            rights = service.rights.get(operation.name)
-            _require(
-                who, call.principal, rights(call) if rights else [_everything(asked.model, operation.name)]
-            )
+            rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
+            needs = list(islice(rights(call), NEEDS_MAX + 1))
+            who.require(needs, settings.account)
+            self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
         said = await handler(call)
-        shown = answer(operation.output, said) if operation.output is not None else {}
-        reply = asked.protocol.answer(asked.model, operation, shown, request_id)
-        return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
+        return answer(operation.output, said) if operation.output is not None else {}
+
+    def _api_of(self, who: Principal) -> Api:
+        if who is ROOT or who is ANONYMOUS:
+            return self.api
+        return replace(self.api, journal=JournalOf(self.api.journal, who.label))
 
     async def _reset(self, who: Principal) -> Reply:
-        if who is not ROOT:
-            _require(who, who.arn(self.api.settings.account), [Need("synod:Reset")])
+        who.require([Need("synod:Reset")], self.api.settings.account)
         if not self.api.settings.allow_reset:
             raise ApiError("AccessDeniedException", "Resetting is not allowed here (--allow-reset).")
-        await reset(self.api)
+        await reset(self._api_of(who))
         return Reply(b"{}", 200, "application/json")
 
 
-def _everything(model: Model, operation: str) -> Need:
-    return Need(f"{model.signing_name}:{operation}")
-
-
-def _require(who: Principal, arn: str, needs: Iterable[Need]) -> None:
-    """Raise ``ApiError`` unless somebody may do all that a call needs."""
-    for number, need in enumerate(needs):
-        if number == NEEDS_MAX:
-            raise invalid(f"A call can name at most {NEEDS_MAX} resources.")
-        verdict = judge(who.statements, need)
-        if verdict is Verdict.ALLOWED:
-            continue
-        why = f"because no identity-based policy allows the {need.action} action"
-        if verdict is Verdict.DENIED:
-            why = "with an explicit deny in an identity-based policy"
-        what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
-        raise ApiError(DENIED, f"User: {arn} {what} {why}", status=403)
-
-
 def _with(reply: Reply, headers: Mapping[str, str]) -> Reply:
-    return Reply(reply.body, reply.status, reply.content_type, {**headers, **reply.headers}, reply.stream)
+    return replace(reply, headers={**headers, **reply.headers})
 
 
 def refusal(status: int, why: str) -> Reply:

@@ -9,14 +9,18 @@ from enum import StrEnum
 
 from api.aws import errors, signature
 from api.aws.errors import ApiError
-from api.aws.requests import Asked
+from api.aws.requests import Asked, credential
 from api.aws.signature import SKEW_MAX, Signature
-from api.iam.users import ROOT, Principal
+from api.browsers import why_foreign
+from api.iam.ready import ADMIN, READ_ONLY
+from api.iam.users import KEY_PREFIX, ROOT, Attached, Principal
 from api.limits import Shares
 from api.users import Live, Users
 from cluster.task_keys import read_token
 from journal.http import Request
 from journal.http.door import is_loopback
+from journal.security.identity import Role
+from journal.security.policy import Caller
 
 REPEAT_S = 15.0
 """So long the same signature may come again. A client whose connection broke sends its request once more, and
@@ -24,8 +28,15 @@ within the same second that has the same signature."""
 REMEMBERED_MAX = 100_000
 """Signatures."""
 INVALID = "The security token included in the request is invalid."
-READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover")
-"""What the names of operations begin with that change nothing."""
+READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover", "Receive", "Test")
+"""What the names of operations begin with that may be repeated without harm."""
+BY_CERTIFICATE = {
+    Role.OPERATOR: Attached(name=ADMIN).statements(),
+    Role.READER: Attached(name=READ_ONLY).statements(),
+}
+"""What those may do who show an identity instead of an access key."""
+PROXIED = frozenset({"forwarded", "x-forwarded-for"})
+"""Headers by which a proxy on this machine says that the caller is elsewhere."""
 
 
 class Auth(StrEnum):
@@ -33,6 +44,8 @@ class Auth(StrEnum):
 
     OFF = "off"
     """Everybody, as the account's root."""
+    ALLOW = "allow"
+    """Users; and everybody else, as root: while clients are being given their keys."""
     LOCAL = "local"
     """Users; and everybody else from this machine, as root."""
     REQUIRE = "require"
@@ -53,24 +66,50 @@ class Gate:
         """When each signature of a change came first."""
 
     async def identify(self, request: Request, asked: Asked, live: Live) -> Principal:
-        """Return who sends a request. Raises ``ApiError``."""
-        if self._users is None:
-            return ROOT
-        is_heard_anyway = self._mode is Auth.LOCAL and is_loopback(request.caller.address)
+        """Return who sends a request: by its key, else its certificate or address. Raises ``ApiError``."""
+        unsigned = self._without_key(request)
+        if unsigned is not None and not self._names_our_key(request):
+            if why := why_foreign(request, is_local=_is_local(request)):
+                raise ApiError(errors.DENIED, why, status=403)
+            return unsigned
+        assert self._users is not None, "else everybody is heard"
         said = signature.read(request)
         if said is None:
-            if is_heard_anyway:
-                return ROOT
             raise ApiError(errors.UNSIGNED, "Missing Authentication Token", status=403)
         found = await (self._task(said, live) if said.token else self._users.find(said.access_key, live))
         if found is None:
-            if is_heard_anyway:
-                return ROOT
             raise ApiError(errors.UNKNOWN_KEY, INVALID, status=403)
         who, secret = found
         signature.verify(said, request, secret, self._wall())
-        self._check_use(said, asked)
+        self._check_use(said, request, asked)
         return who
+
+    def holds(self, who: Principal, caller: Caller, live: Live) -> bool:
+        """Whether somebody who was let in still has the same rights: for replies that go on and on."""
+        if self._users is None:
+            return True
+        return not self.is_revoked(caller) and (not who.key or self._users.holds(who, live.state))
+
+    def is_revoked(self, caller: Caller) -> bool:
+        return self._users is not None and self._users.is_revoked(caller)
+
+    def _without_key(self, request: Request) -> Principal | None:
+        """Return who a caller is that has no access key; None: nobody who is heard."""
+        if self._mode is Auth.OFF:
+            return ROOT
+        identity = request.caller.identity
+        if identity is not None and identity.role in BY_CERTIFICATE:
+            return Principal(identity.short, BY_CERTIFICATE[identity.role])
+        is_here = _is_local(request) and not request.headers.keys() & PROXIED
+        return ROOT if self._mode is Auth.ALLOW or (self._mode is Auth.LOCAL and is_here) else None
+
+    def _names_our_key(self, request: Request) -> bool:
+        """Whether a request's key is, or was, of this cluster: one that is removed must not become root's."""
+        signed = credential(request)
+        if signed is None or self._users is None:
+            return False
+        is_of_task = read_token(request.headers.get("x-amz-security-token", "")) is not None
+        return is_of_task or signed.access_key.startswith(KEY_PREFIX) or self._users.knows(signed.access_key)
 
     async def _task(self, said: Signature, live: Live) -> tuple[Principal, str] | None:
         """Return who signs by a session token, and the secret; None: nobody that is known."""
@@ -84,12 +123,12 @@ class Gate:
             )
         return await self._users.find_task(session, live)
 
-    def _check_use(self, said: Signature, asked: Asked) -> None:
+    def _check_use(self, said: Signature, request: Request, asked: Asked) -> None:
         """Refuse what was signed for another service, and a change that comes again later."""
         if asked.model is not None and asked.model.signing_name != said.service:
             why = f"Credential should be scoped to correct service: '{asked.model.signing_name}'."
             raise ApiError(errors.SIGNATURE, why, status=403)
-        if asked.operation is not None and asked.operation.name.startswith(READS):
+        if asked.operation.name.startswith(READS) if asked.operation else request.method in ("GET", "HEAD"):
             return
         if said.lasts_s is not None:  # for longer than signatures are remembered
             raise ApiError(errors.SIGNATURE, "A presigned request can change nothing here.", status=403)
@@ -107,16 +146,20 @@ class Gate:
     @contextmanager
     def share(self, who: Principal) -> Iterator[None]:
         """Serve within what one user may ask for. Raises ``ApiError``."""
-        if who is ROOT:
+        if not who.key:
             yield
             return
-        name = f"{who.name}/{who.task}"
+        name = who.label
         if not self._shares.enter(name, self._wall()):
             raise ApiError(errors.THROTTLED, "Rate exceeded")
         try:
             yield
         finally:
             self._shares.leave(name)
+
+
+def _is_local(request: Request) -> bool:
+    return bool(request.caller.address) and is_loopback(request.caller.address)
 
 
 OPEN = Gate(Auth.OFF, None, Shares(1, 1, 1), lambda: 0.0)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import random
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -12,11 +14,15 @@ from pathlib import Path
 import trio
 
 from api.app import App, refusal
+from api.audit import ApiAudit
 from api.calls import Api
 from api.ecs.sweep import sweep
+from api.gate import OPEN, Auth, Gate
+from api.limits import Shares
 from api.live import LiveState
-from api.services import SERVICES
+from api.services import SERVICES, routes
 from api.settings import ApiSettings
+from api.users import follow_users
 from cluster.feed import share
 from journal.client import Journal, connect
 from journal.collector import calm_the_collector
@@ -25,9 +31,14 @@ from journal.http import Door, HttpServer, Limits, listeners
 from journal.program.logs import configure, get_logger
 from journal.program.process import EXIT_FAILED, on_signal, run_program
 from journal.program.watched import Watched
-from journal.security.access import find_access
+from journal.security.access import Access, find_access
+from journal.security.audit import PLACE
 
 HEAD_BYTES_MAX = 64 * 1024
+BURST_S = 5
+"""So many seconds' worth of a user's requests may come at once."""
+USER_SHARE = 4
+"""One user has at most one in so many of the requests that are served at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +55,8 @@ class ApiOptions:
     settings: ApiSettings = field(default_factory=ApiSettings)
     address_file: Path | None = None
     """Where the address that it serves is written once it serves, for who started it on port 0."""
+    audit_log: Path | None = None
+    """None: in the identity's folder, where there is one."""
     http_listen: str = ""
     """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
     log_level: str = "info"
@@ -76,19 +89,36 @@ async def _run(options: ApiOptions) -> None:
                 nursery.cancel_scope.cancel()
 
         await nursery.start(on_signal, "api", stop, log)
-        door = Door(find_access(options.identity, options.tls))
+        access = find_access(options.identity, options.tls)
         if options.http_listen:
-            nursery.start_soon(watched.serve, options.http_listen, door)
+            nursery.start_soon(watched.serve, options.http_listen, Door(access))
         async with connect(
             options.endpoints, cluster=options.journal, identity=options.identity, tls=options.tls
         ) as journal:
             nursery.start_soon(watched.run, journal)
             log.info("api.connects", pid=os.getpid(), endpoints=",".join(options.endpoints))
-            async with share(journal) as feed:
+            async with share(journal) as feed, _gate(options.settings, access, journal) as gate:
                 serves = True
                 calm_the_collector()
-                await _serve(options, journal, LiveState(journal, feed), is_stopping, watched, door)
+                await _serve(options, journal, LiveState(journal, feed), is_stopping, watched, access, gate)
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _gate(settings: ApiSettings, access: Access | None, journal: Journal) -> AsyncIterator[Gate]:
+    """Open the gate that the settings ask for; unless they say, it is as strict as the port's TLS."""
+    log = get_logger()
+    usual = "require" if settings.verify_signatures else access.tls if access else "off"
+    mode = Auth(settings.auth or usual)
+    if mode in (Auth.OFF, Auth.ALLOW):
+        log.warning("api.open", auth=str(mode), reason="whoever reaches this port may do everything")
+    if mode is Auth.OFF:
+        yield OPEN
+        return
+    per_s = settings.user_requests_per_s
+    shares = Shares(per_s, max(1, int(per_s * BURST_S)), max(1, settings.requests_inflight_max // USER_SHARE))
+    async with follow_users(journal, journal.open_sealed, log) as users:
+        yield Gate(mode, users, shares, time.time)
 
 
 async def _serve(
@@ -97,7 +127,8 @@ async def _serve(
     live: LiveState,
     stop: trio.Event,
     watched: Watched,
-    door: Door,
+    access: Access | None,
+    gate: Gate,
 ) -> None:
     """Serve until ``stop`` is set; what is being served then may end first."""
     log = get_logger()
@@ -110,7 +141,9 @@ async def _serve(
         log=log,
     )
 
-    app = App(api, SERVICES)
+    audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
+    app = App(api, SERVICES, gate, ApiAudit(audit_log, time.time), routes(api))
+    door = Door(access, gate.is_revoked)
     watched.replica = lambda: live.state.revision
     if options.http_listen:
         from api.metrics import metrics_of

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from api import ecs, logs, secretsmanager, ssm, sts
-from api.calls import Service
+from api.calls import Api, Service
+from api.routes import Route
 
 SERVICES: tuple[Service[Any], ...] = (
     ecs.SERVICE,
@@ -14,3 +15,9 @@ SERVICES: tuple[Service[Any], ...] = (
     ssm.SERVICE,
     sts.SERVICE,
 )
+
+
+def routes(api: Api) -> list[Route]:
+    """Return the paths that one process serves beside AWS's services."""
+    found: list[Route] = []
+    return found

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, fields
 
 from journal.endpoints import host_port
+from journal.security.access import TLS_CHOICES
 
 ACCOUNT_DEFAULT = "123456789012"
 REGION_DEFAULT = "us-east-1"
@@ -25,7 +26,11 @@ class ApiSettings:
     allow_reset: bool = False
     """Whether ``POST /_synod/reset`` deletes everything. For test suites."""
     verify_signatures: bool = False
-    """Whether SigV4 signatures are verified. There are no users and keys yet: True is refused."""
+    """Whether SigV4 signatures are required: the same as ``auth="require"``."""
+    auth: str | None = None
+    """Who is heard without an access key, in the words of ``api.gate.Auth``. None: whoever may come plain."""
+    user_requests_per_s: float = 100.0
+    """What one user or task may ask for in the long run; five seconds' worth may come at once."""
     local_reads: bool = False
     """Whether reads are answered from the local replica as it stands. False: only once it stands where
     the journal stood when the request came, so that a write through any other process is seen."""
@@ -55,8 +60,10 @@ class ApiSettings:
 
     def validate(self) -> None:
         """Raise ValueError that names the setting that is wrong."""
-        if self.verify_signatures:
-            raise ValueError("verify_signatures: there are no users and keys yet to verify a signature with")
+        if self.auth not in (None, *TLS_CHOICES):
+            raise ValueError(f"auth {self.auth!r} is not one of {', '.join(TLS_CHOICES)}")
+        if self.verify_signatures and self.auth not in (None, "require"):
+            raise ValueError(f"verify_signatures contradicts auth {self.auth!r}")
         if not re.fullmatch(r"\d{12}", self.account):
             raise ValueError(f"account {self.account!r} is not 12 digits")
         if not _REGION.fullmatch(self.region):

@@ -23,6 +23,8 @@ from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import INT64_MAX
 from journal.replica import Replica
+from journal.security.policy import Caller
+from journal.security.records import revoked_below, revoked_key
 from journal.versions import Record
 
 Open = Callable[[bytes, bytes], Awaitable[bytes]]
@@ -46,7 +48,7 @@ class Live(Protocol):
 
 
 class Users:
-    """The users of a replica of ``identity/user/``."""
+    """The users of a replica of ``identity/``."""
 
     def __init__(self, replica: Replica, unseal: Open, log: FilteringBoundLogger) -> None:
         self._open = unseal
@@ -66,6 +68,8 @@ class Users:
 
     def _learn(self, key: bytes, record: Record | None) -> None:
         """Take in what became of a user."""
+        if not key.startswith(USERS):
+            return
         name, is_secret, _ = key.removeprefix(USERS).decode("utf-8", "replace").partition("/")
         if is_secret:
             if record is None:
@@ -84,8 +88,25 @@ class Users:
             return
         if user.is_role:
             self._roles[name] = Held(principal, role_secret_key(name))
-        self._held[name] = {key.id: Held(principal, secret_key(name, key.id)) for key in user.keys}
+        self._held[name] = {
+            key.id: Held(principal._replace(key=key.id), secret_key(name, key.id)) for key in user.keys
+        }
         self._owners.update(dict.fromkeys(self._held[name], name))
+
+    def knows(self, access_key: str) -> bool:
+        return access_key in self._owners
+
+    def holds(self, who: Principal, state: ClusterState) -> bool:
+        """Whether somebody who was found by a key would still be, with the same rights."""
+        if who.task and role_of_task(state, who.cluster, who.task) != who.name:
+            return False
+        held = self._roles.get(who.name) if who.task else self._held.get(who.name, {}).get(who.key)
+        return held is not None and held.principal.statements == who.statements
+
+    def is_revoked(self, caller: Caller) -> bool:
+        """Whether the certificate that a caller showed counts no more."""
+        record = self._replica.get(revoked_key(caller.identity.short)) if caller.identity else None
+        return record is not None and caller.serial < revoked_below(record.value)
 
     async def find(self, access_key: str, live: Live) -> tuple[Principal, str] | None:
         """Return whose an access key is, and its secret; None: nobody's. Raises ``ApiError``."""
@@ -108,7 +129,9 @@ class Users:
         if held is None or role_of_task(live.state, session.cluster, session.task) != session.role:
             return None
         secret = session.secret(await self._secret(held))
-        return held.principal._replace(task=session.task), secret
+        return held.principal._replace(
+            task=session.task, key=session.access_key, cluster=session.cluster
+        ), secret
 
     async def _secret(self, held: Held) -> bytes:
         """Return what is sealed. Raises ``ApiError`` where no vault opens it."""
@@ -142,7 +165,7 @@ async def follow_users(journal: Journal, unseal: Open, log: FilteringBoundLogger
     If their tail ends with an error, the block is cancelled and that error is raised from it: a process that
     hears no more of removed keys must not go on.
     """
-    async with journal.replica(USERS) as replica, trio.open_nursery() as nursery:
+    async with journal.replica(b"identity/") as replica, trio.open_nursery() as nursery:
         nursery.start_soon(replica.wait_for, INT64_MAX)
         yield Users(replica, unseal, log)
         nursery.cancel_scope.cancel()

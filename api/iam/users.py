@@ -13,13 +13,15 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, NamedTuple
 
+from api.aws.errors import DENIED, ApiError, invalid
 from api.iam import documents, ready
-from api.iam.documents import DocumentInvalid, Statement
+from api.iam.documents import DocumentInvalid, Statement, Verdict, judge
+from api.iam.needs import Need
 from cluster.codec import Record, empty_map
 from cluster.offers.common import label_of
 from cluster.task_keys import USERS, role_secret_key
@@ -28,6 +30,10 @@ from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 KEYS_MAX = 2
 """Of one user, as in IAM: a new one beside the old one, until nobody uses that any more."""
 POLICIES_MAX = 10
+NEEDS_MAX = 1_000
+"""Things that one call may name: more than any operation takes."""
+KEY_PREFIX = "AKIASYNOD"
+"""Tells a key that was removed from one that was never ours, where those of strangers are let in."""
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 
@@ -81,6 +87,31 @@ class Principal(NamedTuple):
     statements: tuple[Statement, ...] = ()
     task: str = ""
     """Which task has the role."""
+    key: str = ""
+    """The access key by which it is known, if by one."""
+    cluster: str = ""
+    """Of the task."""
+
+    @property
+    def label(self) -> str:
+        """What labels of commits and the audit call it."""
+        return f"{self.name}/{self.task}" if self.task else self.name or "root"
+
+    def may(self, need: Need) -> bool:
+        return self is ROOT or judge(self.statements, need) is Verdict.ALLOWED
+
+    def require(self, needs: Iterable[Need], account: str) -> None:
+        """Raise ``ApiError`` unless it may do all of this."""
+        for number, need in enumerate(needs):
+            if number == NEEDS_MAX:
+                raise invalid(f"A call can name at most {NEEDS_MAX} resources.")
+            if self.may(need):
+                continue
+            why = f"because no identity-based policy allows the {need.action} action"
+            if judge(self.statements, need) is Verdict.DENIED:
+                why = "with an explicit deny in an identity-based policy"
+            what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
+            raise ApiError(DENIED, f"User: {self.arn(account)} {what} {why}", status=403)
 
     def arn(self, account: str) -> str:
         if self.task:
@@ -89,6 +120,7 @@ class Principal(NamedTuple):
 
 
 ROOT = Principal()
+ANONYMOUS = Principal("(anonymous)")
 
 
 def is_name(text: str) -> bool:
@@ -106,7 +138,7 @@ def secret_key(name: str, access_key: str) -> bytes:
 def new_key(rng: Random) -> tuple[str, str]:
     """Return a new access key's id and secret, as AWS makes them."""
     access_key = base64.b32encode(rng.randbytes(10)).decode()
-    return f"AKIA{access_key}", base64.b64encode(rng.randbytes(30)).decode()
+    return f"{KEY_PREFIX}{access_key}"[:20], base64.b64encode(rng.randbytes(30)).decode()
 
 
 # -- offers -----------------------------------------------------------------------------

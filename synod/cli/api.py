@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from journal.security.access import TLS_CHOICES
 from synod.cli.common import Number, Target, examples, target_options
 from synod.cli.joining import join, join_token_option
 from synod.cli.programs import http_listen_option, log_options
@@ -21,7 +22,7 @@ REGION_DEFAULT = "us-east-1"
         "synod api --endpoints 10.0.0.1:7401,10.0.0.2:7401 --listen 0.0.0.0:8400",
         "aws ecs --endpoint-url http://127.0.0.1:8400 list-clusters",
         "",
-        "aws-cli and boto3 want some region and keys; any will do:",
+        "aws-cli and boto3 want some region and keys; where --auth asks for none, any will do:",
         "export AWS_DEFAULT_REGION=us-east-1 AWS_ACCESS_KEY_ID=any AWS_SECRET_ACCESS_KEY=any",
         "export AWS_ENDPOINT_URL=http://127.0.0.1:8400",
     ),
@@ -62,6 +63,25 @@ REGION_DEFAULT = "us-east-1"
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write the address there once it serves.",
 )
+@click.option(
+    "--auth",
+    type=click.Choice(TLS_CHOICES),
+    help="Who needs an access key of `synod user`: nobody, and none is checked (off), nobody (allow), callers"
+    " on other machines (local), everybody (require).  [default: as --tls; off without an identity]",
+)
+@click.option(
+    "--user-rate",
+    type=Number(0, 1e6, min_open=True),
+    default=100.0,
+    show_default=True,
+    metavar="PER_SECOND",
+    help="Requests of one user or task; past it comes ThrottlingException.",
+)
+@click.option(
+    "--audit-log",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Logins, refusals and reads of secrets, as JSON lines.  [default: audit/audit.log in --identity]",
+)
 @join_token_option
 @http_listen_option
 @log_options[0]
@@ -76,6 +96,9 @@ def api(
     requests_max: int,
     allow_reset: bool,
     address_file: Path | None,
+    auth: str | None,
+    user_rate: float,
+    audit_log: Path | None,
     join_token: str | None,
     http_listen: str,
     log_level: str,
@@ -97,6 +120,8 @@ def api(
         heartbeat_s=heartbeat,
         requests_inflight_max=requests_max,
         allow_reset=allow_reset,
+        auth=auth,
+        user_requests_per_s=user_rate,
     )
     try:
         settings.validate()
@@ -112,6 +137,7 @@ def api(
             tls=target.tls,
             settings=settings,
             address_file=address_file,
+            audit_log=audit_log,
             http_listen=http_listen,
             log_level=log_level,
             log_format=log_format,

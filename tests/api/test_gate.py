@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,15 +14,18 @@ from typing import Any
 from unittest import mock
 
 import botocore.auth
+import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from api.app import App
+from api.audit import REFUSALS_BURST, ApiAudit
 from api.aws import signature
 from api.gate import REPEAT_S, Auth, Gate
-from api.iam.users import AccessKey, Attached, User, secret_key, user_key
+from api.iam.users import KEY_PREFIX, AccessKey, Attached, User, secret_key, user_key
 from api.limits import Shares
+from api.routes import Route, Visit
 from api.users import Users
 from cluster import keys
 from cluster.records import ContainerDefinition, Task, TaskDefinition
@@ -30,8 +33,9 @@ from cluster.task_keys import USERS, Session, role_secret_key
 from journal.errors import Unavailable
 from journal.http import Reply, Request
 from journal.program.logs import get_logger
-from journal.security.audit import Audit
+from journal.security.identity import identity
 from journal.security.policy import Caller
+from journal.security.records import pack_revoked, revoked_key
 from journal.types import Revision
 from journal.versions import Record
 from tests.api.test_app import TARGET, app_of
@@ -100,7 +104,9 @@ class World:
         self.copy.records = of_user("ci", Attached(name="team", clusters=("web",)))
         self.now = NOW
         users = Users(self.copy, unseal, get_logger())  # type: ignore[arg-type]
-        self.gate = Gate(mode, users, shares or Shares(50, 500, 64), lambda: self.now)
+        self.gate = Gate(
+            mode, None if mode is Auth.OFF else users, shares or Shares(50, 500, 64), lambda: self.now
+        )
         self.seen: list[str] = []
 
         async def answer(call: Any) -> Mapping[str, Any]:
@@ -110,7 +116,9 @@ class World:
         names = ("ListClusters", "DescribeClusters", "DeleteCluster", "CreateCluster")
         app = app_of(dict.fromkeys(names, answer), allow_reset=True)
         nothing: Any = SimpleNamespace()
-        self.app = App(replace(app.api, journal=nothing), app.services, self.gate, Audit(audit))
+        self.app = App(
+            replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit, lambda: self.now)
+        )
 
     async def ask(self, request: Request) -> str:
         """Return "" for a good answer, else the error's name and text."""
@@ -258,7 +266,8 @@ async def test_refusals_are_in_the_audit_and_secrets_are_not(tmp_path: Path) -> 
     await world.ask(signed(secret="wrong"))
     assert await world.ask(signed()) == ""
     text = (tmp_path / "audit.log").read_text()
-    denied, wrong = map(json.loads, text.splitlines())
+    login, denied, wrong = map(json.loads, text.splitlines())
+    assert (login["event"], login["who"], login["key"]) == ("login", "ci", KEY)
     assert (denied["what"], denied["key"], denied["from"]) == ("ecs:DeleteCluster", KEY, ELSEWHERE)
     assert "user/ci is not authorized" in denied["why"] and "InvalidSignatureException" in wrong["why"]
     assert SECRET not in text
@@ -342,3 +351,96 @@ def test_a_share_of_what_is_served_at_once() -> None:
     assert [shares.enter(name, 0.0) for name in ("a", "a", "a", "b")] == [True, True, False, True]
     shares.leave("a")
     assert shares.enter("a", 0.0)
+
+
+def keyless(method: str = "POST", caller: Caller | None = None, **headers: str) -> Request:
+    sent = {"host": "127.0.0.1:8400"} | {name.replace("_", "-"): value for name, value in headers.items()}
+    return Request(method, "/", "Action=GetCallerIdentity", sent, b"", caller or Caller(None, HERE))
+
+
+@pytest.mark.parametrize("mode", [Auth.OFF, Auth.ALLOW, Auth.LOCAL])
+async def test_a_page_of_another_site_cannot_use_what_is_open_to_this_machine(mode: Auth) -> None:
+    world = World(mode)
+    for foreign in (
+        keyless(origin="https://site.example"),
+        keyless(origin="null"),
+        keyless(origin="http://127.0.0.1:3000"),
+        keyless("GET", sec_fetch_site="cross-site"),
+        keyless("GET", sec_fetch_site="same-site"),
+        keyless(host="rebound.example:8400", origin="http://rebound.example:8400"),
+        keyless("GET", host="127.0.0.1.rebound.example"),
+    ):
+        assert (await world.ask(foreign)).startswith("403 AccessDenied"), foreign
+    for own in (
+        keyless(origin="http://127.0.0.1:8400", sec_fetch_site="same-origin"),
+        keyless("GET", host="localhost:8400", sec_fetch_site="none"),
+        keyless("GET", host="[::1]:8400"),
+        keyless(host="name-in-etc-hosts:8400"),
+    ):
+        assert await world.ask(own) == "", own
+
+
+async def test_neither_a_removed_key_nor_a_proxy_on_this_machine_becomes_root() -> None:
+    world = World(Auth.LOCAL)
+    assert "UnrecognizedClient" in await world.ask(signed(key=f"{KEY_PREFIX}GONE", address=HERE))
+    ended = Session("gone", "web", "t", int(NOW) + 60)
+    assert "UnrecognizedClient" in await world.ask(
+        signed(key=ended.access_key, token=ended.token, address=HERE)
+    )
+    assert "MissingAuthenticationToken" in await world.ask(keyless(x_forwarded_for="203.0.113.7"))
+    assert await world.ask(signed(key="ASIAOFAWS", token="of-aws", address=HERE)) == ""
+
+
+async def test_operators_and_readers_are_known_by_their_certificates() -> None:
+    world = World()
+
+    def of(role: str) -> Caller:
+        return Caller(identity("c", role, "ann"), ELSEWHERE, True, 5)
+
+    change = signed("DeleteCluster", b'{"cluster":"db"}', key="any")
+    assert await world.ask(replace(change, caller=of("operator"))) == ""
+    assert "user/reader/ann is not authorized" in await world.ask(replace(change, caller=of("reader")))
+    for role in ("agent", "scheduler"):
+        assert "UnrecognizedClient" in await world.ask(replace(change, caller=of(role)))
+    assert "another origin" in await world.ask(keyless(caller=of("operator"), origin="https://site.example"))
+    world.copy.put(revoked_key("operator/ann"), record(pack_revoked(6)))
+    assert world.gate.is_revoked(of("operator")) and not world.gate.is_revoked(of("reader"))
+
+
+async def test_routes_are_behind_the_gate_and_end_with_the_key(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async def pieces() -> AsyncIterator[bytes]:
+        while True:
+            yield b"more"
+
+    async def talk(_connection: object) -> None:
+        await trio.sleep_forever()
+
+    async def respond(visit: Visit) -> Reply:
+        visit.require(visit.in_cluster("ecs:ListTasks", visit.request.path.rpartition("/")[2]))
+        return Reply(b"", stream=pieces(), upgrade=talk)
+
+    world = World()
+    world.app.routes = [Route("/of/", respond), Route("/of/all/", respond, is_public=True)]
+    assert (await world.ask(Request(path="/of/web"))).startswith("403 MissingAuthenticationToken")
+    assert (await world.ask(signed(path="/of/db"))).startswith("403 AccessDeniedException")
+    assert "(anonymous) is not authorized" in await world.ask(signed(path="/of/all/web"))
+    reply: Any = await world.app.respond(signed(path="/of/web"))
+    with trio.move_on_after(60) as lasted:
+        await reply.upgrade(None)
+    assert lasted.cancelled_caught and await anext(reply.stream) == b"more"
+    world.copy.put(user_key("ci"), None)
+    with trio.fail_after(60):
+        await reply.upgrade(None)
+    assert await anext(reply.stream, None) is None
+    await reply.stream.aclose()
+
+
+async def test_a_flood_of_refusals_is_counted_and_not_written(tmp_path: Path) -> None:
+    world = World(audit=tmp_path / "audit.log")
+    for _ in range(REFUSALS_BURST + 7):
+        await world.ask(keyless())
+    await world.ask(signed(secret="wrong"))
+    lines = (tmp_path / "audit.log").read_text().splitlines()
+    assert (len(lines), json.loads(lines[-1])["omitted"]) == (REFUSALS_BURST + 1, 7)

@@ -162,7 +162,7 @@ def test_cpu_and_memory_are_texts_with_units() -> None:
         ({"account": "12"}, "account"),
         ({"region": "Us East"}, "region"),
         ({"listen": "8400"}, "listen"),
-        ({"verify_signatures": True}, "verify_signatures"),
+        ({"verify_signatures": True, "auth": "off"}, "verify_signatures"),
         ({"body_bytes_max": 0}, "body_bytes_max"),
         ({"heartbeat_s": 0.1}, "heartbeat_s"),
     ],

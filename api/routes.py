@@ -1,0 +1,100 @@
+"""Paths of the API's address that belong to no AWS service, and what their handlers are given.
+
+A route is behind the same gate as a call: the caller is identified and rate limited, and refusals are
+audited. The handler says what it needs with ``visit.require``, or filters what it shows with ``visit.may``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import trio
+
+from api.calls import Api
+from api.iam.needs import Need
+from api.iam.users import Principal
+from journal.http import Reply, Request
+
+RECHECK_S = 1.0
+"""How often the rights behind an upgraded connection are looked at again."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Visit:
+    """One request to a route, and who sent it."""
+
+    api: Api
+    request: Request
+    who: Principal
+    call: Callable[[str, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
+    """Runs (service, operation, parameters) with the caller's rights. Raises ``ApiError``."""
+
+    def may(self, need: Need) -> bool:
+        return self.who.may(need)
+
+    def require(self, *needs: Need) -> None:
+        """Raise ``ApiError`` unless the caller may do all of it."""
+        self.who.require(needs, self.api.settings.account)
+
+    def in_cluster(self, action: str, cluster: str) -> Need:
+        """Return the need to do something, such as ``ecs:DescribeTasks``, in the cluster of that name."""
+        arn = f"arn:aws:ecs:{self.api.settings.region}:{self.api.settings.account}:cluster/{cluster}"
+        return Need(action, arn, {"ecs:cluster": arn})
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """What answers a path, whatever the method."""
+
+    path: str
+    """One that ends with a slash stands for all below it, too. The longest that fits is taken."""
+    respond: Callable[[Visit], Awaitable[Reply]]
+    """An ``ApiError`` that it raises is answered as JSON, with the error's status."""
+    is_public: bool = False
+    """Whether it is served to anybody, as ``ANONYMOUS``, who has no rights."""
+
+    def fits(self, path: str) -> bool:
+        return path.startswith(self.path) if self.path.endswith("/") else path == self.path
+
+
+def while_allowed(reply: Reply, holds: Callable[[], bool]) -> Reply:
+    """Return a reply whose stream, or upgraded connection, ends when the caller's rights do."""
+
+    async def upgrade(connection: Any) -> None:
+        assert reply.upgrade is not None
+
+        async def watch() -> None:
+            while holds():  # noqa: ASYNC110  # keys, tasks and certificates end, and share no event
+                await trio.sleep(RECHECK_S)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                await reply.upgrade(connection)
+            nursery.cancel_scope.cancel()
+
+    stream = None if reply.stream is None else _Guarded(reply.stream, holds)
+    return replace(reply, stream=stream, upgrade=upgrade if reply.upgrade else None)
+
+
+@dataclass(frozen=True, slots=True)
+class _Guarded(AsyncIterator[bytes]):
+    """Not a generator: one that was never started, as for HEAD, would not close ``pieces``."""
+
+    pieces: AsyncIterator[bytes]
+    holds: Callable[[], bool]
+
+    async def __anext__(self) -> bytes:
+        piece = await anext(self.pieces)
+        if not self.holds():
+            raise StopAsyncIteration
+        return piece
+
+    async def aclose(self) -> None:
+        close = getattr(self.pieces, "aclose", None)
+        if close is not None:
+            await close()
