@@ -22,17 +22,15 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from functools import partial
 from itertools import count
-from pathlib import Path
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.collector import calm_the_collector
-from journal.endpoints import host_port
 from journal.errors import (
     DataFolderError,
     DataLost,
@@ -43,25 +41,24 @@ from journal.errors import (
     StorageError,
 )
 from journal.limits import Limits
-from journal.node import Node, NodeConfig, TrioClock
-from journal.paxos.config import PaxosConfig
-from journal.paxos.membership import Member, Membership
+from journal.node import Node, TrioClock
+from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
-from journal.program.rejoin import ask_for_vote, finish, is_under_way, others_lead, rejoin
-from journal.program.rejoin_plan import VOTER, WAYS, Plan
-from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, node_access
+from journal.program.options import NodeOptions as NodeOptions
+from journal.program.options import membership_of
+from journal.program.rejoin import Others, ask_for_vote, finish, is_under_way, others_lead, rejoin
+from journal.program.rejoin_plan import VOTER, Plan
+from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, life_of
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
 from journal.rpc.peers.transport import GrpcTransport
-from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.guard import Guard
 from journal.rpc.server.server import ListenFailed, Server
+from journal.security.access import Access
 from journal.security.audit import PLACE, Audit
 from journal.security.credentials import CredentialsUnusable, Tls
-from journal.security.policy import Policy
-from journal.status import DISK_FREE_BYTES_MIN
 from journal.storage import Storage
 from journal.storage.identity import Identity, open_folder, read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -72,8 +69,6 @@ from journal.types import NodeId
 EXIT_STOPPED = 0
 EXIT_REFUSED = 1
 EXIT_STORAGE = 3
-
-ROLES_MODES = ("enforce", "warn")
 
 REBUILDS_MAX = 3
 """Times that a process has its space rebuilt: a disk or a memory that damages it again is to be looked at."""
@@ -98,104 +93,6 @@ UNREADABLE = (
     "nothing of the entry was folded, and nothing is lost: start the version of this program that folded it"
     " elsewhere; where none did, keep the folders and report it"
 )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeOptions:
-    """What ``synod node`` is told."""
-
-    node: int
-    dir: Path
-    listen: str
-    """Where to listen, ``host:port``."""
-    cluster: str
-    members: Mapping[int, str] = field(default_factory=dict)
-    """The endpoint of every node of the cluster's first membership, this one's included; for a node
-    that joins: of those that are members now, without it. Needed only where a folder is made, which
-    keeps it: what a later start is told does not change history."""
-    create: bool = False
-    """The folder is to be made, of a new cluster's node: without this an empty one is refused."""
-    join: bool = False
-    """The folder is to be made, of a node that joins a cluster which runs already."""
-    rejoin: str = ""
-    """As what it comes back by itself where its data is lost: one of ``rejoin_plan.WAYS``. Empty: not at all,
-    it says what an operator has to do."""
-    limits: Limits = field(default_factory=Limits)
-    edge_limits: EdgeLimits = field(default_factory=EdgeLimits)
-    election_timeout_s: float = 1.0
-    heartbeat_interval_s: float = 0.1
-    direct_listen: str = ""
-    """Where the direct port is (``rpc.direct``), ``host:port``. Empty: there is none."""
-    identity: Path | None = None
-    """The folder of its identity. None: ``dir/identity``, if that is there; else it has none."""
-    tls: str = ""
-    """Who is heard at its ports: off, allow, local or require (``credentials.Tls``). Empty: require with an
-    identity, else off."""
-    policy: Policy | None = None
-    """What each role may do. None: whoever has an identity may do everything."""
-    roles: str = "enforce"
-    """What becomes of what the policy is against: it is refused, or (``warn``) logged and served."""
-    audit_log: Path | None = None
-    """Where refusals are noted. None: ``audit/audit.log`` in ``dir``."""
-    http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
-    disk_free_bytes_min: int = DISK_FREE_BYTES_MIN
-    """With less than this left on the data folder's file system, ``health`` raises an alarm."""
-    retain_revisions: int = 0
-    """While it leads, it compacts what is older than the last so many revisions. 0: not by number."""
-    retain_s: float = 0.0
-    """While it leads, it compacts what is older than so many seconds. 0: not by time."""
-    log_level: str = "info"
-    log_format: str = "kv"
-
-    def membership(self) -> Membership | None:
-        """Return what ``members`` says, None where it says nothing. Raises ``ValueError``."""
-        if self.create and self.join:
-            raise ValueError("a node is created with a new cluster, or joins one: not both")
-        if self.rejoin and (self.create or self.join):
-            raise ValueError("a node rejoins after it was created, or has joined: not at once with that")
-        if self.rejoin and self.rejoin not in WAYS:
-            raise ValueError(f"a node rejoins as {' or '.join(WAYS)}, not {self.rejoin!r}")
-        if self.roles not in ROLES_MODES:
-            raise ValueError(f"roles are {' or '.join(ROLES_MODES)}, not {self.roles!r}")
-        if self.rejoin and not self.contacts():
-            raise ValueError("a node that is to rejoin by itself must be told the other members")
-        if self.join and self.node in self.members:
-            raise ValueError(
-                f"node {self.node} is to join: the members must be those that it joins, not itself"
-            )
-        if self.create and self.node not in self.members:
-            raise ValueError(f"node {self.node} is not among the members {sorted(self.members)}")
-        if self.join and not self.members:
-            raise ValueError("a node that joins must be told the present members")
-        return _membership(self.members)
-
-    def contacts(self) -> dict[int, str]:
-        """Return the members that are not this node."""
-        return {node: endpoint for node, endpoint in self.members.items() if node != self.node}
-
-    def config(self) -> NodeConfig:
-        """Return the node's configuration, validated. Raises ``ValueError``."""
-        endpoint = self.members.get(self.node, self.listen)
-        config = NodeConfig(
-            node=NodeId(self.node),
-            cluster=self.cluster,
-            endpoint=endpoint,
-            limits=self.limits,
-            disk_free_bytes_min=self.disk_free_bytes_min,
-            retain_revisions=self.retain_revisions,
-            retain_s=self.retain_s,
-            http_port=host_port(self.http_listen)[1] if self.http_listen else 0,
-            paxos=PaxosConfig(
-                node=NodeId(self.node),
-                window_slots_max=self.limits.window_slots_max,
-                election_timeout_s=self.election_timeout_s,
-                heartbeat_interval_s=self.heartbeat_interval_s,
-            ),
-        )
-        config.validate()
-        self.edge_limits.validate()
-        return config
 
 
 def run(options: NodeOptions) -> int:
@@ -257,7 +154,8 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
     """Have the cluster take the node in again, and make its new folder. False: it was told to stop."""
     config, contacts = options.config(), options.contacts()
     plan = Plan(NodeId(options.node), config.endpoint, reason=reason)
-    done = await rejoin(plan, options.dir, list(contacts.values()), config.cluster, log)
+    others = Others(list(contacts.values()), config.cluster, options.access(config.node))
+    done = await rejoin(plan, options.dir, others, log)
     if done is None:
         return False
     assert done.number is not None
@@ -266,7 +164,7 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
         cluster=config.cluster,
         node=done.number,
         create=True,
-        first=_membership(contacts),
+        first=membership_of(contacts),
         joins=True,
         stands_for=done.node,
         to_vote=done.voted,
@@ -337,8 +235,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         membership = _first_membership(identity, options, log)
         await _rebuild(storage, config.limits, log)
         config = replace(config, endpoint=membership.endpoints().get(config.node, config.endpoint))
-        identity_folder = find_identity(options.identity, options.dir)
-        access = node_access(identity_folder, options.tls, cluster=config.cluster, node=config.node)
+        access = options.access(config.node)
         transport = GrpcTransport(
             cluster=config.cluster,
             node=config.node,
@@ -358,6 +255,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             incarnation=identity.incarnation,
             links=transport.links,
             disk_free=lambda: shutil.disk_usage(options.dir).free,
+            certificate=partial(life_of, access),
             driver=HostDriver(bridge.host().loop),
         )
         transport.identify(node)
@@ -369,18 +267,19 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             limits=options.edge_limits,
             direct_listen=options.direct_listen,
             access=access,
-            vault=identity_folder,
+            vault=find_identity(options.identity, options.dir),
+            certificate_life=options.certificate_life,
         )
         audit = Audit(options.audit_log or options.dir / PLACE)
         Guard(server.edge, options.policy, audit, is_strict=options.roles == "enforce")
-        watched = await _watched(node, options.http_listen, log) if options.http_listen else None
+        watched = await _watched(node, options.http_listen, access, log) if options.http_listen else None
         beside = [] if watched is None else [watched]
+        others = Others(list(options.contacts().values()), config.cluster, access)
         if options.rejoin == VOTER and identity.to_vote:
-            contacts = list(options.contacts().values())
-            beside.append(partial(ask_for_vote, node, contacts, config.cluster, log))
+            beside.append(partial(ask_for_vote, node, others, log))
         is_replaceable = trio.Event()
         if options.rejoin:
-            beside.append(partial(_stop_when_replaceable, node, options, log, is_replaceable))
+            beside.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
         beside.append(partial(_say_why_it_waits, node, log))
         calm_the_collector()
         sys.setswitchinterval(THREAD_SWITCH_S)
@@ -407,12 +306,12 @@ async def _say_why_it_waits(node: Node, log: FilteringBoundLogger) -> None:
 
 
 async def _stop_when_replaceable(
-    node: Node, options: NodeOptions, log: FilteringBoundLogger, is_replaceable: trio.Event
+    node: Node, others: Others, log: FilteringBoundLogger, is_replaceable: trio.Event
 ) -> None:
     """Stop the node when it is disowned, and the others go on without it: then it can rejoin."""
     while not node.disowned:  # noqa: ASYNC110  # it is no event of trio's, and nobody is in a hurry
         await trio.sleep(DISOWNED_LOOK_S)
-    await others_lead(list(options.contacts().values()), options.cluster, log)
+    await others_lead(others, log)
     is_replaceable.set()
     node.stop()
 
@@ -425,7 +324,7 @@ def _first_membership(identity: Identity, options: NodeOptions, log: FilteringBo
     """
     told, first = options.membership(), identity.first
     if identity.joined and (identity.stands_for or options.node not in options.members):
-        return _membership(options.contacts()) or _known(first, options)
+        return membership_of(options.contacts()) or _known(first, options)
     if first is None:  # a folder from before it was kept
         return _known(told, options)
     if told is not None and told != first:
@@ -443,17 +342,12 @@ def _known(first: Membership | None, options: NodeOptions) -> Membership:
     return first
 
 
-def _membership(members: Mapping[int, str]) -> Membership | None:
-    """Return the membership with these voters, None where there are none."""
-    if not members:
-        return None
-    return Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(members.items())))
-
-
-async def _watched(node: Node, listen: str, log: FilteringBoundLogger) -> Callable[[], Awaitable[None]]:
+async def _watched(
+    node: Node, listen: str, access: Access | None, log: FilteringBoundLogger
+) -> Callable[[], Awaitable[None]]:
     """Listen for those who watch the node; return what serves them. Raises ``ListenFailed``."""
     # Here and not above: who has no HTTP port need not wait for it.
-    from journal.http import HttpServer, by_path, listeners
+    from journal.http import Door, HttpServer, by_path, listeners
     from journal.program.node_metrics import pages
 
     try:
@@ -461,7 +355,7 @@ async def _watched(node: Node, listen: str, log: FilteringBoundLogger) -> Callab
     except (ValueError, OSError) as error:
         raise ListenFailed(f"cannot listen on {listen} for HTTP: {error}") from None
     log.info("http.listening", listen=listen)
-    return partial(HttpServer(by_path(pages(node)), log).serve, sockets)
+    return partial(HttpServer(by_path(pages(node)), log, door=Door(access)).serve, sockets)
 
 
 async def run_served(

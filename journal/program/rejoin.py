@@ -7,7 +7,9 @@ import os
 import shutil
 import signal
 from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -19,6 +21,8 @@ from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
 from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
 from journal.program.secure import IDENTITY
+from journal.security.access import Access, terms
+from journal.security.audit import PLACE
 from journal.types import NodeId
 
 NOTE = "rejoin.json"
@@ -30,14 +34,24 @@ LOOK_S = 0.2
 CALL_TIMEOUT_S = 4.0
 
 
+class Others(NamedTuple):
+    """The other nodes, and how they are spoken to."""
+
+    endpoints: Sequence[str]
+    cluster: str
+    access: Access | None = None
+
+    def connect(self) -> AbstractAsyncContextManager[Journal]:
+        config = ClientConfig(timeout_s=CALL_TIMEOUT_S)
+        return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
+
+
 def is_under_way(folder: Path) -> bool:
     """Whether a rejoin of this folder was begun, and is not over."""
     return (folder / NOTE).exists()
 
 
-async def rejoin(
-    plan: Plan, folder: Path, contacts: Sequence[str], cluster: str, log: FilteringBoundLogger
-) -> Plan | None:
+async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan | None:
     """Have the cluster take the node in under a new number; return the plan as it was carried out. None:
     told to stop. Waits, and says what for, as long as the cluster cannot.
 
@@ -55,7 +69,7 @@ async def rejoin(
 
             nursery.start_soon(stop_on_signal)
             try:
-                done = await _rejoin(plan, folder, contacts, cluster, log)
+                done = await _rejoin(plan, folder, others, log)
             except JournalError as error:
                 failure = error
             nursery.cancel_scope.cancel()
@@ -64,14 +78,14 @@ async def rejoin(
     return done
 
 
-async def others_lead(contacts: Sequence[str], cluster: str, log: FilteringBoundLogger) -> None:
+async def others_lead(others: Others, log: FilteringBoundLogger) -> None:
     """Return when the cluster answers a linearizable read, though this node keeps still.
 
     Then a majority goes on without it, and its old files are of no use to anybody. Until then they may be all
     that is left: of a cluster that was put back from copies as a whole.
     """
     said = ""
-    async with connect(contacts, cluster=cluster, config=ClientConfig(timeout_s=CALL_TIMEOUT_S)) as journal:
+    async with others.connect() as journal:
         while True:
             try:
                 await journal.revision()
@@ -83,14 +97,12 @@ async def others_lead(contacts: Sequence[str], cluster: str, log: FilteringBound
                 await trio.sleep(RETRY_S)
 
 
-async def _rejoin(
-    plan: Plan, folder: Path, contacts: Sequence[str], cluster: str, log: FilteringBoundLogger
-) -> Plan:
+async def _rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLogger) -> Plan:
     plan = await trio.to_thread.run_sync(_take_up, plan, folder)
     log.error("node.rejoins", reason=plan.reason, place=plan.node, number=plan.number)
     said = ""
     step: Plan | None = plan
-    async with connect(contacts, cluster=cluster, config=ClientConfig(timeout_s=CALL_TIMEOUT_S)) as journal:
+    async with others.connect() as journal:
         while step is not None:
             plan = step
             try:
@@ -180,7 +192,7 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
         lost = folder / LOST
         lost.mkdir(exist_ok=True)
         for path in sorted(folder.iterdir()):
-            if path.name not in (NOTE, LOST, IDENTITY):
+            if path.name not in (NOTE, LOST, IDENTITY, PLACE.parts[0]):
                 path.rename(lost / path.name)
         _sync(folder)
     except (KeyError, TypeError, ValueError) as error:
@@ -211,10 +223,10 @@ def _sync(folder: Path) -> None:
         os.close(handle)
 
 
-async def ask_for_vote(node: Node, contacts: Sequence[str], cluster: str, log: FilteringBoundLogger) -> None:
+async def ask_for_vote(node: Node, others: Others, log: FilteringBoundLogger) -> None:
     """Have the node promoted as soon as it has caught up; ends when it votes, or is no member any more."""
     number = node.config.node
-    async with connect(contacts, cluster=cluster, config=ClientConfig(timeout_s=CALL_TIMEOUT_S)) as journal:
+    async with others.connect() as journal:
         while True:
             await trio.sleep(LOOK_S)
             status = node.status()

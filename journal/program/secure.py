@@ -8,10 +8,10 @@ from pathlib import Path
 
 from journal.security.access import Access
 from journal.security.authority import LIFE, new_key, write_identity
-from journal.security.credentials import OWN, TRUSTED, Credentials, Tls
+from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable, Tls
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
-from journal.security.life import ALARM_LEFT
+from journal.security.life import ALARM_LEFT, Life
 from journal.security.registrar import Registrar, hosts_in
 from journal.types import NodeId
 
@@ -50,6 +50,14 @@ def node_access(
         _sign_anew(credentials, expected, life)
         credentials = Credentials(identity)
     return Access(credentials, mode)
+
+
+def life_of(access: Access | None) -> Life | None:
+    """Return how long a node's certificate lasts; None: it has none, or its files cannot be read now."""
+    try:
+        return access.credentials.life if access is not None else None
+    except CredentialsUnusable:  # its ports say so, and go on with the one that they have
+        return None
 
 
 def _sign_anew(credentials: Credentials, who: Identity, life: timedelta) -> None:

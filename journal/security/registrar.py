@@ -11,7 +11,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 
 from journal.errors import InvalidRequest, Unavailable
-from journal.security.authority import LIFE, Authority
+from journal.security.authority import LIFE, Authority, new_key, write_identity
 from journal.security.credentials import host_name_of
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
@@ -67,8 +67,18 @@ class Registrar:
             raise InvalidRequest("public_key", str(error)) from None
         made = x509.load_pem_x509_certificate(certificate)
         issued = Issued(made.serial_number, authority.fingerprint, int(made.not_valid_after_utc.timestamp()))
-        is_exchanged = authorities is not None and len(authorities.trusted) > 1
+        is_exchanged = len(self.trusted(authorities)) > 1
         return certificate + (authority.endorsed if is_exchanged else b""), issued
+
+    def write(self, who: Identity, hosts: Iterable[str], folder: Path) -> None:
+        """Write a new identity into a folder, without the journal. A node's gets the nodes' keys, too."""
+        if who.role is Role.NODE and folder != self._folder:
+            authorities, sealing = self.node_keys()
+            Vault.install(folder, sealing)
+            Keyring(folder).take_in(authorities)
+        private, public = new_key()
+        certificate, _issued = self.grant(who, public, dict.fromkeys((*hosts, *LOOPBACK)))
+        write_identity(folder, private, certificate, self.trusted(None))
 
     def hosts_of(self, certificate: bytes, serial: int) -> list[str]:
         """Return the hosts in a certificate of this serial. Raises ``InvalidRequest``."""

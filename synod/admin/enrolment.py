@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from journal.endpoints import host_of
-from journal.security.authority import Authority, new_key, write_identity
+from journal.security.authority import Authority
 from journal.security.credentials import Credentials
-from journal.security.identity import Identity, Role, identity
+from journal.security.identity import Role, identity
 from journal.security.keyring import Keyring
 from journal.security.records import Token
-from journal.security.registrar import LOOPBACK, Registrar
+from journal.security.registrar import Registrar
 from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
 from journal.security.vault import Vault
 
@@ -52,13 +52,7 @@ def issue(
     """
     registrar = Registrar(node_identity, life)
     who = identity(Credentials(node_identity).identity.cluster, role, name)
-    return _write(registrar, who, hosts, folder)
-
-
-def _write(registrar: Registrar, who: Identity, hosts: Iterable[str], folder: Path) -> Credentials:
-    private, public = new_key()
-    certificate, _issued = registrar.grant(who, public, dict.fromkeys((*hosts, *LOOPBACK)))
-    write_identity(folder, private, certificate, registrar.trusted(None))
+    registrar.write(who, hosts, folder)
     return Credentials(folder)
 
 
@@ -82,8 +76,8 @@ def found(
     ring.take_in([authority.pack()])
     Vault.make(home)
     registrar = Registrar(home, life)
-    _write(registrar, identity(cluster, Role.OPERATOR, operator), (), home / OPERATOR)
-    _write(registrar, identity(cluster, Role.NODE, str(node)), [host_of(members[node])], home)
+    registrar.write(identity(cluster, Role.OPERATOR, operator), (), home / OPERATOR)
+    registrar.write(identity(cluster, Role.NODE, str(node)), [host_of(members[node])], home)
 
     def token(role: Role, name: str, hosts: Sequence[str] = ()) -> list[str]:
         made, kept = new_token(role, name, hosts, authority.fingerprint)

@@ -8,16 +8,19 @@ from functools import partial
 from typing import TypeVar
 
 from journal.once import statuses as statuses
+from journal.security.access import Access, terms
 
 T = TypeVar("T")
 
 
-def alive_instances(endpoints: Sequence[str], cluster: str, timeout_s: float) -> set[str]:
+def alive_instances(
+    endpoints: Sequence[str], cluster: str, timeout_s: float, access: Access | None = None
+) -> set[str]:
     """Return the container instances of the default cluster whose agents are connected.
 
     Raises what ``Journal.scan`` raises.
     """
-    return in_thread(partial(_alive_instances, endpoints, cluster, timeout_s))
+    return in_thread(partial(_alive_instances, endpoints, cluster, timeout_s, access))
 
 
 def in_thread(function: Callable[[], Awaitable[T]]) -> T:
@@ -35,13 +38,15 @@ def in_thread(function: Callable[[], Awaitable[T]]) -> T:
     return result[0].unwrap()
 
 
-async def _alive_instances(endpoints: Sequence[str], cluster: str, timeout_s: float) -> set[str]:
+async def _alive_instances(
+    endpoints: Sequence[str], cluster: str, timeout_s: float, access: Access | None = None
+) -> set[str]:
     from cluster.keys import DEFAULT_CLUSTER, alive, parse
     from journal.client import ClientConfig, connect
     from journal.offers import prefix_range
 
     prefix = alive(DEFAULT_CLUSTER, "x")[:-1]
     config = ClientConfig(timeout_s=timeout_s)
-    async with connect(endpoints, cluster=cluster, config=config) as journal:
+    async with connect(endpoints, cluster=cluster, config=config, **terms(access)) as journal:
         reply = await journal.scan(*prefix_range(prefix))
     return {parsed.instance for key, _record in reply.items if (parsed := parse(key))}

@@ -16,7 +16,7 @@ from synod import __version__
 from synod.cli import failures
 
 SECTIONS: dict[str, dict[str, str]] = {
-    "A cluster on this machine": {"up": "cluster", "down": "cluster", "status": "cluster", "kill": "kill"},
+    "A cluster on this machine": {"up": "cluster", "down": "cluster", "status": "status", "kill": "kill"},
     "The journal": {
         "put": "data",
         "get": "data",

@@ -1,15 +1,15 @@
-"""``synod up``, ``down`` and ``status``: a cluster on this machine, and how it is."""
+"""``synod up`` and ``down``: a cluster on this machine."""
 
 from __future__ import annotations
 
 import contextlib
+import shlex
 import signal
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,23 +17,18 @@ from synod.cli.common import (
     Number,
     dir_option,
     examples,
-    identity_options,
     json_option,
     load_local,
-    parse_endpoints,
     shown_path,
     timeout_option,
 )
-from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
-from synod.cli.output import emit_json, progress, size, table
-from synod.cli.waiting import wait_option, wait_ready
+from synod.cli.failures import CommandFailed, misuse
+from synod.cli.output import emit_json, progress
+from synod.cli.status import show_views
+from synod.local.kinds import KINDS, kind_of
 
 if TYPE_CHECKING:
-    from journal.security.access import Access
     from synod.local import LocalCluster
-    from synod.local.api import ApiView
-    from synod.local.cluster import NodeView
-    from synod.local.programs import ProgramView
 
 NODES = 3
 AGENTS = 2
@@ -53,6 +48,7 @@ WATCH_INTERVAL_S = 0.25
         "synod up --api-port 9000           the ECS API, for boto3 and aws-cli, there and not at 8400",
         "synod up --rejoin voter            a node that loses its folder comes back under a new number",
         "synod up --runtime docker          containers at this machine's Docker, not processes",
+        "synod up --tls require             nobody gets in without an identity, not even from this machine",
         "synod up --chaos                   harm its nodes under load, and watch whether it keeps its word",
     )
 )
@@ -98,6 +94,12 @@ WATCH_INTERVAL_S = 0.25
     help="How long a service's task without a health check must have been running to count as healthy. Kept"
     " for the cluster.  [default: 40]",
 )
+@click.option(
+    "--tls",
+    type=click.Choice(["off", "local", "require"]),
+    help="local: every process has an identity and speaks TLS, and programs on this machine may still connect"
+    " without one. require: they may not. off: no identities. Kept for the cluster.  [default: local]",
+)
 @click.option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
 @timeout_option(30.0, "How long it may take until the cluster is ready.")
 @click.option(
@@ -118,6 +120,7 @@ def up(
     docker_socket: Path,
     rejoin: str | None,
     healthy_after: float | None,
+    tls: str | None,
     detach: bool,
     timeout_s: float,
     chaos: bool,
@@ -135,6 +138,7 @@ def up(
     if detach and chaos:
         raise misuse("--chaos needs the foreground: leave --detach out")
     cluster = _plan(folder, nodes, agents, base_port, schedulers, api_port)
+    cluster.set_tls(tls)
     if rejoin:
         cluster.set_rejoin(rejoin)
     if healthy_after is not None:
@@ -187,58 +191,6 @@ def down(folder: Path, as_json: bool) -> None:
             click.echo(f"  did not end by themselves and were killed: {', '.join(sorted(killed))}", err=True)
 
 
-@click.command(
-    epilog=examples(
-        "synod status",
-        "synod status --json | jq -r '.nodes[] | select(.role == \"leader\") | .pid'",
-        "synod status --endpoints 10.0.0.1:7401,10.0.0.2:7401",
-        "synod status --wait && ./load-data        for scripts: go on when the cluster is ready",
-    )
-)
-@click.option(
-    "--endpoints",
-    envvar="SYNOD_ENDPOINTS",
-    metavar="HOST:PORT,…",
-    help="Nodes to ask (env SYNOD_ENDPOINTS). Without it: those of the cluster in --dir.",
-)
-@dir_option
-@identity_options
-@timeout_option(2.0)
-@wait_option
-@json_option
-def status(
-    endpoints: str | None,
-    folder: Path,
-    identity: Path | None,
-    tls: str | None,
-    timeout_s: float,
-    wait_s: float | None,
-    as_json: bool,
-) -> int:
-    """Show each node (role, ballot, revision, lag, disk, health), and how all other processes are.
-
-    Exit code 3 where no node answers, and with --wait where they are not ready in time.
-    """
-    from journal.security.access import find_access
-    from synod.local.api import view_api
-    from synod.local.programs import view_programs
-
-    api, programs = None, []
-    if endpoints is not None:
-        look = partial(_ask_strangers, parse_endpoints(endpoints), timeout_s, find_access(identity, tls))
-        views, missing = wait_ready(look, wait_s, as_json)
-        cluster_id = next((view.said.cluster for view in views if view.said), None)
-    else:
-        cluster = load_local(folder)
-        views, missing = wait_ready(partial(cluster.status, timeout_s), wait_s, as_json)
-        cluster_id = cluster.cluster_id
-        api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
-    _show_views(views, cluster_id, as_json, api, programs)
-    if missing:
-        raise CommandFailed(f"not ready after {wait_s:g} s: {missing}", code=UNAVAILABLE)
-    return 0 if any(view.said for view in views) else UNAVAILABLE
-
-
 def _plan(
     folder: Path,
     nodes: int | None,
@@ -274,6 +226,7 @@ def _plan(
         schedulers=schedulers if schedulers is not None else SCHEDULERS if agents != 0 else 0,
         api_port=_api_port(base, agents) if api_port is None else api_port,
         agent_size=share(agents or AGENTS),
+        tls="local",
     )
 
 
@@ -345,6 +298,7 @@ def _start(
             tell("agents connect")
             cluster.wait_agents(timeout_s)
             cluster.start_schedulers(schedulers)
+            cluster.start_extras()
             wait_api(cluster, timeout_s)
     except BaseException:
         # But not a node that has joined since: the others may count on its vote.
@@ -361,7 +315,7 @@ def _show(cluster: LocalCluster, as_json: bool) -> None:
     from synod.local.programs import view_programs
 
     api, programs = view_api(cluster), view_programs(cluster)
-    _show_views(cluster.status(), cluster.cluster_id, as_json, api, programs)
+    show_views(cluster.status(), cluster.cluster_id, as_json, api, programs)
 
 
 def _say_where(cluster: LocalCluster, quiet: bool) -> None:
@@ -377,7 +331,15 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
     click.echo(
         f"For calls of plain gRPC clients that take one request: {', '.join(cluster.direct_endpoints)}"
     )
-    if cluster.api_endpoint:
+    if cluster.tls == "require":
+        click.echo(
+            f"Programs need an identity:  export SYNOD_IDENTITY={shlex.quote(str(cluster.identity()))}"
+        )
+    if cluster.api_endpoint and cluster.tls == "require":
+        click.echo(f"The ECS API takes the keys of its users:  synod user create NAME{where}")
+        click.echo(f"  export AWS_ENDPOINT_URL=https://{cluster.api_endpoint} AWS_DEFAULT_REGION=us-east-1")
+        click.echo(f"  export AWS_CA_BUNDLE={shlex.quote(str(cluster.trusted))} AWS_PROFILE=NAME")
+    elif cluster.api_endpoint:
         click.echo("The ECS API, with aws-cli or boto3 (any keys and region will do):")
         click.echo(f"  export AWS_ENDPOINT_URL=http://{cluster.api_endpoint} AWS_DEFAULT_REGION=us-east-1")
         click.echo("  export AWS_ACCESS_KEY_ID=any AWS_SECRET_ACCESS_KEY=any")
@@ -437,97 +399,10 @@ def _stop_in_order(cluster: LocalCluster, quiet: bool) -> None:
 
 def _count(names: Iterable[str], tasks: int = 0) -> str:
     """Return such as "3 nodes, 2 agents and 1 task"."""
-    kinds = [name.partition("-")[0] for name in names] + ["task"] * tasks
-    counts = [(kinds.count(kind), kind) for kind in ("node", "agent", "scheduler", "api", "task")]
+    kinds = [kind_of(name) for name in names] + ["task"] * tasks
+    counts = [(kinds.count(kind), kind) for kind in ("node", *reversed(KINDS), "task")]
     parts = [f"{number} {kind}{'s' if number > 1 else ''}" for number, kind in counts if number]
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]])) or "nothing"
-
-
-def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
-    """Return the nodes behind addresses: nothing is known of them but what they say."""
-    from synod.admin.probe import statuses
-    from synod.local.cluster import NodeView
-
-    views = []
-    answers = statuses(endpoints, None, timeout_s, access)
-    for endpoint in endpoints:
-        answer = answers.get(endpoint, "does not answer")
-        if isinstance(answer, str):
-            views.append(NodeView(0, endpoint, None, "unreachable", None, answer))
-        else:
-            views.append(NodeView(answer.node, endpoint, None, answer.role, answer, ""))
-    return sorted(views, key=lambda view: (view.node == 0, view.node))
-
-
-def _show_views(
-    views: Sequence[NodeView],
-    cluster_id: str | None,
-    as_json: bool,
-    api: ApiView | None = None,
-    programs: Sequence[ProgramView] = (),
-) -> None:
-    from synod.local.view import votes_of
-
-    votes = votes_of(views)
-    if as_json:
-        leader = next((view.node for view in views if view.role == "leader"), None)
-        nodes: list[dict[str, Any]] = [
-            {**view.as_json(), "member": votes.get(view.endpoint), **_tls_of(view)} for view in views
-        ]
-        further: dict[str, Any] = {"api": api.as_json()} if api else {}
-        if programs:
-            further["programs"] = [program.as_json() for program in programs]
-        emit_json({"cluster": cluster_id, "leader": leader, "nodes": nodes, **further})
-        return
-    rows = []
-    for view in views:
-        said = view.said
-        facts = (
-            (said.ballot, said.revision, said.applied, said.lag, size(said.disk_bytes)) if said else "-----"
-        )
-        health = said.health if said else view.why
-        votes_as = votes.get(view.endpoint, "no member" if votes and view.node else "-")
-        place = (view.name, view.endpoint, view.pid or "-", votes_as, view.role)
-        rows.append((*place, *facts, health))
-    columns = (
-        "node",
-        "endpoint",
-        "pid",
-        "member",
-        "role",
-        "ballot",
-        "revision",
-        "applied",
-        "lag",
-        "disk",
-        "health",
-    )
-    table(columns, rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
-    for alarm in _plain_alarms(views):
-        click.echo(alarm, err=True)  # whoever reads the table by a program finds it as it was
-    if programs:
-        click.echo()
-        seen = [(each.name, each.pid or "-", f"http://{each.http}/metrics", each.health) for each in programs]
-        table(("program", "pid", "metrics", "health"), seen, right=("pid",))
-    if api is not None:
-        click.echo(f"\nECS API  http://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
-
-
-def _tls_of(view: NodeView) -> dict[str, Any]:
-    return {"tls": view.said.tls, "plain_callers": view.said.plain_callers} if view.said else {}
-
-
-def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
-    """Yield what to know of nodes that speak plain."""
-    said = [view.said for view in views if view.said is not None]
-    if is_open := [str(status.node) for status in said if status.tls == "off"]:
-        yield (
-            f"\nalarm: who reaches {'node' if len(is_open) == 1 else 'nodes'} {', '.join(is_open)} may read,"
-            " change and delete everything: no identity is asked for (docs/security.md)"
-        )
-    for status in said:
-        if status.plain_callers:
-            yield f"node {status.node} has {status.plain_callers} plain connections: --tls require ends them"
 
 
 @contextlib.contextmanager

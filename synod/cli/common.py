@@ -134,20 +134,15 @@ def find_target(
     """Return the target: the named endpoints, else those of the cluster in ``folder``."""
     if endpoints is not None:
         return Target(parse_endpoints(endpoints), cluster, timeout_s, as_json, None, identity, tls)
-    from synod.local.running import find_running
+    from synod.local.running import find_running, identity_folder
 
     there = folder.absolute()
     found = find_running(there)
     if found is None:
         raise _not_running(folder)
-    identity = identity or operator_of(there)
+    if found.tls != "off":
+        identity, tls = identity or identity_folder(there), tls or found.tls
     return Target(found.endpoints, cluster or found.cluster, timeout_s, as_json, there, identity, tls)
-
-
-def operator_of(folder: Path) -> Path | None:
-    """Return the identity that `synod up` made for whoever uses its cluster; None: there is none."""
-    operator = folder / "identity" / "operator"
-    return operator if operator.is_dir() else None
 
 
 def _not_running(folder: Path) -> Exception:

@@ -12,7 +12,7 @@ from synod.cli.failures import misuse
 
 certificate_hours_option = click.option(
     "--certificate-hours",
-    type=Number(min=0, min_open=True),
+    type=Number(min=0, max=87_600, min_open=True),
     default=2160.0,
     show_default=True,
     metavar="HOURS",

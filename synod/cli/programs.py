@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from pathlib import Path
 
 import click
@@ -9,8 +10,8 @@ import click
 from journal.security.access import TLS_CHOICES
 from synod.cli.common import Number, examples, identity_options, parse_address, parse_endpoints
 from synod.cli.failures import misuse
+from synod.cli.joining import certificate_hours_option, join_token_option
 from synod.cli.joining import join as join_cluster
-from synod.cli.joining import join_token_option
 
 log_options = (
     click.option(
@@ -144,6 +145,7 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
     metavar="FILE",
     help="Where refusals are noted.  [default: audit/audit.log in its --dir]",
 )
+@certificate_hours_option
 @join_token_option
 @http_listen_option
 @click.option(
@@ -200,6 +202,7 @@ def node(
     tls: str | None,
     roles: str,
     audit_log: Path | None,
+    certificate_hours: float,
     join_token: str | None,
     http_listen: str,
     alarm_disk_free_mib: int,
@@ -265,6 +268,7 @@ def node(
             direct_listen=parse_address(direct_listen, "--direct-listen") if direct_listen else "",
             identity=identity,
             tls=tls or "",
+            certificate_life=timedelta(hours=certificate_hours),
             policy=Roles(),
             roles=roles,
             audit_log=audit_log,

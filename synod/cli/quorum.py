@@ -82,7 +82,9 @@ def _ask(
 
     asked: dict[str, Asked] = {}
     if endpoints is None:
-        for view in load_local(folder).status(timeout_s):
+        local = load_local(folder)
+        access = access or (local.access if local.running() else None)
+        for view in local.status(timeout_s):
             state = view.role if view.role in ("down", "paused") else "silent"
             asked[view.endpoint] = Asked(view.endpoint, view.said, NodeId(view.node), state, view.why)
         more: list[str] = []

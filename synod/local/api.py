@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import socket
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from journal.endpoints import address_of
-from synod.local.state import NotReady
+from synod.local.state import HOST, NotReady
 
 if TYPE_CHECKING:
     from synod.local.cluster import LocalCluster
@@ -21,6 +22,7 @@ class ApiView(NamedTuple):
     endpoint: str
     pid: int | None
     health: str
+    scheme: str = "http"
 
     def as_json(self) -> dict[str, object]:
         return {"endpoint": self.endpoint, "pid": self.pid, "health": self.health}
@@ -32,7 +34,9 @@ def view_api(cluster: LocalCluster, timeout_s: float = 2.0) -> ApiView | None:
     if endpoint is None:
         return None
     pid = cluster.running().get("api")
-    return ApiView(endpoint, pid, health(endpoint, timeout_s) if pid else "down")
+    return ApiView(
+        endpoint, pid, health(endpoint, timeout_s, trusted_by(cluster)) if pid else "down", cluster.scheme
+    )
 
 
 def wait_api(cluster: LocalCluster, timeout_s: float = 30.0) -> None:
@@ -48,10 +52,15 @@ def wait_api(cluster: LocalCluster, timeout_s: float = 30.0) -> None:
         time.sleep(0.05)
 
 
-def health(endpoint: str, timeout_s: float) -> str:
+def trusted_by(cluster: LocalCluster) -> Path | None:
+    """Return the authority by which the cluster's HTTP ports are spoken to; None: plain."""
+    return cluster.trusted if cluster.scheme == "https" else None
+
+
+def health(endpoint: str, timeout_s: float, trusted: Path | None = None) -> str:
     """Return "ok", or what a process of the cluster says of itself, or why it says nothing."""
     try:
-        status, said = _ask_ready(endpoint, timeout_s)
+        status, said = _ask_ready(endpoint, timeout_s, trusted)
     except ConnectionRefusedError:
         return "does not listen (yet)"
     except OSError as error:
@@ -61,7 +70,18 @@ def health(endpoint: str, timeout_s: float) -> str:
     return "ok" if status == b"200" else said.decode("utf-8", "replace").strip()
 
 
-def _ask_ready(endpoint: str, timeout_s: float) -> tuple[bytes, bytes]:
+def _connect(endpoint: str, timeout_s: float, trusted: Path | None) -> socket.socket:
+    address = address_of(endpoint)
+    if trusted is None:
+        return socket.create_connection(address, timeout_s)
+    import ssl
+
+    context = ssl.create_default_context(cafile=trusted)
+    with socket.create_connection(address, timeout_s) as plain:
+        return context.wrap_socket(plain, server_hostname=HOST)
+
+
+def _ask_ready(endpoint: str, timeout_s: float, trusted: Path | None) -> tuple[bytes, bytes]:
     """Return the status and the body with which ``/readyz`` is answered. Raises ``OSError``.
 
     ``http.client`` would have the whole of ``email`` and ``ssl`` imported for these few lines, by a command
@@ -69,7 +89,7 @@ def _ask_ready(endpoint: str, timeout_s: float) -> tuple[bytes, bytes]:
     """
     deadline = time.monotonic() + timeout_s
     answer = b""
-    with socket.create_connection(address_of(endpoint), timeout_s) as asked:
+    with _connect(endpoint, timeout_s, trusted) as asked:
         asked.sendall(b"GET /readyz HTTP/1.0\r\n\r\n")
         while len(answer) < _SAID_BYTES_MAX:
             asked.settimeout(max(deadline - time.monotonic(), 0.001))

@@ -11,6 +11,7 @@ everything) confuses nobody: a process is believed to run only if the pid still 
     DIR/cluster.json      the plan, and what runs
     DIR/node-1/           node 1's data
     DIR/agent-1/          agent 1's state, and its tasks' logs
+    DIR/identity/         the identities of its processes and its operator, unless TLS is off
     DIR/logs/node-1.log   what node 1 wrote to its standard output and error
 """
 
@@ -23,15 +24,14 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING
 
-from synod.local.commands import agent_words, api_words, node_words, scheduler_words
+from synod.local.commands import agent_words, api_words, extra_words, node_words, scheduler_words
+from synod.local.kinds import KINDS, kind_of
+from synod.local.plan import API, SCHEDULER, ClusterPlan
 from synod.local.processes import Children, ProcessRef, last_lines, stop_all, wait_ended, wait_paused
 from synod.local.state import (
     ADD,
-    AGENT_CPU,
-    AGENT_MEMORY,
-    DIRECT_PORT_ABOVE,
     HOST,
     AgentPlan,
     LocalClusterError,
@@ -40,14 +40,11 @@ from synod.local.state import (
     NotReady,
     PortInUse,
     State,
-    StateFile,
-    free_ports,
     http_port,
-    next_joiner,
     require_free,
     require_free_for_api,
 )
-from synod.local.tasks import instance_of, stop_tasks, supervisors
+from synod.local.tasks import stop_tasks, supervisors
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
 
 if TYPE_CHECKING:
@@ -55,137 +52,17 @@ if TYPE_CHECKING:
 
 __all__ = ["LocalCluster", "LocalClusterError", "NoCluster", "NodeView", "NotReady", "PortInUse"]
 
-NODES_MAX = 9
 STOP_PATIENCE_S = 10.0
-SCHEDULER = "scheduler-"
-"""Before the number of a scheduler process."""
-API = "api"
-"""The name of the process that serves the ECS API."""
 UP = "up"
 """The name under which a foreground ``synod up`` is recorded."""
 
 
-class LocalCluster:
+class LocalCluster(ClusterPlan):
     """The cluster of one folder. Several processes may hold one for the same folder."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self._file = StateFile(folder)
+        super().__init__(folder)
         self._children = Children()
-
-    # -- making and finding it ----------------------------------------------------
-
-    @classmethod
-    def create(
-        cls,
-        folder: str | Path,
-        nodes: int = 3,
-        agents: int = 0,
-        base_port: int | None = None,
-        *,
-        endpoints: Sequence[str] = (),
-        node_args: Sequence[str] = (),
-        agent_args: Sequence[str] = (),
-        schedulers: int = 0,
-        api_port: int = 0,
-        scheduler_args: Sequence[str] = (),
-        rejoin: str = "",
-        agent_size: tuple[int, int] = (AGENT_CPU, AGENT_MEMORY),
-    ) -> Self:
-        """Plan a new cluster; nothing is started. ``base_port`` None takes free ports; else node n
-        listens on ``base_port + n``, or where ``endpoints`` says. ``node_args``, ``agent_args`` and
-        ``scheduler_args`` are more arguments for each ``synod node``, ``agent`` and ``scheduler``;
-        ``api_port``: where the ECS API is to be served, 0: nowhere. ``rejoin``: see ``set_rejoin``.
-        ``agent_size``: what each agent offers, later ones included: CPU units (1024 a core) and MiB.
-
-        Raises ``LocalClusterError`` where the folder holds a cluster already or cannot be made.
-        """
-        if not 1 <= nodes <= NODES_MAX:
-            raise LocalClusterError(f"a cluster has 1 to {NODES_MAX} nodes, not {nodes} (3 or 5 are usual)")
-        cluster = cls(Path(folder).absolute())
-        ports = free_ports(nodes) if base_port is None else [base_port + n for n in range(1, nodes + 1)]
-        if ports[-1] + DIRECT_PORT_ABOVE > 65_535 or ports[0] < 1:
-            raise LocalClusterError(f"base port {base_port} leaves no valid ports for {nodes} nodes")
-        state = State(
-            cluster=f"synod-{os.urandom(6).hex()}",
-            nodes=[
-                NodePlan(n, endpoint)
-                for n, endpoint in enumerate(endpoints or [f"{HOST}:{port}" for port in ports], 1)
-            ],
-            agents=[AgentPlan(n, *agent_size) for n in range(1, agents + 1)],
-            node_args=list(node_args),
-            agent_args=list(agent_args),
-            schedulers=schedulers,
-            api_port=api_port,
-            scheduler_args=list(scheduler_args),
-            rejoin=rejoin,
-            agent_cpu=agent_size[0],
-            agent_memory=agent_size[1],
-        )
-        try:
-            cluster._log_folder.mkdir(parents=True, exist_ok=True)
-        except OSError as error:
-            raise LocalClusterError(f"cannot make the folder {cluster.folder}: {error.strerror}") from error
-        with cluster._file.locked():
-            if cluster._file.path.exists():
-                raise LocalClusterError(
-                    f"{cluster.folder} holds a cluster already; `synod up` starts it again"
-                )
-            cluster._file.write(state)
-        return cluster
-
-    @classmethod
-    def load(cls, folder: str | Path) -> LocalCluster:
-        """Return the cluster of a folder, running or not. Raises ``NoCluster``."""
-        cluster = cls(Path(folder).absolute())
-        cluster._file.read()
-        return cluster
-
-    @property
-    def cluster_id(self) -> str:
-        return self._file.read().cluster
-
-    @property
-    def nodes(self) -> list[int]:
-        return [plan.node for plan in self._file.read().nodes]
-
-    @property
-    def agents(self) -> list[int]:
-        return [plan.agent for plan in self._file.read().agents if not plan.gone]
-
-    def first_agents(self, count: int) -> list[int]:
-        """Return the numbers of ``count`` agents: of those that there are, and then new ones."""
-        last = max((plan.agent for plan in self._file.read().agents), default=0)
-        return [*self.agents, *range(last + 1, last + 1 + count)][:count]
-
-    @property
-    def schedulers(self) -> list[int]:
-        return list(range(1, self._file.read().schedulers + 1))
-
-    @property
-    def endpoints(self) -> list[str]:
-        return [plan.endpoint for plan in self._file.read().nodes]
-
-    def endpoint(self, node: int) -> str:
-        return self._plan(self._file.read(), node).endpoint
-
-    def direct_endpoint(self, node: int) -> str:
-        """Return where a node's direct port is."""
-        return self._plan(self._file.read(), node).direct
-
-    @property
-    def direct_endpoints(self) -> list[str]:
-        return [plan.direct for plan in self._file.read().nodes]
-
-    def node_folder(self, node: int) -> Path:
-        return self.folder / f"node-{node}"
-
-    def agent_folder(self, agent: int) -> Path:
-        return self.folder / f"agent-{agent}"
-
-    def log(self, name: str) -> Path:
-        """Return the log file of a process, such as ``node-1``."""
-        return self._log_folder / f"{name}.log"
 
     @property
     def unused(self) -> bool:
@@ -198,14 +75,6 @@ class LocalCluster:
         with self._file.locked():
             assert self.unused
             self._file.path.unlink(missing_ok=True)
-
-    def programs(self) -> dict[str, str]:
-        """Return by name where each agent, scheduler and API process that was started serves its metrics."""
-        state = self._file.read()
-        planned = [plan.name for plan in state.agents if not plan.gone]
-        planned += [f"{SCHEDULER}{number}" for number in range(1, state.schedulers + 1)]
-        planned += [API] if state.api_port else []
-        return {name: f"{HOST}:{state.http_ports[name]}" for name in planned if name in state.http_ports}
 
     def running(self) -> dict[str, int]:
         """Return name to pid of each process that is alive, such as ``{"node-1": 4711}``."""
@@ -242,26 +111,27 @@ class LocalCluster:
             for agent in idle_agents:
                 self._spawn_agent(state, agent)
             started = [node.name for node in nodes] + [agent.name for agent in idle_agents]
-        return started + (self.start_schedulers() if agents else [])
-
-    def set_rejoin(self, way: str) -> None:
-        """From their next start on, nodes whose data is lost come back by themselves: as a ``learner``, or a
-        ``voter``. Not undone: the folder of one that did needs to be told so ever after."""
-        with self._file.locked():
-            state = self._file.read()
-            state.rejoin = way
-            self._file.write(state)
+        return started + (self.start_schedulers() + self.start_extras() if agents else [])
 
     def set_healthy_after(self, seconds: float) -> None:
         """Have schedulers take a task without a health check for healthy after so long. Those that run
         otherwise are stopped, for ``start_schedulers`` to start them again: they lose nothing."""
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             if state.healthy_after_s == seconds:
                 return
             state.healthy_after_s = seconds
-            self._file.write(state)
         self.stop(only=[name for name in self.running() if name.startswith(SCHEDULER)], tasks=False)
+
+    def set_tls(self, tls: str | None) -> None:
+        """Choose whom its processes hear. None: as before; a plan from before there was a choice gets
+        identities, if nothing of it runs. Raises ``LocalClusterError`` for a change while it runs."""
+        with self._file.changing() as state:
+            if not self.running():
+                state.tls = tls or state.tls or "local"
+            elif tls not in (None, self.tls):
+                raise LocalClusterError(
+                    f"the cluster in {self.folder} runs with --tls {self.tls}: run `synod down` first"
+                )
 
     def start_node(self, node: int) -> int:
         """Start one node and return its pid (that of the running one, if it runs)."""
@@ -305,14 +175,6 @@ class LocalCluster:
             plan.docker_socket = docker_socket if docker_socket is not None else plan.docker_socket
             return self._spawn_agent(state, plan).pid
 
-    def forget_instances(self, instances: Collection[str]) -> None:
-        """Start those agents no more whose container instances were removed. They end by themselves."""
-        with self._file.locked():
-            state = self._file.read()
-            for plan in state.agents:
-                plan.gone = plan.gone or instance_of(self.agent_folder(plan.agent)) in instances
-            self._file.write(state)
-
     def start_schedulers(self, count: int | None = None) -> list[str]:
         """Start the schedulers that do not run, ``count`` in all (None: as planned); return their names."""
         with self._file.locked():
@@ -327,13 +189,26 @@ class LocalCluster:
                 self._spawn(state, name, scheduler_words(state, name))
             return idle
 
-    # -- the API --------------------------------------------------------------------
+    def set_extra(self, name: str, options: Sequence[str] | None) -> None:
+        """Plan a process of a further kind (``kinds``) with its own options; None: drop it from the plan.
+        Where it runs with other options it is stopped, for ``start_extras`` to start it again."""
+        with self._file.changing() as state:
+            before = state.extras.pop(name, None)
+            if options is not None:
+                state.extras[name] = list(options)
+        if before != state.extras.get(name):
+            self.stop(only={name}, tasks=False)
 
-    @property
-    def api_endpoint(self) -> str | None:
-        """Return where the ECS API is, or is to be, served: ``127.0.0.1:8400``; None: nowhere."""
-        port = self._file.read().api_port
-        return f"{HOST}:{port}" if port else None
+    def start_extras(self) -> list[str]:
+        """Start the processes of ``set_extra`` that do not run; return their names."""
+        with self._file.changing() as state:
+            idle = sorted(state.extras.keys() - self._alive(state).keys())
+            for name in idle:
+                state.http_ports[name] = http_port(state, name)
+                self._spawn(state, name, extra_words(state, name))
+        return idle
+
+    # -- the API --------------------------------------------------------------------
 
     def require_api_port(self, port: int | None = None) -> None:
         """Raise ``PortInUse`` where ``start_api(port)`` would: to know it before anything is started."""
@@ -364,42 +239,10 @@ class LocalCluster:
     def drop_api(self) -> None:
         """Stop the API process, and serve none from now on."""
         self.stop(only={API}, tasks=False)
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             state.api_port = 0
-            self._file.write(state)
 
     # -- growing and shrinking ------------------------------------------------------
-
-    def plans(self) -> list[NodePlan]:
-        return self._file.read().nodes
-
-    def plan_joiner(self) -> NodePlan:
-        """Plan a node that is to be added to the cluster, under a number that no node had."""
-        with self._file.locked():
-            state = self._file.read()
-            if len(state.nodes) >= NODES_MAX:
-                raise LocalClusterError(f"a cluster here has up to {NODES_MAX} nodes")
-            plan = next_joiner(state)
-            state.nodes.append(plan)
-            state.last_node = plan.node
-            self._file.write(state)
-            return plan
-
-    def add_joiner(self, node: int, endpoint: str) -> None:
-        """Take a node that was added to the cluster into the plan. Nothing where it is in it."""
-        with self._file.locked():
-            state = self._file.read()
-            if all(plan.node != node for plan in state.nodes):
-                state.nodes.append(NodePlan(node, endpoint, joins=True))
-                state.last_node = max(state.last_node, node)
-                self._file.write(state)
-
-    def set_todo(self, node: int, todo: str) -> None:
-        with self._file.locked():
-            state = self._file.read()
-            self._plan(state, node).todo = todo
-            self._file.write(state)
 
     def move_node(self, was: str, endpoint: str) -> None:
         """The cluster reaches the node that is at ``was`` at ``endpoint`` from now on: start it there.
@@ -412,20 +255,16 @@ class LocalCluster:
             raise LocalClusterError(f"none of the nodes in {self.folder} is at {was}")
         require_free(replace(plan, endpoint=endpoint))
         self.stop(only={plan.name}, tasks=False)
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             self._plan(state, plan.node).endpoint = endpoint
-            self._file.write(state)
         self.start_node(plan.node)
 
     def forget_node(self, node: int) -> None:
         """Stop a node that was removed from the cluster, and drop it from the plan. Its folder stays."""
         self.stop(only={f"node-{node}"}, tasks=False)
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             state.last_node = max([state.last_node, *(plan.node for plan in state.nodes)])
             state.nodes = [plan for plan in state.nodes if plan.node != node]
-            self._file.write(state)
 
     # -- doing harm -----------------------------------------------------------------
 
@@ -443,11 +282,9 @@ class LocalCluster:
 
     def kill_all(self) -> None:
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             stop_all(list(self._alive(state).values()), self._children, patience_s=0, force=True)
             state.running.clear()
-            self._file.write(state)
 
     def pause_node(self, node: int) -> None:
         """Stop a node with SIGSTOP; returns when it stands still."""
@@ -468,34 +305,27 @@ class LocalCluster:
         ``tasks=False`` leaves tasks running, and the next agent on the folder takes them back.
         """
         killed: list[str] = []
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             alive = self._alive(state)
             wanted = {name: ref for name, ref in alive.items() if only is None or name in only}
-            killed += self._stop_kind(API, wanted, patience_s)
-            killed += self._stop_kind(SCHEDULER, wanted, patience_s)
-            killed += self._stop_kind("agent-", wanted, patience_s)
+            for kind in KINDS:
+                killed += self._stop_kind(kind, wanted, patience_s)
             if tasks:
                 idle = [plan for plan in state.agents if only is None or plan.name in only]
                 stop_tasks(
                     ((self.agent_folder(plan.agent), plan.docker_socket) for plan in idle), self._children
                 )
-            killed += self._stop_kind("node-", wanted, patience_s)
+            killed += self._stop_kind("node", wanted, patience_s)
             state.running = {name: ref for name, ref in state.running.items() if ref.alive}
-            self._file.write(state)
         return killed
 
-    def _stop_kind(self, prefix: str, processes: Mapping[str, ProcessRef], patience_s: float) -> list[str]:
-        names = {ref: name for name, ref in processes.items() if name.startswith(prefix)}
+    def _stop_kind(self, kind: str, processes: Mapping[str, ProcessRef], patience_s: float) -> list[str]:
+        names = {ref: name for name, ref in processes.items() if kind_of(name) == kind}
         return [names[ref] for ref in stop_all(list(names), self._children, patience_s=patience_s)]
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
         """Return the supervisors of the tasks that run under one agent's folder."""
         return supervisors([self.agent_folder(agent)])
-
-    def instance_of(self, agent: int) -> str | None:
-        """Return the container instance of an agent; None if it has not made its folder yet."""
-        return instance_of(self.agent_folder(agent))
 
     def tasks(self) -> list[ProcessRef]:
         """Return the supervisors of all tasks that run under this folder, whoever started them."""
@@ -513,7 +343,7 @@ class LocalCluster:
         if askable:
             from synod.admin.probe import statuses
 
-            answers = statuses(askable, state.cluster, timeout_s)
+            answers = statuses(askable, state.cluster, timeout_s, self.access)
         return [
             view_of(plan, alive.get(plan.name), plan.name in paused, answers.get(plan.endpoint))
             for plan in state.nodes
@@ -578,8 +408,7 @@ class LocalCluster:
 
         Raises ``LocalClusterError`` where another one does.
         """
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             other = state.running.get(UP)
             if other and other.alive and other.pid != os.getpid():
                 raise LocalClusterError(
@@ -589,31 +418,17 @@ class LocalCluster:
             ref = ProcessRef.of(os.getpid())
             assert ref is not None
             state.running[UP] = ref
-            self._file.write(state)
 
     def release_supervisor(self) -> None:
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             state.running.pop(UP, None)
-            self._file.write(state)
 
     # -- inside ---------------------------------------------------------------------------
-
-    @property
-    def _log_folder(self) -> Path:
-        return self.folder / "logs"
 
     def _alive(self, state: State) -> dict[str, ProcessRef]:
         for ref in state.running.values():
             self._children.exit_code(ref.pid)
         return {name: ref for name, ref in state.running.items() if ref.alive}
-
-    def _plan(self, state: State, node: int) -> NodePlan:
-        for plan in state.nodes:
-            if plan.node == node:
-                return plan
-        known = ", ".join(str(plan.node) for plan in state.nodes)
-        raise LocalClusterError(f"there is no node {node}: this cluster has {known}")
 
     def _spawn_node(self, state: State, plan: NodePlan) -> ProcessRef:
         return self._spawn(state, plan.name, node_words(state, plan, self.node_folder(plan.node)))
@@ -628,6 +443,7 @@ class LocalCluster:
         inherited = os.environ.get("PYTHONPATH")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("SYNOD_")}
         environment["PYTHONPATH"] = f"{source}{os.pathsep}{inherited}" if inherited else source
+        command = [*command, *self._identity_words(state, name)]
         ref = self._children.spawn(self._command(name, command), self.log(name), environment)
         state.running[name] = ref
         self._file.write(state)
@@ -657,19 +473,9 @@ class LocalCluster:
 
         state = self._file.read()
         try:
-            return alive_instances([plan.endpoint for plan in state.nodes], state.cluster, timeout_s)
+            return alive_instances(self.endpoints, state.cluster, timeout_s, self.access)
         except JournalError:
             return set()
-
-    def mark_created(self, nodes: Sequence[int]) -> None:
-        """Note that these nodes have been ready: from now on an empty folder means lost promises."""
-        with self._file.locked():
-            state = self._file.read()
-            new = [plan for plan in state.nodes if plan.node in nodes and not plan.created]
-            for plan in new:
-                plan.created = True
-            if new:
-                self._file.write(state)
 
     def raise_for_ended(self) -> None:
         """Raise ``NotReady`` where a process that was started here has ended by itself."""

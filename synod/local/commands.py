@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from synod.local.kinds import kind_of
 from synod.local.state import ADD, HOST, AgentPlan, NodePlan, State
 
 
@@ -55,6 +56,11 @@ def scheduler_words(state: State, name: str) -> list[str]:
 def api_words(state: State, name: str) -> list[str]:
     words = ["api", "--endpoints", _endpoints(state), "--cluster", state.cluster]
     return [*words, "--listen", f"{HOST}:{state.api_port}", *http_words(state, name)]
+
+
+def extra_words(state: State, name: str) -> list[str]:
+    words = [kind_of(name), "--endpoints", _endpoints(state), "--cluster", state.cluster]
+    return [*words, *http_words(state, name), *state.extras[name]]
 
 
 def http_words(state: State, name: str) -> list[str]:

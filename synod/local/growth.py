@@ -43,7 +43,7 @@ async def _grow(
     grown = []
     config = ClientConfig(timeout_s=timeout_s)
     known = [plan.endpoint for plan in cluster.plans() if plan.todo != ADD]
-    async with connect(known, cluster=cluster.cluster_id, config=config) as journal:
+    async with connect(known, cluster=cluster.cluster_id, config=config, **cluster.terms) as journal:
         while (plan := _next(cluster, nodes)) is not None:
             if plan.todo == ADD:
                 tell(f"node {plan.node} is added")

@@ -30,7 +30,9 @@ async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
     from journal.offers import prefix_range
 
     config = ClientConfig(timeout_s=timeout_s)
-    async with connect(cluster.endpoints, cluster=cluster.cluster_id, config=config) as journal:
+    async with connect(
+        cluster.endpoints, cluster=cluster.cluster_id, config=config, **cluster.terms
+    ) as journal:
         reply = await journal.scan(*prefix_range(within(DEFAULT_CLUSTER, Kind.INSTANCE)))
     return {
         parsed.instance

@@ -6,7 +6,7 @@ import contextlib
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
-from synod.local.api import health
+from synod.local.api import health, trusted_by
 
 if TYPE_CHECKING:
     from synod.local.cluster import LocalCluster
@@ -22,6 +22,7 @@ class ProgramView(NamedTuple):
     http: str
     """Where it serves ``/metrics``, ``/livez`` and ``/readyz``."""
     health: str
+    scheme: str = "http"
 
     def as_json(self) -> dict[str, object]:
         return {"program": self.name, "pid": self.pid, "http": self.http, "health": self.health}
@@ -33,7 +34,8 @@ def view_programs(cluster: LocalCluster, timeout_s: float = 2.0) -> list[Program
 
     def view(name: str) -> ProgramView:
         pid = running.get(name)
-        return ProgramView(name, pid, programs[name], health(programs[name], timeout_s) if pid else "down")
+        said = health(programs[name], timeout_s, trusted_by(cluster)) if pid else "down"
+        return ProgramView(name, pid, programs[name], said, cluster.scheme)
 
     views = {name: view(name) for name in programs if name not in running}
     waiting = [name for name in programs if name in running]

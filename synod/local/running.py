@@ -18,6 +18,13 @@ class RunningNodes(NamedTuple):
     cluster: str
     endpoints: tuple[str, ...]
     """Of all its nodes."""
+    tls: str
+    """Whom they hear: off, local or require."""
+
+
+def identity_folder(folder: Path, name: str = "operator") -> Path:
+    """Return where the identity of a process of the cluster in ``folder`` is, or that of its operator."""
+    return folder / "identity" / name
 
 
 def find_running(folder: Path) -> RunningNodes | None:
@@ -27,7 +34,8 @@ def find_running(folder: Path) -> RunningNodes | None:
         plan = json.loads((folder / "cluster.json").read_text())
         refs = [ref for name, ref in plan["running"].items() if name.startswith("node-")]
         if any(started(ref["pid"]) == ref["started"] for ref in refs):
-            return RunningNodes(plan["cluster"], tuple(node["endpoint"] for node in plan["nodes"]))
+            endpoints = tuple(node["endpoint"] for node in plan["nodes"])
+            return RunningNodes(plan["cluster"], endpoints, plan.get("tls") or "off")
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         pass
     return None

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from synod.local.kinds import KINDS
 from synod.local.processes import ProcessRef
 
 FORMAT = 1
@@ -23,8 +24,6 @@ HTTP_PORT_ABOVE = 100
 """A node serves its metrics so far above the port of its endpoint."""
 DIRECT_PORT_ABOVE = 200
 """The same for its direct port."""
-HTTP_PORTS_ABOVE = {"agent": 300, "scheduler": 400, "api": 500}
-"""The metrics of the other processes: so far above the cluster's base port, and each by its number."""
 AGENT_CPU, AGENT_MEMORY = 4096, 8192
 """What an agent offers where nobody says how much, on whatever machine: 1024 a core, and MiB."""
 HOST = "127.0.0.1"
@@ -140,6 +139,14 @@ class State:
     """Where each process that is no node serves its metrics on this machine, by its name."""
     rejoin: str = ""
     """As what a node comes back by itself whose data is lost (``rejoin_plan.WAYS``); "": not at all."""
+    tls: str = ""
+    """Whom its processes hear: off, local or require. "": off, in a plan from before there was a choice."""
+    extras: dict[str, list[str]] = field(default_factory=dict)
+    """Further processes (``kinds``) by name, each with its own options."""
+
+    @property
+    def has_identities(self) -> bool:
+        return self.tls not in ("", "off")
 
     def dump(self) -> str:
         return json.dumps({"format": FORMAT, **asdict(self)}, indent=2) + "\n"
@@ -165,6 +172,8 @@ class State:
             agent_memory=data.get("agent_memory", AGENT_MEMORY),
             http_ports=data.get("http_ports", {}),
             rejoin=data.get("rejoin", ""),
+            tls=data.get("tls", ""),
+            extras=data.get("extras", {}),
         )
 
 
@@ -183,6 +192,14 @@ class StateFile:
         with (self.folder / "cluster.lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
+
+    @contextlib.contextmanager
+    def changing(self) -> Iterator[State]:
+        """Yield the state under the lock, and write it unless an exception ends the block."""
+        with self.locked():
+            state = self.read()
+            yield state
+            self.write(state)
 
     def read(self) -> State:
         """Return the state. Raises ``NoCluster``, or ``LocalClusterError`` if it cannot be understood."""
@@ -229,7 +246,7 @@ def http_port(state: State, name: str) -> int:
     or any, where another process has these."""
     kind, _, number = name.partition("-")
     first = min(state.nodes, key=lambda plan: plan.node)
-    usual = first.port - first.node + HTTP_PORTS_ABOVE[kind] + int(number or 0)
+    usual = first.port - first.node + KINDS[kind].http_port_above + int(number or 0)
     for port in (state.http_ports.get(name, usual), usual):
         if port < 65_536 and port_is_free(port):
             return port

@@ -1,0 +1,171 @@
+"""``synod status``: how the nodes of a cluster are, and the other processes of a local one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from synod.cli.common import (
+    dir_option,
+    examples,
+    identity_options,
+    json_option,
+    load_local,
+    parse_endpoints,
+    timeout_option,
+)
+from synod.cli.failures import UNAVAILABLE, CommandFailed
+from synod.cli.output import emit_json, size, table
+from synod.cli.waiting import wait_option, wait_ready
+
+if TYPE_CHECKING:
+    from journal.security.access import Access
+    from synod.local.api import ApiView
+    from synod.local.cluster import NodeView
+    from synod.local.programs import ProgramView
+
+
+@click.command(
+    epilog=examples(
+        "synod status",
+        "synod status --json | jq -r '.nodes[] | select(.role == \"leader\") | .pid'",
+        "synod status --endpoints 10.0.0.1:7401,10.0.0.2:7401",
+        "synod status --wait && ./load-data        for scripts: go on when the cluster is ready",
+    )
+)
+@click.option(
+    "--endpoints",
+    envvar="SYNOD_ENDPOINTS",
+    metavar="HOST:PORT,…",
+    help="Nodes to ask (env SYNOD_ENDPOINTS). Without it: those of the cluster in --dir.",
+)
+@dir_option
+@identity_options
+@timeout_option(2.0)
+@wait_option
+@json_option
+def status(
+    endpoints: str | None,
+    folder: Path,
+    identity: Path | None,
+    tls: str | None,
+    timeout_s: float,
+    wait_s: float | None,
+    as_json: bool,
+) -> int:
+    """Show each node (role, ballot, revision, lag, disk, health), and how all other processes are.
+
+    Exit code 3 where no node answers, and with --wait where they are not ready in time.
+    """
+    from journal.security.access import find_access
+    from synod.local.api import view_api
+    from synod.local.programs import view_programs
+
+    api, programs = None, []
+    if endpoints is not None:
+        look = partial(_ask_strangers, parse_endpoints(endpoints), timeout_s, find_access(identity, tls))
+        views, missing = wait_ready(look, wait_s, as_json)
+        cluster_id = next((view.said.cluster for view in views if view.said), None)
+    else:
+        cluster = load_local(folder)
+        views, missing = wait_ready(partial(cluster.status, timeout_s), wait_s, as_json)
+        cluster_id = cluster.cluster_id
+        api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
+    show_views(views, cluster_id, as_json, api, programs)
+    if missing:
+        raise CommandFailed(f"not ready after {wait_s:g} s: {missing}", code=UNAVAILABLE)
+    return 0 if any(view.said for view in views) else UNAVAILABLE
+
+
+def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
+    """Return the nodes behind addresses: nothing is known of them but what they say."""
+    from synod.admin.probe import statuses
+    from synod.local.cluster import NodeView
+
+    views = []
+    answers = statuses(endpoints, None, timeout_s, access)
+    for endpoint in endpoints:
+        answer = answers.get(endpoint, "does not answer")
+        if isinstance(answer, str):
+            views.append(NodeView(0, endpoint, None, "unreachable", None, answer))
+        else:
+            views.append(NodeView(answer.node, endpoint, None, answer.role, answer, ""))
+    return sorted(views, key=lambda view: (view.node == 0, view.node))
+
+
+def show_views(
+    views: Sequence[NodeView],
+    cluster_id: str | None,
+    as_json: bool,
+    api: ApiView | None = None,
+    programs: Sequence[ProgramView] = (),
+) -> None:
+    from synod.local.view import votes_of
+
+    votes = votes_of(views)
+    if as_json:
+        leader = next((view.node for view in views if view.role == "leader"), None)
+        nodes: list[dict[str, Any]] = [
+            {**view.as_json(), "member": votes.get(view.endpoint), **_tls_of(view)} for view in views
+        ]
+        further: dict[str, Any] = {"api": api.as_json()} if api else {}
+        if programs:
+            further["programs"] = [program.as_json() for program in programs]
+        emit_json({"cluster": cluster_id, "leader": leader, "nodes": nodes, **further})
+        return
+    rows = []
+    for view in views:
+        said = view.said
+        facts = (
+            (said.ballot, said.revision, said.applied, said.lag, size(said.disk_bytes)) if said else "-----"
+        )
+        health = said.health if said else view.why
+        votes_as = votes.get(view.endpoint, "no member" if votes and view.node else "-")
+        place = (view.name, view.endpoint, view.pid or "-", votes_as, view.role)
+        rows.append((*place, *facts, health))
+    columns = (
+        "node",
+        "endpoint",
+        "pid",
+        "member",
+        "role",
+        "ballot",
+        "revision",
+        "applied",
+        "lag",
+        "disk",
+        "health",
+    )
+    table(columns, rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
+    for alarm in _plain_alarms(views):
+        click.echo(alarm, err=True)  # whoever reads the table by a program finds it as it was
+    if programs:
+        click.echo()
+        seen = [
+            (each.name, each.pid or "-", f"{each.scheme}://{each.http}/metrics", each.health)
+            for each in programs
+        ]
+        table(("program", "pid", "metrics", "health"), seen, right=("pid",))
+    if api is not None:
+        click.echo(f"\nECS API  {api.scheme}://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
+
+
+def _tls_of(view: NodeView) -> dict[str, Any]:
+    return {"tls": view.said.tls, "plain_callers": view.said.plain_callers} if view.said else {}
+
+
+def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
+    """Yield what to know of nodes that speak plain."""
+    said = [view.said for view in views if view.said is not None]
+    if is_open := [str(status.node) for status in said if status.tls == "off"]:
+        yield (
+            f"\nalarm: who reaches {'node' if len(is_open) == 1 else 'nodes'} {', '.join(is_open)} may read,"
+            " change and delete everything: no identity is asked for (docs/security.md)"
+        )
+    for status in said:
+        if status.plain_callers:
+            yield f"node {status.node} has {status.plain_callers} plain connections: --tls require ends them"
