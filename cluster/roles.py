@@ -77,7 +77,7 @@ READS: Final[Mapping[Role, tuple[str, ...]]] = {
     Role.SCHEDULER: ALL_KEYS,
     Role.AGENT: (
         "cluster/*",
-        "cluster/*/instance/{self}",
+        "cluster/*/instance/**",
         "cluster/*/settings/{self}",
         "cluster/*/capacity/{self}",
         "cluster/*/alive/{self}",
@@ -85,6 +85,9 @@ READS: Final[Mapping[Role, tuple[str, ...]]] = {
         "cluster/*/status/{self}/**",
         "taskdef/**",
         "succession/*",
+        "loggroup/*",
+        "secret/**",
+        "identity/revoked/**",
     ),
     Role.READER: ALL_KEYS,
 }
