@@ -262,7 +262,7 @@ def test_conditions_tell_nobody_what_they_may_not_read():
     """A receipt has the value of the key that was in the way."""
     own = Put(keys.alive("prod", "a1"), b"")
     other = keys.task("prod", "a2", "t")
-    for stands in ({"reads": (other,)}, {"expect": ((other, 7),)}, {"ranges": (prefix_range(b"secret/"),)}):
+    for stands in ({"reads": (other,)}, {"expect": ((other, 7),)}, {"ranges": (prefix_range(b"account/"),)}):
         assert "may not read" in may(caller("agent"), own, **stands)
 
 

@@ -20,7 +20,7 @@ from journal.errors import PermissionDenied
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, pack_batch, pack_offer
 from journal.rpc import bridge, methods
 from journal.rpc.methods import Method
-from journal.rpc.pb import admin_pb2, paxos_pb2, vault_pb2
+from journal.rpc.pb import admin_pb2, identity_pb2, paxos_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import generic
 from journal.rpc.server.guard import Guard
@@ -182,6 +182,10 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
         methods.EXCHANGE: paxos_pb2.Parcel(),
         methods.SEAL: vault_pb2.SealRequest(name=b"secret/x"),
         methods.OPEN: vault_pb2.OpenRequest(name=SECRET, reason=TASK),
+        methods.TRUSTED: identity_pb2.TrustedRequest(),
+        methods.JOIN: identity_pb2.JoinRequest(),
+        methods.RENEW: identity_pb2.RenewRequest(),
+        methods.ROTATE: identity_pb2.RotateRequest(),
     }
 
 
@@ -302,7 +306,8 @@ async def test_who_has_no_certificate_may_join_and_nothing_else(tmp_path):
         asked = requests(there.client("operator"), Role.OPERATOR)
         for method in methods.ALL:
             code, why = await stranger.call(method, asked[method])
-            assert (code, "join first" in why) == (DENIED, True), method.path
+            is_refused = method not in (methods.TRUSTED, methods.JOIN)
+            assert (code == DENIED, "join first" in why) == (is_refused, is_refused), method.path
         health = generic.HEALTH_CHECK.request()
         assert await stranger.call(generic.HEALTH_CHECK, health) == (grpc.StatusCode.OK, "")
 
