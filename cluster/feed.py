@@ -122,6 +122,11 @@ class SharedFeed:
             await self.changed()
         return self.state
 
+    def listen(self, listener: Callable[[Commit | None], None]) -> None:
+        """Name the one ``ClusterFeed.listener``."""
+        assert self._feed.listener is None
+        self._feed.listener = listener
+
     async def changed(self) -> ClusterState:
         """Return the state after the next message of the tail. Raises ``FeedLost``."""
         self._check()

@@ -105,6 +105,7 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     **dict.fromkeys(("Journal/Get", "Journal/Scan", "Journal/ScanInParts", "Journal/Tail"), _EVERYBODY),
     **dict.fromkeys(("Journal/Outcome", "Journal/LeaseInfo", "Journal/Status"), _EVERYBODY),
     **dict.fromkeys(("Admin/Status", "Admin/Chain"), _EVERYBODY),
+    "Admin/Activity": _EVERYBODY - {Role.AGENT},
     "Identity/Rotate": OPERATORS,
     "Vault/Seal": OPENERS,
     "Vault/Open": OPENERS | {Role.AGENT},

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from journal.pages import Page
     from journal.paxos.changes import MemberChange
     from journal.snapshots.serve import SnapshotPart
-    from journal.status import NodeMember, NodeStatus
+    from journal.status import Activity, NodeMember, NodeStatus
     from journal.versions import Record
 
 
@@ -234,6 +234,10 @@ class Connection(Protocol):
 
         Raises ``PermissionDenied``, ``InvalidRequest``, ``VaultClosed``, ``Unavailable``.
         """
+        ...
+
+    async def activity(self) -> Activity:
+        """Return this node's latencies and last conflicts."""
         ...
 
     async def chain(self, slot: Slot) -> bytes | None:

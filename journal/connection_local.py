@@ -20,7 +20,7 @@ from journal.node import Node
 from journal.offers import Verdict
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
-from journal.status import NodeMember, NodeStatus
+from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.witness import Pin
 
@@ -231,6 +231,10 @@ class LocalConnection:
         if self._vault is None:
             raise VaultClosed("this node has no keys to seal secrets")
         return self._vault
+
+    async def activity(self) -> Activity:
+        await trio.lowlevel.checkpoint()
+        return self._node().activity()
 
     async def chain(self, slot: Slot) -> bytes | None:
         await trio.lowlevel.checkpoint()

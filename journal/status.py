@@ -103,6 +103,32 @@ class Counters:
                     self.offers_rejected[rejected] += 1
 
 
+CONFLICTS_KEPT = 100
+
+
+class Conflict(NamedTuple):
+    """An offer that was rejected while the journal stood at ``revision``."""
+
+    revision: int
+    client: bytes
+    label: str
+    lost_to: int
+    """The revision that was in its way; 0: none was."""
+    winner: str
+    """The label of that revision."""
+    why: str
+
+
+class Activity(NamedTuple):
+    """A node's latencies since it started, and the last offers that it rejected as leader."""
+
+    bounds_s: Sequence[float]
+    commits: Sequence[int]
+    """How many took at most each of ``bounds_s``; then how many there were in all."""
+    syncs: Sequence[int]
+    conflicts: Sequence[Conflict]
+
+
 READY_LAG_SLOTS_MAX = 100
 """Under load every follower is a little behind, and is ready all the same."""
 

@@ -108,6 +108,13 @@ class ClusterState:
             self._tables.put(change.key, change.value, commit.revision)
         self.revision = commit.revision
 
+    def jump(self, items: Iterable[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
+        """Go to any revision, an earlier one too, given (key, value, modification revision) there of all keys
+        that were written in between."""
+        for key, value, modified in items:
+            self._tables.put(key, value, modified)
+        self.revision = revision
+
     def advance(self, revision: Revision) -> None:
         """Nothing of the cluster changed up to ``revision``."""
         self.revision = max(self.revision, revision)

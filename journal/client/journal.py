@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from journal.client.replica import Replica
     from journal.security.credentials import Credentials
     from journal.snapshots.serve import SnapshotPart
-    from journal.status import NodeMember, NodeStatus
+    from journal.status import Activity, NodeMember, NodeStatus
     from journal.versions import Record
 
 T = TypeVar("T")
@@ -477,9 +477,18 @@ class Journal:
 
         if endpoint is None:
             return await self._router.anywhere(call, timeout)
+        return await self._at_node(endpoint, call, timeout)
+
+    async def _at_node(
+        self, endpoint: str, call: Callable[[Connection], Awaitable[T]], timeout: float | None
+    ) -> T:
         with trio.move_on_after(float("inf") if timeout is None else timeout):
             return await call(await self._router.connection(endpoint))
         raise Unavailable(f"{endpoint} did not answer within {timeout:g} s")
+
+    async def activity(self, endpoint: str, *, timeout_s: Timeout = DEFAULT) -> Activity:
+        """Return the latencies of the node at ``endpoint``, and the last offers it rejected as leader."""
+        return await self._at_node(endpoint, lambda node: node.activity(), self._timeout(timeout_s))
 
     async def statuses(self, *, timeout_s: Timeout = DEFAULT) -> dict[str, NodeStatus | JournalError]:
         """Return what each endpoint that the client was given says of itself, or why it does not."""

@@ -48,6 +48,7 @@ from journal.offers import (
 )
 from journal.space import Folded, Space
 from journal.space.work import UNKNOWN, work_of
+from journal.status import CONFLICTS_KEPT, Conflict
 from journal.types import Revision, Slot
 
 Reply = Callable[[list[Verdict] | JournalError], None]
@@ -127,6 +128,14 @@ class Admission:
         """Packed bytes of whole batches in the queue: tells whether an entry would be well filled."""
         self.rejected_early: dict[str, int] = {}
         """How many offers the early check has answered with a rejection, by its reason."""
+        self._lost: deque[tuple[Revision, bytes, str, Rejected]] = deque(maxlen=CONFLICTS_KEPT)
+
+    def conflicts(self) -> list[Conflict]:
+        """Return the last rejections, the oldest first."""
+        return [
+            Conflict(at, client, label, 0 if why.reason in _UNWON else why.revision, why.label, str(why))
+            for at, client, label, why in self._lost
+        ]
 
     @property
     def waiting(self) -> bool:
@@ -328,7 +337,7 @@ class Admission:
 
     def _settle(self, submission: Submission, index: int, verdict: Verdict) -> None:
         assert submission.verdicts[index] is None, index
-        submission.verdicts[index] = self._labelled(verdict)
+        submission.verdicts[index] = self._receipt(submission.raw, index, verdict)
         submission.missing -= 1
         if submission.missing == 0:
             self._release(submission)
@@ -337,12 +346,19 @@ class Admission:
     def _settle_all(self, submission: Submission, verdicts: list[Verdict]) -> None:
         submission.missing = 0
         self._release(submission)
-        submission.reply([v if type(v) is int else self._labelled(v) for v in verdicts])
+        if Rejected in map(type, verdicts):
+            submission.reply([self._receipt(submission.raw, *each) for each in enumerate(verdicts)])
+        else:
+            submission.reply(list(verdicts))
 
-    def _labelled(self, verdict: Verdict) -> Verdict:
-        if not isinstance(verdict, Rejected) or not verdict.revision or verdict.reason in _UNWON:
+    def _receipt(self, raw: RawBatch, index: int, verdict: Verdict) -> Verdict:
+        """Return a verdict as it is answered. A rejection names who won, and is remembered."""
+        if not isinstance(verdict, Rejected):
             return verdict
-        return replace(verdict, label=self._label_of(Revision(verdict.revision)))
+        if verdict.revision and verdict.reason not in _UNWON:
+            verdict = replace(verdict, label=self._label_of(Revision(verdict.revision)))
+        self._lost.append((self._space.revision, raw.client, raw.offers[index][1], verdict))
+        return verdict
 
     def _release(self, submission: Submission) -> None:
         self.offers -= len(submission.raw.offers)

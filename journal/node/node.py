@@ -36,7 +36,7 @@ from journal.ports import Clock, Driver, Log, Transport
 from journal.security.life import Life
 from journal.security.policy import Caller
 from journal.snapshots.serve import SnapshotPart
-from journal.status import Alarm, Counters, LinkStatus, not_ready
+from journal.status import Activity, Alarm, Counters, LinkStatus, not_ready
 from journal.status import NodeMember as NodeMember
 from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
@@ -373,6 +373,15 @@ class Node(Turns):
     def rejected_early(self) -> Mapping[str, int]:
         """Offers that the early check answered, by reason."""
         return self._admission.rejected_early
+
+    def activity(self) -> Activity:
+        commits, syncs = self.counters.commit_s, self.counters.sync_s
+        return Activity(
+            commits.bounds,
+            [count for _, count in commits.cumulative()],
+            [count for _, count in syncs.cumulative()],
+            self._admission.conflicts(),
+        )
 
 
 def _first(group: BaseExceptionGroup[StorageError]) -> StorageError:

@@ -85,6 +85,7 @@ TRANSFER_LEADERSHIP = Method(
 COMPACT = Method(ADMIN, "Compact", admin_pb2.CompactRequest, admin_pb2.CompactReply)
 CHANGE_MEMBERS = Method(ADMIN, "ChangeMembers", admin_pb2.ChangeMembersRequest, admin_pb2.ChangeMembersReply)
 CHAIN = Method(ADMIN, "Chain", admin_pb2.ChainRequest, admin_pb2.ChainReply)
+ACTIVITY = Method(ADMIN, "Activity", admin_pb2.ActivityRequest, admin_pb2.ActivityReply)
 READ_SNAPSHOT = Method(ADMIN, "ReadSnapshot", admin_pb2.ReadSnapshotRequest, admin_pb2.ReadSnapshotReply)
 
 SEAL = Method(VAULT, "Seal", vault_pb2.SealRequest, vault_pb2.SealReply)
@@ -115,6 +116,7 @@ ALL = (
     COMPACT,
     CHANGE_MEMBERS,
     CHAIN,
+    ACTIVITY,
     READ_SNAPSHOT,
     SEAL,
     OPEN,

@@ -125,7 +125,7 @@ def rollback(target: Target, name: str, definition: str | None, wait: bool, clus
 
     async def params(console: Console, view: ServiceView) -> dict[str, Any]:
         from cluster.ops import find_definition
-        from synod.admin.rollback import NothingEarlier, last_completed
+        from cluster.rollback import NothingEarlier, last_completed
 
         if definition is not None:
             return {"taskDefinition": find_definition(console.state, definition).name}

@@ -53,7 +53,7 @@ from journal.offers import (
 from journal.pages import Page
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
-from journal.status import NodeMember, NodeStatus
+from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 from journal.versions import Record
 
@@ -534,6 +534,10 @@ class FakeConnection:
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
         raise VaultClosed("a fake node has no keys")
+
+    async def activity(self) -> Activity:
+        await self._travel()
+        return Activity((), (0,), (0,), ())
 
     async def chain(self, slot: Slot) -> bytes | None:
         await self._travel()

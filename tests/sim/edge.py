@@ -20,7 +20,7 @@ from journal.node import Node
 from journal.offers import Verdict
 from journal.paxos.changes import MemberChange
 from journal.snapshots.serve import SnapshotPart
-from journal.status import NodeMember, NodeStatus
+from journal.status import Activity, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 
 if TYPE_CHECKING:
@@ -260,6 +260,9 @@ class SimConnection:
 
     async def open_sealed(self, name: bytes, sealed: bytes, reason: bytes) -> bytes:
         return await self._ask(lambda: self._local.open_sealed(name, sealed, reason))
+
+    async def activity(self) -> Activity:
+        return await self._ask(self._local.activity)
 
     async def chain(self, slot: Slot) -> bytes | None:
         return await self._ask(lambda: self._local.chain(slot))

@@ -25,7 +25,7 @@ from journal.rpc.errors import unpack_error
 from journal.rpc.methods import Method
 from journal.rpc.pb import admin_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
-from journal.status import NodeMember, NodeStatus
+from journal.status import Activity, Conflict, NodeMember, NodeStatus
 from journal.types import NodeId, Revision, Slot
 
 if TYPE_CHECKING:
@@ -186,6 +186,11 @@ class Requests(ABC):
             request.remove = change.node
         reply: admin_pb2.ChangeMembersReply = await self._call(methods.CHANGE_MEMBERS, request)
         return members_of(reply.members)
+
+    async def activity(self) -> Activity:
+        reply: admin_pb2.ActivityReply = await self._call(methods.ACTIVITY, admin_pb2.ActivityRequest())
+        lost = [Conflict(c.revision, c.client, c.label, c.lost_to, c.winner, c.why) for c in reply.conflicts]
+        return Activity(list(reply.bounds_s), list(reply.commits), list(reply.syncs), lost)
 
     async def chain(self, slot: Slot) -> bytes | None:
         reply: admin_pb2.ChainReply = await self._call(methods.CHAIN, admin_pb2.ChainRequest(slot=slot))

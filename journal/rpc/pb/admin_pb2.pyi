@@ -102,3 +102,35 @@ class ReadSnapshotReply(_message.Message):
     records: bytes
     end: bytes
     def __init__(self, header: _Optional[bytes] = ..., records: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+
+class ActivityRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ActivityReply(_message.Message):
+    __slots__ = ("bounds_s", "commits", "syncs", "conflicts")
+    BOUNDS_S_FIELD_NUMBER: _ClassVar[int]
+    COMMITS_FIELD_NUMBER: _ClassVar[int]
+    SYNCS_FIELD_NUMBER: _ClassVar[int]
+    CONFLICTS_FIELD_NUMBER: _ClassVar[int]
+    bounds_s: _containers.RepeatedScalarFieldContainer[float]
+    commits: _containers.RepeatedScalarFieldContainer[int]
+    syncs: _containers.RepeatedScalarFieldContainer[int]
+    conflicts: _containers.RepeatedCompositeFieldContainer[Conflict]
+    def __init__(self, bounds_s: _Optional[_Iterable[float]] = ..., commits: _Optional[_Iterable[int]] = ..., syncs: _Optional[_Iterable[int]] = ..., conflicts: _Optional[_Iterable[_Union[Conflict, _Mapping]]] = ...) -> None: ...
+
+class Conflict(_message.Message):
+    __slots__ = ("revision", "client", "label", "lost_to", "winner", "why")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_FIELD_NUMBER: _ClassVar[int]
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    LOST_TO_FIELD_NUMBER: _ClassVar[int]
+    WINNER_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    client: bytes
+    label: str
+    lost_to: int
+    winner: str
+    why: str
+    def __init__(self, revision: _Optional[int] = ..., client: _Optional[bytes] = ..., label: _Optional[str] = ..., lost_to: _Optional[int] = ..., winner: _Optional[str] = ..., why: _Optional[str] = ...) -> None: ...

@@ -223,6 +223,7 @@ def _unary_handlers(service: Service, vault: VaultService) -> dict[Method, Handl
         methods.COMPACT: service.compact,
         methods.CHANGE_MEMBERS: service.change_members,
         methods.CHAIN: service.chain,
+        methods.ACTIVITY: service.activity,
         methods.READ_SNAPSHOT: service.read_snapshot,
         methods.SEAL: vault.seal,
         methods.OPEN: vault.open,

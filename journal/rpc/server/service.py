@@ -318,6 +318,11 @@ class Service:
             members=[pb.MemberStatus(**member._asdict()) for member in members]
         )
 
+    async def activity(self, _request: admin_pb2.ActivityRequest, _caller: Caller) -> admin_pb2.ActivityReply:
+        bounds_s, commits, syncs, conflicts = self._node.activity()
+        lost = [admin_pb2.Conflict(**conflict._asdict()) for conflict in conflicts]
+        return admin_pb2.ActivityReply(bounds_s=bounds_s, commits=commits, syncs=syncs, conflicts=lost)
+
     async def chain(self, request: admin_pb2.ChainRequest, _caller: Caller) -> admin_pb2.ChainReply:
         space = self._node.space
         slot = Slot(request.slot or space.applied)
