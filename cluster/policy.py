@@ -85,6 +85,8 @@ class Roles:
         if who is None or WRITES[who.role] is EVERYTHING:
             return ""
         rights = _rights(who, clusters_of(who, read))
+        if rights.readable is None and _are_simply_allowed(offers, rights.has):
+            return ""
         for offer in offers:
             why = self._may_stand_on(caller, rights, offer) or self._may_do(caller, rights, offer, read)
             if why:
@@ -121,6 +123,16 @@ class Roles:
         return ""
 
 
+def _are_simply_allowed(offers: Sequence[Any], has: Mapping[int, Callable[[bytes], object]]) -> bool:
+    """Whether all mutations are of single keys that may be written so, and none names a lease."""
+    for offer in offers:
+        for mutation in offer[6]:
+            kind = mutation[0]
+            if kind not in has or not has[kind](mutation[1]) or (kind == PUT and mutation[3]):
+                return False
+    return True
+
+
 def clusters_of(who: Identity, read: Read) -> tuple[str, ...] | None:
     """Return the clusters that an identity is bound to, None where it is not."""
     value = read(BINDINGS + who.short.encode())
@@ -141,6 +153,7 @@ class _Rights:
             for kind, how in _HOW.items()
         }
         """What it may write by each kind of mutation, whatever is there."""
+        self.has = {kind: of.has for kind, of in self.writable.items()}
         self._rules = [(Keys([each.keys], name, clusters), each.how, each.only) for each in writes]
 
     def may(self, mutation: Any, expect: Iterable[tuple[bytes, int]], read: Read) -> bool:

@@ -168,12 +168,13 @@ class Finding:
 
 
 class Demo:
-    def __init__(self, folder: Path, console: Console) -> None:
+    def __init__(self, folder: Path, console: Console, tls: str) -> None:
         self.folder = folder
         self.console = console
         self.cluster = LocalCluster.create(
             folder / "cluster",
             nodes=NODES,
+            tls=tls,
             agent_args=("--lease-ttl", "3"),  # so that a loss is noticed soon
             scheduler_args=("--grace", "3", "--healthy-after", f"{HEALTHY_AFTER_S:g}"),
         )
@@ -431,6 +432,9 @@ def final_commits(history: History) -> dict[int, list[Commit]]:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="make demo", description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("--dir", type=Path, help="keep everything in this new folder")
+    parser.add_argument(
+        "--tls", choices=["off", "require"], default="require", help="require: with identities and roles"
+    )
     roles = parser.add_subparsers(dest="role", metavar="")
     scheduler = roles.add_parser("schedule")  # what the demo starts itself with
     for name in ("--endpoints", "--cluster", "--name", "--file"):
@@ -450,10 +454,11 @@ def run_demo(options: argparse.Namespace) -> int:
     folder = options.dir or Path(tempfile.mkdtemp(prefix="synod-demo-"))
     folder.mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
-    demo = Demo(folder, console)
+    demo = Demo(folder, console, options.tls)
     failure = ""
     try:
-        trio.run(demo.run)
+        with demo.cluster.as_operator():
+            trio.run(demo.run)
     except (Exception, KeyboardInterrupt) as error:
         failure = _why(error)
     finally:

@@ -20,8 +20,9 @@ from rich.table import Table
 
 from cluster.state import ClusterState
 from journal.client import connect
-from synod.chaos.control import Broken, check_web, client, shown
+from synod.chaos.control import Broken, check_web, shown
 from synod.local import LocalCluster
+from synod.local.aws import client
 from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
 
@@ -70,7 +71,8 @@ class ServicePart:
             " that takes 40 s (`synod scheduler --healthy-after`)"
         )
         self.cluster.start_schedulers(SCHEDULERS)
-        self.ecs = client(f"http://{self.cluster.start_api(free_ports(1)[0])}")
+        self.cluster.start_api(free_ports(1)[0])
+        self.ecs = client(self.cluster)
         deadline = time.monotonic() + STABLE_S
         while True:
             try:

@@ -48,6 +48,9 @@ def parser() -> argparse.ArgumentParser:
         "--out", type=Path, default=Path("bench-out"), help="where results.json and curves.svg go"
     )
     found.add_argument("--moto", type=Path, help="where moto_server is (row api), if not on the PATH")
+    found.add_argument(
+        "--tls", choices=["off", "require"], default="off", help="require: with identities and roles"
+    )
     found.add_argument("--no-etcd", action="store_true", help="measure ours alone")
     found.add_argument(
         "--full", action="store_true", help="at full size, and what takes long: minutes, where it is seconds"
@@ -94,7 +97,7 @@ async def measure(bench: Bench, options: argparse.Namespace) -> tuple[dict[str, 
         machine = await machine_limits(bench.folder, bench.seconds)
     results: list[Result] = []
     calm_the_collector()  # as schedulers and the API do
-    for name, row in chosen(options.rows):
+    for name, row in chosen(options.rows, options.tls):
         began = time.monotonic()
         with bench.console.status(f"{name}: {bench.rounds} rounds of {bench.seconds:g} s on each side"):
             gc.collect()
@@ -107,7 +110,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     console = Console(stderr=options.json, width=None if sys.stdout.isatty() else 140)
     try:
-        chosen(options.rows)
+        chosen(options.rows, options.tls)
     except ValueError as error:
         console.print(f"bench: {error}")
         return 2
@@ -118,7 +121,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if without:
         console.print(f"etcd is not measured: {etcd.missing() or '--no-etcd'}. Ours alone has no ratios.")
     folder = Path(tempfile.mkdtemp(prefix="synod-bench-", dir=options.dir))
-    cluster = LocalCluster.create(folder / "synod", nodes=3)
+    cluster = LocalCluster.create(folder / "synod", nodes=3, tls=options.tls)
     peer = None if without else Etcd(folder / "etcd")
     try:
         with console.status("three nodes of each start"):
@@ -138,7 +141,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             full=options.full,
             moto=options.moto,
         )
-        machine, results, picture = run(measure, bench, options)
+        with cluster.as_operator():
+            machine, results, picture = run(measure, bench, options)
         check_nodes(cluster)
     except (h2load.LoadFailed, RuntimeError) as error:
         console.print(f"bench: {error}")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import trio
@@ -14,7 +16,7 @@ from journal.connection import LINEARIZABLE
 from journal.rpc.client.connector import new_connector
 from scripts.bench import etcd, h2load
 from scripts.bench.etcd import Etcd
-from scripts.bench.loads import Client, Level, Wire, leader_connection, measure
+from scripts.bench.loads import KEYS, Client, Level, Wire, leader_connection, measure
 from synod.local import LocalCluster
 
 BULK_MESSAGE_OFFERS = 100
@@ -37,6 +39,19 @@ class Bench:
     """Measure what takes long as well, or at full size."""
     moto: Path | None = None
     """moto's server, where it is not on the PATH."""
+    keys: bytes = KEYS
+
+    @asynccontextmanager
+    async def another(self, name: str, tls: str, node_args: Sequence[str] = ()) -> AsyncIterator[Bench]:
+        """Start a further cluster, and give a ``Bench`` of it."""
+        cluster = LocalCluster.create(self.folder / name, nodes=3, node_args=node_args, tls=tls)
+        try:
+            await trio.to_thread.run_sync(cluster.start)
+            await trio.to_thread.run_sync(cluster.wait_ready)
+            yield replace(self, cluster=cluster)
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(cluster.stop)
 
     async def leader_endpoint(self) -> str:
         return self.cluster.endpoint(await self._leader())
@@ -71,7 +86,7 @@ class Bench:
         level = Level("client", inflight, 1)
         leader = await trio.to_thread.run_sync(self.cluster.leader)
         async with connect(self.cluster.endpoints, cluster=self.cluster.cluster_id) as journal:
-            client = Client(journal, inflight, 1, self.value, await journal.revision())
+            client = Client(journal, inflight, 1, self.value, await journal.revision(), self.keys)
             await measure(level, inflight, client.round, self.seconds, self.processes(leader))
         return level
 
@@ -83,7 +98,7 @@ class Bench:
         try:
             base = (await connection.get([], at=None, consistency=LINEARIZABLE)).revision
             workers = inflight // a_message
-            wire = Wire(connection, workers, a_message, self.value, base)
+            wire = Wire(connection, workers, a_message, self.value, base, self.keys)
             await measure(level, workers, wire.round, self.seconds, self.processes(leader))
         finally:
             await connection.aclose()

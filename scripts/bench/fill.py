@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -17,7 +16,7 @@ from journal.connection import LINEARIZABLE, Connection
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.client.connector import new_connector
 from scripts.bench import etcd
-from scripts.bench.loads import leader_connection
+from scripts.bench.loads import leader_connection, new_client
 
 if TYPE_CHECKING:
     from scripts.bench.bench import Bench
@@ -57,7 +56,7 @@ class Puts:
         self._value = value
         self._base = base
         self._sequence = [0] * WORKERS
-        self._client = [os.urandom(8) for _ in range(WORKERS)]
+        self._client = [new_client() for _ in range(WORKERS)]
 
     async def round(self, worker: int) -> tuple[int, int]:
         first = self._sequence[worker]

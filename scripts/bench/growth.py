@@ -13,7 +13,6 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -22,7 +21,6 @@ from scripts.bench import fill
 from scripts.bench.loads import Level, measure
 from scripts.bench.nodes import check_nodes, settled
 from scripts.bench.results import Result
-from synod.local import LocalCluster
 
 if TYPE_CHECKING:
     from scripts.bench.bench import Bench
@@ -106,11 +104,6 @@ async def _bulk(bench: Bench, keys: int) -> Level:
 async def _cluster(bench: Bench, name: str) -> AsyncIterator[Bench]:
     """Start a cluster of its own that compacts; give a ``Bench`` of it."""
     arguments = ("--retain-revisions", str(RETAIN_REVISIONS))
-    cluster = LocalCluster.create(bench.folder / name, nodes=3, node_args=arguments)
-    try:
-        await trio.to_thread.run_sync(cluster.start)
-        await trio.to_thread.run_sync(cluster.wait_ready)
-        yield replace(bench, cluster=cluster)
-    finally:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(cluster.stop)
+    async with bench.another(name, bench.cluster.tls, arguments) as found:
+        with found.cluster.as_operator():
+            yield found

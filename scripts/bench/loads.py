@@ -13,6 +13,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from random import Random
 
 import psutil
 import trio
@@ -21,8 +22,17 @@ from journal.client import Journal
 from journal.connection import Connection, Connector
 from journal.errors import JournalError, NotLeader
 from journal.offers import Offer, Put, pack_batch, pack_offer
+from journal.security.access import find_access
 
 WARM_UP_S = 0.5
+KEYS = b"bench/%d/%d"
+"""By the numbers of a worker, and of an offer in its message."""
+
+
+def new_client() -> bytes:
+    """Return a client id; of the identity that the environment names, if it names one."""
+    access = find_access()
+    return os.urandom(8) if access is None else access.credentials.identity.new_client(Random())
 
 
 @dataclass(slots=True)
@@ -96,14 +106,22 @@ async def measure(level: Level, workers: int, work: Work, seconds: float, proces
 class Wire:
     """Workers that send packed batches over one connection. Each has keys and an identity of its own."""
 
-    def __init__(self, connection: Connection, workers: int, a_message: int, value: bytes, base: int) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        workers: int,
+        a_message: int,
+        value: bytes,
+        base: int,
+        keys: bytes = KEYS,
+    ) -> None:
         self._connection = connection
         self._value = value
         self._base = base
         self._sequence = [0] * workers
         self._at = [base] * workers
-        self._client = [os.urandom(8) for _ in range(workers)]
-        self._keys = [[b"bench/%d/%d" % (w, i) for i in range(a_message)] for w in range(workers)]
+        self._client = [new_client() for _ in range(workers)]
+        self._keys = [[keys % (w, i) for i in range(a_message)] for w in range(workers)]
 
     async def round(self, worker: int) -> tuple[int, int]:
         first, at = self._sequence[worker], self._at[worker]
@@ -121,11 +139,13 @@ class Wire:
 class Client:
     """Workers that use the client library, as a program would."""
 
-    def __init__(self, journal: Journal, workers: int, together: int, value: bytes, base: int) -> None:
+    def __init__(
+        self, journal: Journal, workers: int, together: int, value: bytes, base: int, keys: bytes = KEYS
+    ) -> None:
         self._journal = journal
         self._value = value
         self._at = [base] * workers
-        self._keys = [[b"bench/%d/%d" % (w, i) for i in range(together)] for w in range(workers)]
+        self._keys = [[keys % (w, i) for i in range(together)] for w in range(workers)]
 
     async def round(self, worker: int) -> tuple[int, int]:
         at = self._at[worker]

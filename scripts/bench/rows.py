@@ -19,6 +19,7 @@ from scripts.bench.machine import UNARY, echo_server
 from scripts.bench.placement import placement
 from scripts.bench.restart import restart
 from scripts.bench.results import Result, percentiles
+from scripts.bench.secure import secure
 from scripts.bench.tails import tail
 
 ETCD_CONCURRENCIES = (64, 256, 512, 1_024)
@@ -160,6 +161,8 @@ async def read(bench: Bench) -> list[Result]:
                 (unary_get, await bench.direct_endpoint()),
                 (by_grpc, await bench.leader_endpoint()),
             ):
+                if bench.cluster.tls != "off":  # h2load shows no certificate
+                    break
                 message = request.SerializeToString()
                 by_h2load = await h2load.run(
                     endpoint, GET.path, message, inflight=inflight, seconds=bench.seconds
@@ -180,7 +183,7 @@ async def read(bench: Bench) -> list[Result]:
                 for key in keys:
                     replica.get(key)
                 memory.ours.append(len(keys) / (trio.current_time() - began))
-    return [linearizable, unary_get, by_grpc, local, scan, memory]
+    return [result for result in (linearizable, unary_get, by_grpc, local, scan, memory) if result.ours]
 
 
 async def _fill(journal: Journal, prefix: bytes, count: int) -> None:
@@ -210,6 +213,7 @@ ROWS: dict[str, Row] = {
     "bulk": bulk,
     "concurrent": concurrent,
     "lone": lone,
+    "secure": secure,
     "unary": unary,
     "read": read,
     "failover": failing_over,
@@ -219,11 +223,18 @@ ROWS: dict[str, Row] = {
     "placement": placement,
     "api": api,
 }
+PLAIN_ONLY = ("unary", "tail", "api")
+"""Rows whose load generators show no certificate."""
 
 
-def chosen(names: Sequence[str]) -> list[tuple[str, Row]]:
+def chosen(names: Sequence[str], tls: str = "off") -> list[tuple[str, Row]]:
     """Return the rows of these names (none: all). Raises ``ValueError``."""
     unknown = [name for name in names if name not in ROWS]
     if unknown:
         raise ValueError(f"no row {', '.join(unknown)}; there are {', '.join(ROWS)}")
-    return [(name, row) for name, row in ROWS.items() if not names or name in names]
+    possible = [name for name in ROWS if tls == "off" or name not in PLAIN_ONLY]
+    if plain := [name for name in names if name not in possible]:
+        raise ValueError(
+            f"{', '.join(plain)}: only with --tls off, as the load generator shows no certificate"
+        )
+    return [(name, ROWS[name]) for name in possible if not names or name in names]

@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from synod.local import LocalCluster
+from synod.local.aws import client
 from synod.local.cluster import LocalClusterError
 from synod.local.state import free_ports
 
@@ -85,7 +86,9 @@ class Report:
 class ControlChaos:
     """One run. ``tell`` is told what happens."""
 
-    def __init__(self, folder: Path, seed: int, tell: Callable[[str], None] = lambda _text: None) -> None:
+    def __init__(
+        self, folder: Path, seed: int, tell: Callable[[str], None] = lambda _text: None, tls: str = "require"
+    ) -> None:
         self.folder = folder
         self.rng = random.Random(seed)
         self.tell = tell
@@ -94,6 +97,7 @@ class ControlChaos:
         self.cluster = LocalCluster.create(
             folder / "cluster",
             nodes=NODES,
+            tls=tls,
             schedulers=SCHEDULERS,
             scheduler_args=("--healthy-after", f"{HEALTHY_AFTER_S:g}"),
             node_args=("--election-timeout-ms", "400", "--heartbeat-interval-ms", "80"),
@@ -113,8 +117,8 @@ class ControlChaos:
             cluster.start_agent(agent, cpu=1024, memory=1024, attributes=zone)
         cluster.wait_agents(READY_S)
         cluster.start_schedulers()
-        self.endpoint = f"http://{cluster.start_api(free_ports(1)[0])}"
-        self.ecs = client(self.endpoint)
+        cluster.start_api(free_ports(1)[0])
+        self.ecs = client(cluster)
         self._until_answered(lambda: self.ecs.list_clusters(), READY_S)
         for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
             self.create(service, tasks)
@@ -283,7 +287,7 @@ class ControlChaos:
 
         async def collect() -> list[Commit]:
             commits: list[Commit] = []
-            async with connect(self.cluster.endpoints, cluster=self.cluster.cluster_id) as journal:
+            async with connect(self.cluster.endpoints, **self.cluster.terms) as journal:
                 end = await journal.revision()
                 async with journal.tail(0) as tail:
                     async for message in tail:
@@ -406,27 +410,15 @@ def shown(service: dict[str, Any]) -> str:
     return f"{service['serviceName']} wants {service['desiredCount']}: {deployments}; {event}"
 
 
-def client(endpoint: str) -> Any:
-    """Return a boto3 client that anybody could have."""
-    import boto3
-    from botocore.config import Config
-
-    return boto3.client(
-        "ecs",
-        endpoint_url=endpoint,
-        region_name="us-east-1",
-        aws_access_key_id="none",
-        aws_secret_access_key="none",
-        config=Config(connect_timeout=2, read_timeout=20, retries={"max_attempts": 2, "mode": "standard"}),
-    )
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m synod.chaos.control", description=(__doc__ or "").partition("\n\n")[0]
     )
     parser.add_argument("--minutes", type=float, default=3.0)
     parser.add_argument("--seed", type=int, default=None)
+    parser.add_argument(
+        "--tls", choices=["off", "require"], default="require", help="require: with identities and roles"
+    )
     options = parser.parse_args(arguments)
     seed = random.SystemRandom().randrange(10**6) if options.seed is None else options.seed
     folder = Path(tempfile.mkdtemp(prefix="synod-control-"))
@@ -435,14 +427,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     def tell(text: str) -> None:
         print(f"{time.monotonic() - began:7.1f}  {text}", flush=True)
 
-    chaos = ControlChaos(folder, seed, tell)
+    chaos = ControlChaos(folder, seed, tell, options.tls)
     try:
         chaos.start()
         tell("everything runs; the harm begins")
         chaos.run(options.minutes * 60)
         report = chaos.judge()
     except Broken as broken:
-        print(f"BROKEN: {broken}\nagain: --seed {seed}; logs: {folder}")
+        print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
     finally:
         chaos.stop()

@@ -57,13 +57,15 @@ class Options:
     folder: Path
     kinds: tuple[str, ...]
     fuse: str = "auto"
+    tls: str = "off"
 
     def command(self) -> str:
         """Return what to type to run this again."""
         words = f"make chaos MINUTES={self.seconds / 60:g} SEED={self.seed} NODES={self.nodes}"
+        more = [] if self.tls == "off" else [f"--tls {self.tls}"]
         if set(self.kinds) != set(faults.kinds()):
-            words += " " + shlex.quote(f"ARGS=--kinds {','.join(self.kinds)}")
-        return words
+            more.append(f"--kinds {','.join(self.kinds)}")
+        return f"{words} {shlex.quote('ARGS=' + ' '.join(more))}" if more else words
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -126,6 +128,9 @@ def _parse(arguments: list[str]) -> Options:
         default="auto",
         help="whether nodes have disks in userspace that lose power and fail; auto: where there is FUSE",
     )
+    parser.add_argument(
+        "--tls", choices=["off", "require"], default="off", help="require: with identities and roles"
+    )
     o = parser.parse_args(arguments)
     try:
         seed = int(o.seed) if o.seed else random.SystemRandom().randrange(10**6)
@@ -140,7 +145,7 @@ def _parse(arguments: list[str]) -> Options:
         parser.error("--minutes: between 0.1 and 600")
     name = time.strftime(f"synod-chaos-%Y%m%d-%H%M%S-seed-{seed}")
     folder = Path(o.dir) if o.dir else Path("/tmp") / name
-    return Options(o.minutes * 60, seed, o.nodes, folder.absolute(), kinds, o.fuse)
+    return Options(o.minutes * 60, seed, o.nodes, folder.absolute(), kinds, o.fuse, o.tls)
 
 
 def _run_inside(options: Options) -> int:
@@ -155,6 +160,7 @@ def _run_inside(options: Options) -> int:
         nodes=options.nodes,
         endpoints=[endpoint(node) for node in nodes],
         rejoin="voter",
+        tls=options.tls,
     )
     cluster.in_network = True
     for node in nodes:
@@ -174,7 +180,8 @@ def _run_inside(options: Options) -> int:
     }
     arena = Arena(options.folder, cluster, network=network, disks=disks, fuse=fuse, say=_say)
     try:
-        facts = trio.run(_run, arena, options)
+        with cluster.as_operator():
+            facts = trio.run(_run, arena, options)
         print("chaos: judging")
         sys.stdout.flush()
         verdict = judge(arena.files(), arena.problems)

@@ -336,9 +336,9 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
             f"Programs need an identity:  export SYNOD_IDENTITY={shlex.quote(str(cluster.identity()))}"
         )
     if cluster.api_endpoint and cluster.tls == "require":
-        click.echo(f"The ECS API takes the keys of its users:  synod user create NAME{where}")
+        click.echo(f"The ECS API takes the keys of its users:  synod user create me --admin{where}")
         click.echo(f"  export AWS_ENDPOINT_URL=https://{cluster.api_endpoint} AWS_DEFAULT_REGION=us-east-1")
-        click.echo(f"  export AWS_CA_BUNDLE={shlex.quote(str(cluster.trusted))} AWS_PROFILE=NAME")
+        click.echo(f"  export AWS_CA_BUNDLE={shlex.quote(str(cluster.trusted))}")
     elif cluster.api_endpoint:
         click.echo("The ECS API, with aws-cli or boto3 (any keys and region will do):")
         click.echo(f"  export AWS_ENDPOINT_URL=http://{cluster.api_endpoint} AWS_DEFAULT_REGION=us-east-1")
@@ -355,7 +355,8 @@ def _harm(cluster: LocalCluster, seed: int | None) -> None:
 
     seed = random.SystemRandom().randrange(10**6) if seed is None else seed
     try:
-        harm(cluster, seed, tell=click.echo, is_tty=sys.stdout.isatty())
+        with cluster.as_operator():
+            harm(cluster, seed, tell=click.echo, is_tty=sys.stdout.isatty())
     except Violated as violated:
         raise CommandFailed(str(violated), hint=f"Again: synod up --chaos --seed {seed}") from None
 

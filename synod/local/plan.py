@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from journal.endpoints import host_of
-from journal.security.access import Access, Terms, find_access, terms
+from journal.security.access import IDENTITY_VARIABLE, TLS_VARIABLE, Access, Terms, find_access, terms
 from synod.local.kinds import KINDS
 from synod.local.running import identity_folder
 from synod.local.state import (
@@ -209,6 +210,25 @@ class ClusterPlan:
     def terms(self) -> Terms:
         """The same for ``connect(cluster.endpoints, **cluster.terms)``."""
         return terms(self.access)
+
+    @contextlib.contextmanager
+    def as_operator(self, name: str = "operator") -> Iterator[None]:
+        """Have this process, and those that it starts, connect as its operator unless they say otherwise.
+
+        ``name``: of another identity of the cluster, in its place.
+        """
+        wanted = {
+            IDENTITY_VARIABLE: "" if self.tls == "off" else str(self.identity(name)),
+            TLS_VARIABLE: self.tls,
+        }
+        before = {name: os.environ[name] for name in wanted if name in os.environ}
+        os.environ.update(wanted)
+        try:
+            yield
+        finally:
+            for name in wanted:
+                del os.environ[name]
+            os.environ.update(before)
 
     # -- changing the plan ------------------------------------------------------------
 
