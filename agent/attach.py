@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import signal
 import subprocess
+import uuid
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import trio
 
 from agent.places import Place
+from agent.port import AUDIT
 from agent.process.runtime import beside_command
 from agent.sessions.command import CannotRun
 from agent.sessions.console import sit_at, wanted_here
+from journal.security.audit import Audit
+from journal.security.identity import Identity
+from journal.security.policy import Caller
 
 if TYPE_CHECKING:
     from cluster.state import InstanceView
@@ -37,11 +44,26 @@ async def run_at(
     return await sit_at(at_agent(credentials, instance.record.logs, instance.id), wanted)
 
 
-async def run_in(place: Place, container: str, command: Sequence[str], use_tty: bool) -> int:
+async def run_in(
+    place: Place, who: Identity | None, container: str, command: Sequence[str], use_tty: bool
+) -> int:
     """Run a command in a task's container, or beside its process; return its exit code.
 
-    Raises ``CannotRun``.
+    The agent is not asked, so its audit log is written from here. Raises ``CannotRun``.
     """
+    audit, caller = Audit(place.folder / AUDIT), Caller(who, f"uid {os.getuid()}")
+    about = {"session": uuid.uuid4().hex, "task": place.task, "container": container}
+    audit.write("exec.begun", caller, **about, command=shlex.join(command), terminal=use_tty)
+    how = "it failed"
+    try:
+        code = await _run_in(place, container, command, use_tty)
+        how = f"exit code {code}"
+        return code
+    finally:
+        audit.write("exec.ended", caller, **about, how=how)
+
+
+async def _run_in(place: Place, container: str, command: Sequence[str], use_tty: bool) -> int:
     if not place.is_docker:
         return await _beside_process(place, container, command)
     from agent.docker.api import DockerApi

@@ -6,7 +6,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -44,12 +44,15 @@ class Giver:
         self._journal = journal
         self._cluster, self._instance = cluster, instance
         self._file_systems = file_systems
+        self.of_role: Callable[[LocalTask], Awaitable[Mapping[str, str]]] | None = None
+        """Returns the variables of a task that has a role. Raises ``JournalError``."""
 
     async def given(self, local: LocalTask) -> Given:
         """Return all that the containers of a task are given, or why they cannot have it. Raises
         ``JournalError`` where that is not known at present."""
         try:
-            return Given({**await self._secrets(local), **await self._files(local)})
+            variables = await self.of_role(local) if self.of_role and local.role else {}
+            return Given({**await self._secrets(local), **await self._files(local)}, variables=variables)
         except SecretMissing as missing:
             return Given(problem=str(missing))
         except (PermissionDenied, VaultClosed) as error:
@@ -107,7 +110,7 @@ def variables_of(local: LocalTask, name: str) -> dict[str, str]:
     """Return the variables of a container: those of its environment files, of which the first wins, over them
     those of its definition, and over all its secrets."""
     container, texts = local.container(name), local.given.texts
-    found: dict[str, str] = {}
+    found = dict(local.given.variables)
     for file in reversed(container.environment_files):
         found.update(_lines(file, texts))
     found.update((variable.name, variable.value) for variable in container.environment)

@@ -103,7 +103,7 @@ class Agent:
         """Called whenever all is done that can be done for now."""
         self.leaving: Callable[[LocalTask], Awaitable[None]] = _nothing_left
         """Called before a task is removed from this machine. Where it raises ``OSError`` the task stays."""
-        self._giver = Giver(journal, self.cluster, self.instance, file_systems or {})
+        self.giver = Giver(journal, self.cluster, self.instance, file_systems or {})
         self._journal = journal
         self._folder = folder
         self._wall = wall
@@ -466,7 +466,7 @@ class Agent:
     async def _give(self, local: LocalTask) -> None:
         """Get what a task is to be given. It stays in memory for as long as the task is here."""
         try:
-            given = await self._giver.given(local)
+            given = await self.giver.given(local)
         except JournalError as error:
             delayed(self._log, self._journal, "secrets.delayed", error, task=local.id)
             await self._pause()

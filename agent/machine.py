@@ -46,6 +46,8 @@ class Machine:
         self.containers: dict[tuple[str, str], ContainerState] = {}
         self.signalled: dict[tuple[str, str], Signalled] = {}
         self.runtime = runtime
+        self.beside: Callable[[str, ContainerState], Awaitable[None]] | None = None
+        """Runs for each container of a task, by the task's id, and is cancelled when that container ends."""
         self._under_way = under_way
         self._wake = wake
         self._look_at = look_at
@@ -139,13 +141,19 @@ class Machine:
 
     async def _watch(self, task: str, container: str) -> None:
         known = self.containers[task, container]
-        while known.phase is Phase.RUNNING:
-            state = await self.runtime.changed(task, container, known)
-            self.containers[task, container] = state
-            self._wake()
-            if state.phase is Phase.RUNNING and state.health is not known.health:
-                self._log.info("container.health", task=task, container=container, health=str(state.health))
-            known = state
+        async with trio.open_nursery() as nursery:
+            if self.beside is not None:
+                nursery.start_soon(self.beside, task, known)
+            while known.phase is Phase.RUNNING:
+                state = await self.runtime.changed(task, container, known)
+                self.containers[task, container] = state
+                self._wake()
+                if state.phase is Phase.RUNNING and state.health is not known.health:
+                    self._log.info(
+                        "container.health", task=task, container=container, health=str(state.health)
+                    )
+                known = state
+            nursery.cancel_scope.cancel()
         self._notice_start((task, container))
         self._log.info(
             "container.stopped",

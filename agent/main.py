@@ -48,6 +48,7 @@ from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers
 from agent.size import CPU_UNITS_A_CORE, Size, measure
 from agent.succession import succeed
+from agent.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
 from agent.task_metadata import (
     OWN_PORT_FILE,
     at_engine,
@@ -278,6 +279,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
             log=log,
             lease_ttl_s=options.lease_ttl_s,
             keep_stopped_s=options.keep_stopped_s,
+            file_systems=options.file_systems,
         )
         if isinstance(runtime, DockerRuntime):
             runtime.is_over = partial(_is_over, agent)
@@ -288,6 +290,9 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         await nursery.start(on_signal, "agent", nursery.cancel_scope.cancel, get_logger())
         nursery.start_soon(watched.run, journal)
         stats = of_process if engine is None else at_engine(engine)
+        for_keys, _ = await listen_for_tasks(folder.path, HOST, log, CREDENTIALS_PORT_FILE)
+        if for_keys:
+            nursery.start_soon(TaskCredentials(agent, journal, for_keys, engine, log).serve)
         nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, log)
         if network is not None and network.subnet:
             nursery.start_soon(keep_routes, journal, options.cluster, agent.instance, network, log)

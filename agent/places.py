@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from dataclasses import dataclass
 from pathlib import Path
@@ -73,7 +74,7 @@ def find_place(state: ClusterState, view: TaskView, container: str | None = None
         )
     registration = instance.registration.record
     folder = Path(registration.folder)
-    if registration.host != socket.gethostname() or not registration.folder or not folder.is_dir():
+    if registration.host != socket.gethostname() or not registration.folder or not os.access(folder, os.R_OK):
         raise TaskElsewhere(
             f"task {view.id} is on {registration.host or 'another machine'}, in {folder}: ask there"
         )

@@ -43,6 +43,7 @@ from api.iam.users import ANONYMOUS, NEEDS_MAX, ROOT, Principal
 from api.labelled import JournalOf
 from api.reset import reset
 from api.routes import Route, Visit, while_allowed
+from api.secretsmanager.found import exactly
 from journal.errors import JournalError
 from journal.http import Reply, Request, text
 from journal.status import LATENCY_BOUNDS_S, Histogram
@@ -219,7 +220,7 @@ class App:
         )
         if who is not ROOT:
             rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
-            needs = list(islice(rights(call), NEEDS_MAX + 1))
+            needs = [await exactly(call, need) for need in islice(rights(call), NEEDS_MAX + 1)]
             who.require(needs, settings.account)
             self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
         said = await handler(call)

@@ -18,7 +18,7 @@ from api.iam.documents import DocumentInvalid
 from api.iam.users import Principal, User, secret_key
 from cluster.codec import RecordInvalid
 from cluster.state import ClusterState
-from cluster.task_keys import USERS, Session, role_of, role_secret_key
+from cluster.task_keys import USERS, Session, role_secret_key, task_role
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import INT64_MAX
@@ -154,8 +154,7 @@ def role_of_task(state: ClusterState, cluster: str, task_id: str) -> str:
     if view is None or view.desired is None or view.stopped:
         return ""
     at = state.definition(view.task.task_definition)
-    overridden = view.task.overrides.task_role_arn if view.task.overrides else ""
-    return role_of(overridden or (at.record.task_role_arn if at else ""))
+    return task_role(view.task, at.record if at else None)
 
 
 @asynccontextmanager

@@ -85,6 +85,7 @@ READS: Final[Mapping[Role, tuple[str, ...]]] = {
         "cluster/*/status/{self}/**",
         "taskdef/**",
         "succession/*",
+        "identity/user/*/role",
         "loggroup/*",
         "secret/**",
         "identity/revoked/**",

@@ -12,7 +12,11 @@ import base64
 import binascii
 import hashlib
 import hmac
+import re
 from typing import NamedTuple
+
+from cluster.offers.succession import TAKEN_IN
+from cluster.records import Task, TaskDefinition
 
 USERS = b"identity/user/"
 """Users of the API, and roles of tasks, by name."""
@@ -20,6 +24,8 @@ ROLE_SECRET = b"/role"
 """What follows a role's name where its sealed secret is."""
 SESSION_S = 6 * 3_600
 """How long the keys of a task last. SDKs fetch new ones before that."""
+
+_NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 
 
 class Session(NamedTuple):
@@ -56,9 +62,28 @@ def read_token(token: str) -> Session | None:
     return session if session.token == token else None
 
 
+def fetch_token(role_secret: bytes, task: str) -> str:
+    """Return what a task shows its agent to get keys. No session's token has a blank, so it is no key."""
+    return hmac.digest(role_secret, f"fetch {task}".encode(), "sha256").hex()
+
+
+def is_name(text: str) -> bool:
+    """Whether a user or a role may be called so."""
+    return bool(_NAME.fullmatch(text))
+
+
 def role_of(arn: str) -> str:
     """Return the name of the role that an ARN, or a name, means; empty: none."""
-    return arn.rpartition("/")[2]
+    name = arn.rpartition("/")[2]
+    return name if is_name(name) else ""
+
+
+def task_role(task: Task, definition: TaskDefinition | None) -> str:
+    """Return the name of a task's role; empty: it has none, as all that agents entered themselves."""
+    if task.started_by == TAKEN_IN:
+        return ""
+    overridden = task.overrides.task_role_arn if task.overrides else ""
+    return role_of(overridden or (definition.task_role_arn if definition else ""))
 
 
 def role_secret_key(role: str) -> bytes:

@@ -42,6 +42,8 @@ class Registry:
         ).encode()
         self.pulls = 0
         self.is_down = False
+        self.authorization = ""
+        """The header that it asks for, if any."""
         self.held: threading.Event | None = None
         """While it is there and not set, manifests wait."""
         self.asked = threading.Event()
@@ -85,6 +87,9 @@ def registry() -> Iterator[Registry]:
                     state.held.wait(30)
             if state.is_down:
                 self.send_response(503)
+            elif state.authorization not in ("", self.headers["Authorization"]):
+                self.send_response(401)
+                self.send_header("WWW-Authenticate", 'Basic realm="test"')
             elif kind == "manifests" and "absent" not in self.path:
                 body, content = state.manifest, MANIFEST
                 state.pulls += is_head

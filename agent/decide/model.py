@@ -14,6 +14,7 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
+from cluster.task_keys import task_role
 from journal.types import Revision
 
 
@@ -69,6 +70,8 @@ class Given:
     """Secrets by their ``valueFrom``, and environment files by their ``value``."""
     problem: str = ""
     """Why the task cannot have what it refers to, so that it ends."""
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """By which its containers fetch the keys of its role."""
 
 
 NOTHING_GIVEN = Given()
@@ -93,6 +96,10 @@ class LocalTask:
 
     def container(self, name: str) -> ContainerDefinition:
         return next(container for container in self.containers if container.name == name)
+
+    @property
+    def role(self) -> str:
+        return task_role(self.task, self.definition)
 
     @property
     def files(self) -> list[str]:

@@ -435,7 +435,7 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
 
 def needs_more(local: LocalTask) -> bool:
     """Say whether a task's containers are to be given what is not in its definition."""
-    return any(needs(local.definition)) or bool(local.files)
+    return any(needs(local.definition)) or bool(local.files or local.role)
 
 
 def _stop(view: View, plan: _Plan, here: _Here) -> None:

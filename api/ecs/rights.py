@@ -2,20 +2,24 @@
 
 As AWS has it, with two differences that no policy for AWS minds: what AWS checks for ``*`` alone is checked
 by its name where it has one, and ``ecs:cluster`` is known wherever a call is about a cluster.
+There is no execution role: whoever starts a task needs the right to read its secrets.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from api import calls
+from api.aws.arns import Arns
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import valid_revision
 from api.ecs.tags import named_by
-from api.iam.needs import Need
+from api.iam.needs import ANY_SUFFIX, Need
 from cluster.records import TaskDefinition
-from cluster.state import At
+from cluster.secrets import references
+from cluster.state import At, ClusterState
 from cluster.task_keys import role_of
 
 Needs = calls.Needs[EcsArns]
@@ -76,18 +80,52 @@ def on_definitions(name: str) -> Needs:
 
 
 def passing(needs: Needs) -> Needs:
-    """Need also to be allowed to give tasks the role that they would have."""
+    """Need also what the call would give to tasks."""
 
-    def with_role(call: Call) -> Iterator[Need]:
+    def with_given(call: Call) -> Iterator[Need]:
         yield from needs(call)
-        role = (call.get("overrides") or {}).get("taskRoleArn") or call.get("taskRoleArn", "")
-        if not role and call.operation != "RegisterTaskDefinition" and call.get("taskDefinition"):
-            at = _definition(call, call.get("taskDefinition"))
-            role = at.record.task_role_arn if at else ""
-        if role:
-            yield Need("iam:PassRole", f"arn:aws:iam::{call.arns.account}:role/{role_of(role)}")
+        at = _definition(call, call.get("taskDefinition")) if call.get("taskDefinition") else None
+        yield from _given(call.arns, at, call.get("overrides") or call.params)
 
-    return with_role
+    return with_given
+
+
+def to_run(
+    state: ClusterState, arns: Arns, cluster: str, definition: str, overrides: Mapping[str, Any] | None = None
+) -> Iterator[Need]:
+    """Yield what RunTask would need, for calls of other services that have tasks run later.
+
+    ``cluster`` and ``definition`` are names or ARNs. Raises ``ApiError``.
+    """
+    ecs = EcsArns(arns.region, arns.account)
+    name = ecs.read_definition(definition)
+    at = state.definition(name) if valid_revision(name) else None
+    context = {"ecs:cluster": ecs.cluster(ecs.read_cluster(cluster))}
+    yield Need("ecs:RunTask", ecs.definition(at.record.name if at else name), context)
+    yield from _given(ecs, at, overrides or {})
+
+
+def _given(arns: Arns, at: At[TaskDefinition] | None, overrides: Mapping[str, Any]) -> Iterator[Need]:
+    """Yield the rights to a task's role and secrets: whoever starts it can have it print them."""
+    role = role_of(str(overrides.get("taskRoleArn") or (at.record.task_role_arn if at else "")))
+    if role:
+        yield Need("iam:PassRole", f"arn:aws:iam::{arns.account}:role/{role}")
+    for value_from in dict.fromkeys(need.value_from for need in references.needs(at.record)) if at else ():
+        yield from _to_read(arns, value_from)
+
+
+def _to_read(arns: Arns, value_from: str) -> Iterator[Need]:
+    try:
+        reference = references.parse(value_from)
+    except references.SecretMissing:
+        return  # the task will not start
+    name = reference.name
+    if not reference.is_secret:
+        path = name.partition(":")[0].removeprefix("/")
+        yield Need("ssm:GetParameters", arns.arn("ssm", f"parameter/{path}"))
+    if reference.may_be_secret:
+        suffix = "" if reference.is_secret else ANY_SUFFIX
+        yield Need("secretsmanager:GetSecretValue", arns.arn("secretsmanager", f"secret:{name}{suffix}"))
 
 
 def on_family(call: Call) -> Iterator[Need]:

@@ -55,12 +55,19 @@ class Statement(NamedTuple):
     def fits(self, need: Need) -> bool:
         return (
             any(_matcher(action.lower()).fullmatch(need.action.lower()) for action in self.actions)
-            and any(_arn_fits(resource, need.resource) for resource in self.resources)
+            and any(self._covers(resource, need.resource) for resource in self.resources)
             and all(
-                key in need.context and any(_arn_fits(pattern, need.context[key]) for pattern in patterns)
+                key in need.context and any(self._covers(pattern, need.context[key]) for pattern in patterns)
                 for key, patterns in self.conditions
             )
         )
+
+    def _covers(self, pattern: str, arn: str) -> bool:
+        """A Deny holds in every partition, region and account: here all of them name the same things."""
+        if not self.allows and pattern != "*":
+            _, _, service, _, _, resource = pattern.split(":", _ARN_PARTS - 1)
+            pattern = f"arn:*:{service}:*:*:{resource}"
+        return _arn_fits(pattern, arn)
 
 
 def judge(statements: Iterable[Statement], need: Need) -> Verdict:
@@ -147,6 +154,8 @@ def _arns(given: object, where: str) -> tuple[str, ...]:
         parts = pattern.split(":", _ARN_PARTS - 1)
         if pattern != "*" and (len(parts) != _ARN_PARTS or parts[0] != "arn"):
             raise DocumentInvalid(f'{place}: {pattern[:80]!r} is neither "*" nor an ARN of six parts')
+        if "${" in pattern:
+            raise DocumentInvalid(f"{place}: policy variables are not known here")
     return tuple(pattern for _, pattern in found)
 
 

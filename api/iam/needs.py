@@ -7,6 +7,8 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 NOTHING: Mapping[str, str] = MappingProxyType({})
+ANY_SUFFIX = "-??????"
+"""Stands for the six characters that end a secret's ARN, where a call names the secret without them."""
 
 
 class Need(NamedTuple):

@@ -1,12 +1,8 @@
-"""The policies that are ready, as documents. PURE.
-
-They speak of the services that are served here, action by action where a star would let through what a later
-version brings.
-"""
+"""The built-in policies, as documents. PURE."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 ADMIN, TEAM, READ_ONLY = "admin", "team", "read-only"
@@ -16,16 +12,25 @@ READY = (ADMIN, READ_ONLY)
 _READS = (
     *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection"),
     *("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents"),
-    *("secretsmanager:DescribeSecret", "secretsmanager:ListSecrets", "ssm:DescribeParameters"),
+    *("secretsmanager:DescribeSecret", "secretsmanager:List*", "ssm:DescribeParameters", "ssm:List*"),
 )
-"""All that shows no secret."""
+"""All that changes nothing and shows no secret."""
 _SHARED = (
     *("ecs:ListClusters", "ecs:ListAccountSettings", "logs:DescribeLogGroups"),
-    *("ecs:RegisterTaskDefinition", "ecs:DeregisterTaskDefinition", "ecs:DeleteTaskDefinitions"),
     *("ecs:DescribeTaskDefinition", "ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
+    *("secretsmanager:ListSecrets", "secretsmanager:GetRandomPassword", "ssm:DescribeParameters"),
+    "secretsmanager:BatchGetSecretValue",  # each secret takes GetSecretValue besides
 )
-"""What belongs to no cluster, and what teams need of it."""
-_TAGS = ("ecs:TagResource", "ecs:UntagResource", "ecs:ListTagsForResource")
+"""What belongs to no cluster, and what every team may do."""
+_IN_CLUSTER = ("cluster/", "container-instance/", "task/", "service")
+_ON_FAMILIES = ("ecs:*TaskDefinition*", "ecs:TagResource", "ecs:UntagResource", "ecs:ListTagsForResource")
+_NAMED = {
+    "iam:PassRole": ("role/",),
+    "logs:*": ("log-group:", "log-group:/ecs/", "log-group:/aws/ecs/"),
+    "secretsmanager:*": ("secret:",),
+    "ssm:*": ("parameter/",),
+}
+"""What a team may do to things that are named after its cluster, and what their ARNs have before the name."""
 
 
 def ready(name: str) -> dict[str, Any]:
@@ -33,29 +38,30 @@ def ready(name: str) -> dict[str, Any]:
     return _document(_allow(("*",) if name == ADMIN else _READS))
 
 
-def team(clusters: Sequence[str]) -> dict[str, Any]:
-    """Return what lets a team do everything in its clusters, and nothing in others. Names may have a ``*``.
+def team(cluster: str) -> dict[str, Any]:
+    """Return what lets a team do everything in a cluster, and nothing in others. Its name may have a ``*``.
 
-    Log groups and roles are a team's by their name: of the cluster ``web`` are the groups ``web``,
-    ``/ecs/web`` and ``web/api``, and the roles ``web`` and ``web-api``.
+    What is in no cluster is a team's by its name: ``web``, ``web-api`` and ``web/api`` belong to ``web``.
+    That goes for task definitions too: whoever adds a revision to a family decides what its users run next.
     """
-    inside = _allow(("ecs:*",))
-    arns = [f"arn:aws:ecs:*:*:cluster/{cluster}" for cluster in clusters]
-    inside["Condition"] = {"ArnLike": {"ecs:cluster": arns}}
-    groups = [
-        f"arn:aws:logs:*:*:log-group:{start}{cluster}{end}*"
-        for cluster in clusters
-        for start in ("", "*/")
-        for end in (":", "/")
-    ]
-    roles = [f"arn:aws:iam::*:role/{cluster}{end}" for cluster in clusters for end in ("", "-*")]
+    inside = {"Condition": {"ArnLike": {"ecs:cluster": f"arn:aws:ecs:*:*:cluster/{cluster}"}}}
+    families = list(_named("ecs", ("task-definition/",), cluster))
     return _document(
-        inside,
+        _allow(("ecs:*",), *(f"arn:aws:ecs:*:*:{kind}*" for kind in _IN_CLUSTER), *families) | inside,
+        _allow(("ecs:List*", "ecs:Describe*", "ecs:DiscoverPollEndpoint")) | inside,
         _allow(_SHARED),
-        _allow(_TAGS, "arn:aws:ecs:*:*:task-definition/*"),
-        _allow(("logs:*",), *groups),
-        _allow(("iam:PassRole",), *roles),
+        _allow(_ON_FAMILIES, *families),
+        *(
+            _allow((action,), *_named(action.partition(":")[0], starts, cluster))
+            for action, starts in _NAMED.items()
+        ),
     )
+
+
+def _named(service: str, starts: Sequence[str], cluster: str) -> Iterator[str]:
+    for start in starts:
+        for end in ("", "-*", "/*", ":*"):
+            yield f"arn:aws:{service}:*:*:{start}{cluster}{end}"
 
 
 def _allow(actions: Sequence[str], *resources: str) -> dict[str, Any]:

@@ -12,7 +12,6 @@ Whoever tails the journal sees the first, and nothing of the second.
 from __future__ import annotations
 
 import base64
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
@@ -35,8 +34,6 @@ NEEDS_MAX = 1_000
 KEY_PREFIX = "AKIASYNOD"
 """Tells a key that was removed from one that was never ours, where those of strangers are let in."""
 
-_NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attached(Record):
@@ -54,7 +51,7 @@ class Attached(Record):
         if self.document:
             return documents.read(self.document)
         if self.name == ready.TEAM:
-            return documents.read(ready.team(self.clusters))
+            return tuple(one for cluster in self.clusters for one in documents.read(ready.team(cluster)))
         if self.name in ready.READY:
             return documents.read(ready.ready(self.name))
         raise DocumentInvalid(f"{self.name}: it has no document")
@@ -100,6 +97,9 @@ class Principal(NamedTuple):
     def may(self, need: Need) -> bool:
         return self is ROOT or judge(self.statements, need) is Verdict.ALLOWED
 
+    def is_denied(self, need: Need) -> bool:
+        return judge(self.statements, need) is Verdict.DENIED
+
     def require(self, needs: Iterable[Need], account: str) -> None:
         """Raise ``ApiError`` unless it may do all of this."""
         for number, need in enumerate(needs):
@@ -108,7 +108,7 @@ class Principal(NamedTuple):
             if self.may(need):
                 continue
             why = f"because no identity-based policy allows the {need.action} action"
-            if judge(self.statements, need) is Verdict.DENIED:
+            if self.is_denied(need):
                 why = "with an explicit deny in an identity-based policy"
             what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
             raise ApiError(DENIED, f"User: {self.arn(account)} {what} {why}", status=403)
@@ -121,10 +121,6 @@ class Principal(NamedTuple):
 
 ROOT = Principal()
 ANONYMOUS = Principal("(anonymous)")
-
-
-def is_name(text: str) -> bool:
-    return bool(_NAME.fullmatch(text))
 
 
 def user_key(name: str) -> bytes:

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.calls import Call, Handler
+from api.iam.needs import ANY_SUFFIX, Need
 from cluster import keys
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
@@ -68,6 +69,21 @@ async def find(call: Call[Arns], secret_id: str) -> Found:
         if secret is not None and name in (secret.name, f"{secret.name}-{secret.suffix}"):
             return Found(key, secret)
     raise not_found()
+
+
+async def exactly(call: Call[Arns], need: Need) -> Need:
+    """Return a need with the whole ARN of its secret, if it is about one that exists.
+
+    A secret can be named in three ways, and a policy must say the same to all of them.
+    """
+    arn = SECRET_ARN.fullmatch(need.resource)
+    if arn is None:
+        return need
+    try:
+        found = await find(call, arn[1].removesuffix(ANY_SUFFIX) if arn[1].endswith(ANY_SUFFIX) else arn[0])
+    except ApiError:
+        return need
+    return need._replace(resource=arn_of(call, found.secret))
 
 
 Changed = Callable[[StoredSecret], Awaitable[Change | None]]

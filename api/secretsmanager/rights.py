@@ -3,23 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
 
 from api.aws.arns import Arns
 from api.calls import Call, Needs
-from api.iam.needs import Need, by_action
+from api.iam.needs import ANY_SUFFIX, Need, by_action
 from cluster.secrets.references import SECRET_ARN
-
-ANY_SUFFIX: Final = "-??????"
-"""Stands for the six characters that end a secret's ARN where a call names it without. Policies have them."""
 
 
 def _on(call: Call[Arns], name: str) -> Need:
-    if SECRET_ARN.fullmatch(name):
-        return Need(f"secretsmanager:{call.operation}", name)
-    return Need(
-        f"secretsmanager:{call.operation}", call.arns.arn("secretsmanager", f"secret:{name}{ANY_SUFFIX}")
-    )
+    arn = SECRET_ARN.fullmatch(name)
+    resource = f"secret:{arn[1] if arn else name + ANY_SUFFIX}"
+    return Need(f"secretsmanager:{call.operation}", call.arns.arn("secretsmanager", resource))
 
 
 def on_secret(call: Call[Arns]) -> Iterator[Need]:

@@ -10,6 +10,7 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import Page
 from api.calls import Call, Handler
+from api.iam.needs import Need
 from api.secretsmanager.listing import page_of
 from api.ssm.names import Asked, Found, arn_of, find, read_name, unpack
 from api.ssm.writing import SECURE
@@ -68,6 +69,10 @@ async def _value(call: Call[Arns], found: Found) -> dict[str, Any]:
     }
 
 
+_READS = ("GetParameter", "GetParameters", "GetParametersByPath")
+"""A parameter on which any of these is denied is not shown by way of its path."""
+
+
 async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
     path = call.get("Path", "")
     if not path.startswith("/"):
@@ -87,6 +92,8 @@ async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
         if not _is_below(parameter.name, path, deep=bool(call.get("Recursive"))) or not _fits(
             parameter, others
         ):
+            continue
+        if any(call.who.is_denied(Need(f"ssm:{read}", arn_of(call, parameter.name))) for read in _READS):
             continue
         version = parameter.latest if not labels else _labelled(parameter, labels)
         if version is not None:

@@ -12,6 +12,7 @@ from cluster.keys import Kind
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import Task, TaskDefinition
 from cluster.secrets.references import SecretMissing, find, needs, parse
+from cluster.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
 
 
@@ -32,10 +33,13 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
         definition = read(keys.task_definition(task.task_definition))
         if task.started_by == TAKEN_IN or definition is None:
             return f"task {at.task} was not placed by a scheduler"
-        wanted = {need.value_from for need in needs(TaskDefinition.unpack(definition))}
+        defined = TaskDefinition.unpack(definition)
     except (RecordInvalid, keys.NameInvalid):
         return f"the record of task {at.task} cannot be read"
-    for value_from in wanted:
+    role = task_role(task, defined)
+    if role and name == role_secret_key(role):
+        return ""
+    for value_from in {need.value_from for need in needs(defined)}:
         try:
             found = find(parse(value_from), read)
         except SecretMissing:

@@ -56,6 +56,11 @@ class Reference(NamedTuple):
     version: str = ""
     region: str = ""
 
+    @property
+    def may_be_secret(self) -> bool:
+        """Whether it can mean a secret: a parameter's ARN and a path do not."""
+        return self.is_secret or not self.value_from.startswith(("arn:", "/"))
+
 
 class Need(NamedTuple):
     """One place of a task definition that refers to a secret."""
@@ -118,7 +123,8 @@ def records_of(reference: Reference) -> Iterator[bytes]:
     """Yield the keys of the records that a reference may mean; the first one that ``fits`` is meant."""
     if not reference.is_secret:
         yield keys.parameter(reference.name.partition(":")[0])
-    yield keys.secret(reference.name)
+    if reference.may_be_secret:
+        yield keys.secret(reference.name)
     if reference.is_secret and (match := SUFFIX.fullmatch(reference.name)):
         yield keys.secret(match[1])
 

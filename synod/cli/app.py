@@ -58,6 +58,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "token": "tokens",
         "join": "tokens",
         "revoke": "tokens",
+        "user": "user",
     },
     "Programs": {
         "node": "programs",

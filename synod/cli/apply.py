@@ -8,12 +8,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 import click
 
+from journal.security.access import IDENTITY_VARIABLE
 from journal.text import printable
-from synod.cli.common import DEFAULT_TIMEOUT_S, dir_option, examples, json_option, load_local, timeout_option
+from synod.cli.api_client import api_client
+from synod.cli.common import DEFAULT_TIMEOUT_S, dir_option, examples, json_option, timeout_option
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, misuse
 from synod.cli.output import emit_json
 
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from synod.apply.files import Described
     from synod.apply.plan import Step, There
 
-LOOPBACK = ("127.0.0.1", "localhost", "::1")
 DESCRIBED_MAX = 10
 """Services that one call of DescribeServices takes."""
 STANDARD_INPUT = "standard input"
@@ -51,6 +51,14 @@ STANDARD_INPUT = "standard input"
     metavar="URL",
     help="Where the ECS API is (env AWS_ENDPOINT_URL). Without it: that of the cluster in --dir.",
 )
+@click.option("--profile", metavar="NAME", help="Use this profile of `synod user create` (env AWS_PROFILE).")
+@click.option(
+    "--identity",
+    type=click.Path(path_type=Path, file_okay=False),
+    envvar=IDENTITY_VARIABLE,
+    metavar="DIR",
+    help=f"Without an access key, call as this operator (env {IDENTITY_VARIABLE}).",
+)
 @dir_option
 @timeout_option(DEFAULT_TIMEOUT_S)
 @json_option
@@ -59,6 +67,8 @@ def apply(
     dry_run: bool,
     cluster_name: str | None,
     endpoint_url: str | None,
+    profile: str | None,
+    identity: Path | None,
     folder: Path,
     timeout_s: float,
     as_json: bool,
@@ -71,7 +81,7 @@ def apply(
     from synod.apply.plan import PlanInvalid, plan
 
     described = _read_all(files, cluster_name)
-    with _api(endpoint_url or _endpoint_of(folder), timeout_s) as api:
+    with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
         try:
             steps = plan(described, there)
@@ -156,53 +166,6 @@ def _text_of(path: str) -> str | None:
 
 
 # -- the API --------------------------------------------------------------------------
-
-
-def _endpoint_of(folder: Path) -> str:
-    """Return where the API of the cluster in ``folder`` is."""
-    local = load_local(folder)
-    endpoint = local.api_endpoint
-    if endpoint is None:
-        raise CommandFailed(
-            f"the cluster in {folder} has no ECS API",
-            code=UNAVAILABLE,
-            hint="Start one with `synod up --api-port 8400`, or name another with --endpoint-url.",
-        )
-    return f"http://{endpoint}"
-
-
-@contextmanager
-def _api(url: str, timeout_s: float) -> Iterator[Any]:
-    """Open a client of the ECS API. Keys are the environment's, or any: botocore would look for others at
-    addresses that only machines of AWS have."""
-    from botocore.config import Config
-    from botocore.exceptions import BotoCoreError
-    from botocore.session import Session
-
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise misuse(f"--endpoint-url: {printable(url)!r} is not such as http://127.0.0.1:8400")
-    env = os.environ
-    options: dict[str, Any] = {"proxies": {}} if parts.hostname in LOOPBACK else {}
-    config = Config(
-        connect_timeout=timeout_s, read_timeout=timeout_s, retries={"total_max_attempts": 1}, **options
-    )
-    try:
-        client = Session().create_client(
-            "ecs",
-            endpoint_url=url,
-            region_name=env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or "us-east-1",
-            aws_access_key_id=env.get("AWS_ACCESS_KEY_ID") or "any",
-            aws_secret_access_key=env.get("AWS_SECRET_ACCESS_KEY") or "any",
-            aws_session_token=env.get("AWS_SESSION_TOKEN") or None,
-            config=config,
-        )
-    except (BotoCoreError, ValueError) as error:
-        raise CommandFailed(f"no client for {printable(url)}: {error}", code=FAILED) from None
-    try:
-        yield client
-    finally:
-        client.close()
 
 
 @contextmanager

@@ -160,10 +160,10 @@ def _way_into(
             f"task {view.id} has {len(names)} containers",
             hint=f"Choose one with --container: {', '.join(names)}.",
         )
+    access = find_access(target.identity, target.tls)
     try:
         place = find_place(state, view, container)
     except TaskElsewhere as elsewhere:
-        access = find_access(target.identity, target.tls)
         instance = state.instance(view.cluster, view.instance)
         if instance is None or not instance.record.logs:
             raise
@@ -173,7 +173,7 @@ def _way_into(
                 hint="From here it takes an identity of the role operator: --identity names its folder.",
             ) from None
         return partial(run_at, access.credentials, instance, view.id, names[0], command)
-    return partial(run_in, place, names[0], command)
+    return partial(run_in, place, access.credentials.identity if access else None, names[0], command)
 
 
 async def _process_logs(

@@ -1,108 +1,36 @@
-"""Policies, and what every operation there is needs of them."""
+"""Policies, and what it takes to give a task something. ``test_matrix`` has every operation."""
 
 from __future__ import annotations
 
-import random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from api import ecs
-from api.aws.model import load
 from api.calls import Call, Service
 from api.iam import documents, ready
 from api.iam.documents import DocumentInvalid, Verdict, judge
 from api.iam.needs import Need
 from api.iam.users import Attached, User
-from api.services import SERVICES
 from cluster import keys
-from cluster.records import ContainerDefinition, TaskDefinition
+from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState
 from journal.types import Revision
 
 ACCOUNT = "123456789012"
-OPERATIONS = [(service, name) for service in SERVICES for name in service.handlers]
-GIVEN = {
-    "cluster": "web",
-    "clusterName": "web",
-    "clusters": ["web"],
-    "resourceArn": f"arn:aws:ecs:eu-west-1:{ACCOUNT}:service/web/api",
-    "serviceDeploymentArns": [f"arn:aws:ecs:eu-west-1:{ACCOUNT}:service-deployment/web/api/1"],
-    "serviceRevisionArns": [f"arn:aws:ecs:eu-west-1:{ACCOUNT}:service-revision/web/api/1"],
-    "logGroupName": "/ecs/web",
-}
 
 
-def sample(shape: Any) -> Any:
-    """Return a value that a shape may have."""
-    if shape.type_name == "structure":
-        return {name: sample(shape.members[name]) for name in shape.required_members}
-    if shape.type_name == "list":
-        return [sample(shape.member)]
-    return {"string": "a", "boolean": True}.get(shape.type_name, 1)
-
-
-def needs_of(
-    service: Service[Any], operation: str, state: ClusterState | None = None, given: Any = None
-) -> list[Need]:
-    """Return what an operation needs that is about the cluster web, as far as it can be about one."""
-    shape = load(service.name, service.version).operations[operation].input
-    members = shape.members if shape is not None else {}
-    wanted = {name: sample(member) for name, member in members.items() if name in shape.required_members}
-    params = wanted | {name: value for name, value in GIVEN.items() if name in members} | (given or {})
-    live = SimpleNamespace(state=state or ClusterState())
-    api = SimpleNamespace(live=live, rng=random.Random(0))
-    call = Call(
-        api=api,  # type: ignore[arg-type]
-        operation=operation,
-        params=params,
-        arns=service.arns("eu-west-1", ACCOUNT),
-        here="",
+def needs_of(service: Service[Any], operation: str, state: ClusterState, given: Any) -> list[Need]:
+    api: Any = SimpleNamespace(live=SimpleNamespace(state=state))
+    params, arns = {"cluster": "web", **given}, service.arns("eu-west-1", ACCOUNT)
+    return list(
+        service.rights[operation](Call(api=api, operation=operation, params=params, arns=arns, here=""))
     )
-    return list(service.rights[operation](call))
 
 
 def allowed(document: dict[str, Any], *needs: Need) -> bool:
     return all(judge(documents.read(document), need) is Verdict.ALLOWED for need in needs)
-
-
-def test_every_operation_says_what_it_needs() -> None:
-    for service in SERVICES:
-        assert set(service.rights) == set(service.handlers), service.name
-    free = {name for service, name in OPERATIONS if not needs_of(service, name)}
-    assert free == {"GetCallerIdentity"}
-    for service, name in OPERATIONS:
-        prefix = load(service.name, service.version).signing_name
-        assert {need.action for need in needs_of(service, name)} <= {f"{prefix}:{name}"}
-
-
-def test_ready_policies() -> None:
-    everything = {f"{service.name}:{name}": needs_of(service, name) for service, name in OPERATIONS}
-    admin, reads = ready.ready("admin"), ready.ready("read-only")
-    web, db, star = ready.team(["web"]), ready.team(["db", "we"]), ready.team(["w*"])
-    assert all(allowed(admin, *needs) for needs in everything.values())
-    assert all(allowed(web, *needs) == allowed(star, *needs) for needs in everything.values())
-    changes = {name for name, needs in everything.items() if needs and not allowed(reads, *needs)}
-    read = {
-        name for name in everything if name.split(":")[1].startswith(("Describe", "List", "Get", "Filter"))
-    }
-    secret = {name for name in everything if name.startswith(("secretsmanager:", "ssm:"))}
-    assert changes - secret == set(everything) - read - secret
-    shared = {name for name, needs in everything.items() if allowed(db, *needs)}
-    assert shared - secret == {
-        "sts:GetCallerIdentity",
-        "logs:DescribeLogGroups",
-        *("ecs:ListClusters", "ecs:ListAccountSettings"),
-        *("ecs:RegisterTaskDefinition", "ecs:DeregisterTaskDefinition", "ecs:DeleteTaskDefinitions"),
-        *("ecs:DescribeTaskDefinition", "ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
-    }
-    refused = {name for name, needs in everything.items() if not allowed(web, *needs)}
-    assert refused - secret == {
-        "ecs:PutAccountSetting",
-        "ecs:PutAccountSettingDefault",
-        "ecs:DeleteAccountSetting",
-    }
 
 
 def arn(resource: str, service: str = "ecs") -> str:
@@ -112,11 +40,11 @@ def arn(resource: str, service: str = "ecs") -> str:
 def test_log_groups_are_a_teams_by_their_name() -> None:
     def may(group: str) -> bool:
         return allowed(
-            ready.team(["web"]), Need("logs:GetLogEvents", arn(f"log-group:{group}:log-stream:", "logs"))
+            ready.team("web"), Need("logs:GetLogEvents", arn(f"log-group:{group}:log-stream:", "logs"))
         )
 
     assert all(map(may, ("web", "/ecs/web", "web/api", "/ecs/web/api")))
-    assert not any(map(may, ("webs", "/ecs/webs", "/ecs/my-web", "db", "/ecs/db")))
+    assert not any(map(may, ("webs", "/ecs/webs", "/ecs/my-web", "db", "/ecs/db/web")))
 
 
 def statement(**fields: Any) -> dict[str, Any]:
@@ -138,8 +66,24 @@ def test_who_gives_tasks_a_role_must_be_allowed_to() -> None:
     for name, params in (("RegisterTaskDefinition", given), ("RunTask", {"overrides": given})):
         needs = needs_of(ecs.SERVICE, name, state, params)
         assert needs[-1] == Need("iam:PassRole", f"arn:aws:iam::{ACCOUNT}:role/boss")
-        assert not allowed(ready.team(["web"]), *needs)
-    assert allowed(ready.team(["web"]), Need("iam:PassRole", role))
+        assert not allowed(ready.team("web"), *needs)
+    assert allowed(ready.team("web"), Need("iam:PassRole", role))
+
+
+@pytest.mark.parametrize(
+    "form",
+    ["{}-password", "/{}/url:1", arn("secret:{}/a:key::", "secretsmanager"), arn("parameter/{}", "ssm")],
+)
+@pytest.mark.parametrize("owner", ["web", "db"])
+def test_a_team_gives_its_tasks_its_own_secrets_only(form: str, owner: str) -> None:
+    secrets = (Secret(name="A", value_from=form.format(owner)),)
+    container = ContainerDefinition(name="main", image="a", memory=64, secrets=secrets)
+    definition = TaskDefinition(family="web", revision=1, container_definitions=(container,))
+    state = ClusterState()
+    state.load([(keys.task_definition("web:1"), definition.pack(), Revision(1))], Revision(1))
+    for name in ("RunTask", "StartTask", "CreateService", "UpdateService"):
+        needs = needs_of(ecs.SERVICE, name, state, {"taskDefinition": "web"})
+        assert allowed(ready.team("web"), *needs) is (owner == "web"), name
 
 
 def test_deny_beats_allow_beats_silence() -> None:
@@ -212,6 +156,6 @@ def test_wrong_documents_are_refused_with_the_place(document: Any, why: str) -> 
 def test_users_keep_their_policies() -> None:
     given = (Attached(name="team", clusters=("web",)), Attached(name="mine", document=statement()))
     user = User.unpack(User(policies=given).pack())
-    assert len(user.statements()) == len(documents.read(ready.team(["web"]))) + 1
+    assert len(user.statements()) == len(documents.read(ready.team("web"))) + 1
     with pytest.raises(DocumentInvalid, match="it has no document"):
         User(policies=(Attached(name="gone"),)).statements()

@@ -1,0 +1,139 @@
+"""Gives a task the access keys of its role, as AWS's SDKs fetch them (``cluster.task_keys``).
+
+SDKs accept a plain ``AWS_CONTAINER_CREDENTIALS_FULL_URI`` on loopback only. So the agent listens on the
+machine's loopback, and on that of each container with a role and a network of its own. ECS redirects a
+link-local address instead, which takes firewall rules and allows one agent a machine.
+"""
+
+from __future__ import annotations
+
+import datetime
+import hmac
+import json
+import socket
+import time
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
+from pathlib import Path
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.decide.model import ContainerState, LocalTask
+from agent.docker.api import DockerApi, DockerError
+from agent.loop import Agent
+from agent.supervisor import join_network
+from cluster import keys
+from cluster.task_keys import SESSION_S, Session, fetch_token, role_secret_key
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.http import HttpServer, Reply, Request, text
+
+HOST = "127.0.0.1"
+CREDENTIALS_PORT_FILE = "credentials-port.json"
+PATH = "/v2/credentials/"
+
+
+class TaskCredentials:
+    """Of one agent, which it hooks into. ``sockets``: one at ``HOST``; ``engine``: None for processes."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        journal: Journal,
+        sockets: list[trio.SocketListener],
+        engine: DockerApi | None,
+        log: FilteringBoundLogger,
+    ) -> None:
+        self._agent = agent
+        self._journal = journal
+        self._sockets = sockets
+        self._port: int = sockets[0].socket.getsockname()[1]
+        self._engine = engine
+        self._log = log
+        self._secrets: dict[str, bytes] = {}
+        """Of their roles, by task: keys are renewed while the journal is away."""
+        agent.giver.of_role = self._variables
+        agent.machine.beside = self._serve_inside
+
+    async def serve(self) -> None:
+        """Serve the machine's own network until cancelled."""
+        await HttpServer(self._respond, self._log).serve(self._sockets)
+
+    async def _variables(self, local: LocalTask) -> Mapping[str, str]:
+        """Return what tells a task's SDKs where their keys are. Raises ``JournalError``."""
+        secret = await self._secret(local)
+        if secret is None:  # definitions that come from AWS name roles that they do not need here
+            self._log.warning("task.role_unknown", task=local.id, role=local.role, action="it gets no keys")
+            return {}
+        return {
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"http://{HOST}:{self._port}{PATH}{local.id}",
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN": fetch_token(secret, local.id),
+        }
+
+    async def _secret(self, local: LocalTask) -> bytes | None:
+        if local.id not in self._secrets:
+            place = role_secret_key(local.role)
+            at = await self._journal.get(place)
+            if at is None:
+                return None
+            reason = keys.task(self._agent.cluster, self._agent.instance, local.id)
+            secret = await self._journal.open_sealed(place, at.value, reason=reason)
+            self._secrets = {task: kept for task, kept in self._secrets.items() if task in self._agent.local}
+            self._secrets[local.id] = secret
+        return self._secrets[local.id]
+
+    async def _respond(self, request: Request) -> Reply:
+        task = request.path.removeprefix(PATH)
+        local = self._agent.local.get(task)
+        try:
+            secret = await self._secret(local) if local and local.role else None
+        except JournalError as error:
+            return text(f"the role cannot be read: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
+        shown = request.headers.get("authorization", "").encode()
+        if not local or not secret or not hmac.compare_digest(shown, fetch_token(secret, task).encode()):
+            return text("send AWS_CONTAINER_AUTHORIZATION_TOKEN as Authorization", HTTPStatus.FORBIDDEN)
+        session = Session(local.role, self._agent.cluster, task, int(time.time()) + SESSION_S)
+        told = {
+            "AccessKeyId": session.access_key,
+            "SecretAccessKey": session.secret(secret),
+            "Token": session.token,
+            "Expiration": f"{datetime.datetime.fromtimestamp(session.expires_s, datetime.UTC):%FT%TZ}",
+        }
+        return Reply(json.dumps(told).encode(), HTTPStatus.OK, "application/json")
+
+    async def _serve_inside(self, task: str, state: ContainerState) -> None:
+        """Serve in the network of a running container until cancelled: a socket keeps its network alive."""
+        local = self._agent.local.get(task)
+        if local is None or not local.role or not state.runtime_id:
+            return
+        try:
+            pid = state.runtime_id
+            if self._engine is not None:
+                found = await self._engine.inspect(state.runtime_id)
+                pid = found["State"]["Pid"] if found else "0"
+            made = await trio.to_thread.run_sync(_listen_in, Path(f"/proc/{pid}/ns/net"), self._port)
+        except FileNotFoundError:
+            return  # it has ended already
+        except (OSError, DockerError) as error:
+            self._log.warning("task.credentials_unreachable", task=task, reason=str(error))
+            return
+        if made is not None:
+            with made:
+                listener = trio.SocketListener(trio.socket.from_stdlib_socket(made))
+                await HttpServer(self._respond, self._log).serve([listener])
+
+
+def _listen_in(network: Path, port: int) -> socket.socket | None:
+    """Return a socket on the loopback of a network namespace; None: that is our own. Raises ``OSError``."""
+
+    def listen() -> socket.socket:
+        with network.open("rb") as namespace:
+            join_network(namespace.fileno())
+        return socket.create_server((HOST, port), reuse_port=True)  # a task's containers may share a network
+
+    if network.samefile("/proc/self/ns/net"):
+        return None
+    with ThreadPoolExecutor(1) as thread:  # one that ends here: it stays in that network
+        return thread.submit(listen).result()

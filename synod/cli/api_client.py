@@ -1,0 +1,102 @@
+"""How commands reach the API: where it is, whom they trust there, and as whom they call."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from synod.cli.common import load_local
+from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
+
+LOOPBACK = ("127.0.0.1", "localhost", "::1")
+THROTTLED_ATTEMPTS_MAX = 8
+
+
+def local_url(folder: Path) -> str | None:
+    """Return the URL of the API of the cluster in ``folder``; None: it has none."""
+    local = load_local(folder)
+    return local.api_endpoint and f"{'http' if local.tls == 'off' else 'https'}://{local.api_endpoint}"
+
+
+def check_url(url: str) -> str:
+    """Return an API's URL. Raises ``CommandFailed`` where it is none."""
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and url.isprintable():
+            return url
+    raise misuse(f"--endpoint-url: {url!r} is not such as http://127.0.0.1:8400")
+
+
+@contextmanager
+def api_client(
+    service: str, url: str | None, folder: Path, identity: Path | None, profile: str | None, timeout_s: float
+) -> Iterator[Any]:
+    """Open botocore's client of a service: at ``url``, else the profile's, else that of the local cluster.
+
+    The key is the profile's, else the environment's. Without one of Synod's, the API goes by the identity's
+    certificate. botocore is never left to look for keys: it would ask addresses that only AWS has.
+    """
+    from botocore.config import Config
+    from botocore.exceptions import BotoCoreError
+    from botocore.session import Session
+
+    from journal.security.credentials import OWN, TRUSTED, Credentials
+    from synod.local.running import identity_folder
+
+    settings = _settings(profile)
+    url = url or settings.get("endpoint_url") or local_url(folder)
+    if not url:
+        hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."
+        raise CommandFailed(f"the cluster in {folder} has no ECS API", code=UNAVAILABLE, hint=hint)
+    options: dict[str, Any] = {"connect_timeout": timeout_s, "read_timeout": timeout_s}
+    if urlsplit(check_url(url)).hostname in LOOPBACK:
+        options["proxies"] = {}
+        if identity is None and identity_folder(folder).is_dir():
+            identity = identity_folder(folder)
+    trusted = settings.get("ca_bundle")
+    if identity is not None and "endpoint_url" not in settings:
+        options["client_cert"], trusted = str(Credentials(identity).folder / OWN), str(identity / TRUSTED)
+    try:
+        client = Session().create_client(
+            service,
+            endpoint_url=url,
+            region_name=settings.get("region") or "us-east-1",
+            aws_access_key_id=settings.get("aws_access_key_id") or "any",
+            aws_secret_access_key=settings.get("aws_secret_access_key") or "any",
+            aws_session_token=settings.get("aws_session_token") or None,
+            verify=trusted or None,
+            config=Config(retries={"total_max_attempts": 1}, **options),
+        )
+    except (BotoCoreError, ValueError) as error:
+        raise CommandFailed(f"no client for {url}: {error}") from None
+    client.meta.events.register("needs-retry", _pause_if_throttled)
+    with closing(client):
+        yield client
+
+
+def _settings(profile: str | None) -> dict[str, str]:
+    """Return key, region and so on, by their names in a profile. One of AWS itself is not meant for here."""
+    from botocore.exceptions import BotoCoreError
+    from botocore.session import Session
+
+    env = os.environ
+    name = profile or (None if env.get("AWS_ACCESS_KEY_ID") else env.get("AWS_PROFILE"))
+    try:
+        found = dict(Session(profile=name).get_scoped_config()) if name else {}
+    except BotoCoreError as error:
+        raise misuse(str(error)) from None
+    if profile or "endpoint_url" in found:
+        return found
+    keys = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+    region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION", "")
+    return {"region": region, **{key: env.get(key.upper(), "") for key in keys}}
+
+
+def _pause_if_throttled(response: Any, attempts: int, **_other: Any) -> float | None:
+    """Return after how many seconds to repeat a call. Only one that was throttled has surely done nothing."""
+    is_throttled = response is not None and "Throttl" in response[1].get("Error", {}).get("Code", "")
+    return 0.05 * 2.0**attempts if is_throttled and attempts < THROTTLED_ATTEMPTS_MAX else None

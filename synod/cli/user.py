@@ -1,0 +1,291 @@
+"""``synod user``: who may call the API, with which keys, to do what."""
+
+from __future__ import annotations
+
+import functools
+import json
+import re
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from synod.cli.api import REGION_DEFAULT
+from synod.cli.api_client import check_url, local_url
+from synod.cli.common import Target, examples, target_options, with_journal
+from synod.cli.failures import CommandFailed, misuse
+from synod.cli.output import emit_json, table
+
+if TYPE_CHECKING:
+    from api.iam.users import Attached
+    from synod.admin.profiles import Profile
+
+POLICY_BYTES_MAX = 32 * 1024
+TEAMS_MAX = 50
+
+_TEAM = re.compile(r"[A-Za-z0-9_*-]{1,255}")
+
+
+@click.group(
+    epilog=examples(
+        "synod user create ci --team web      everything in the cluster web, nothing elsewhere",
+        "aws --profile ci ecs list-services --cluster web",
+        "synod user list",
+    )
+)
+def user() -> None:
+    """Manage the API's users and their access keys, and the roles of tasks."""
+
+
+def _check_name(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+    from cluster.task_keys import is_name
+
+    if not is_name(name) or name == "root":
+        raise click.BadParameter("use 1 to 64 letters, digits and any of +=,.@_- (root is reserved)")
+    return name
+
+
+name_argument = click.argument("name", callback=_check_name)
+
+
+# -- policies -------------------------------------------------------------------------
+
+
+def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command the options that say what somebody may do; it gets ``policies``."""
+
+    @click.option(
+        "--team",
+        "teams",
+        multiple=True,
+        metavar="CLUSTER",
+        help="Allow everything in this ECS cluster, and on what is named after it. May be repeated.",
+    )
+    @click.option("--admin", is_flag=True, help="Allow everything.")
+    @click.option("--read-only", is_flag=True, help="Allow reading everything but the values of secrets.")
+    @click.option(
+        "--policy",
+        "files",
+        multiple=True,
+        type=click.Path(path_type=Path, dir_okay=False, exists=True),
+        help="An IAM policy document, in JSON. May be repeated.",
+    )
+    @functools.wraps(command)
+    def with_policies(
+        *args: Any,
+        teams: tuple[str, ...],
+        admin: bool,
+        read_only: bool,
+        files: Sequence[Path],
+        **options: Any,
+    ) -> Any:
+        from api.iam.ready import ADMIN, READ_ONLY, TEAM
+        from api.iam.users import POLICIES_MAX, Attached
+
+        for team in teams:
+            if not _TEAM.fullmatch(team):
+                raise misuse(f"--team: {team!r} is not a cluster's name: letters, digits, '-', '_' and '*'")
+        policies = [Attached(name=name) for name, has in ((ADMIN, admin), (READ_ONLY, read_only)) if has]
+        policies += [Attached(name=TEAM, clusters=teams)] if teams else []
+        policies += map(_read_policy, files)
+        if not policies:
+            raise misuse("say what it may do: --team CLUSTER, --admin, --read-only or --policy FILE")
+        if len(policies) > POLICIES_MAX or len(teams) > TEAMS_MAX:
+            raise misuse(f"the limits are {POLICIES_MAX} policies and {TEAMS_MAX} clusters")
+        return command(*args, policies=policies, **options)
+
+    return with_policies
+
+
+def _read_policy(path: Path) -> Attached:
+    from api.iam import documents
+    from api.iam.users import Attached
+
+    with path.open("rb") as file:
+        data = file.read(POLICY_BYTES_MAX + 1)
+    if len(data) > POLICY_BYTES_MAX:
+        raise misuse(f"{path}: a policy has at most {POLICY_BYTES_MAX} bytes")
+    try:
+        policy = Attached(name=path.name, document=json.loads(data, object_pairs_hook=_each_once))
+        documents.read(policy.document)
+        policy.pack()
+    except (ValueError, OverflowError, RecursionError) as error:
+        raise misuse(f"{path}: {error}") from None
+    return policy
+
+
+def _each_once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Refuse a name that an object has twice: JSON's reader would drop the first, perhaps a Deny."""
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        if name in found:
+            raise ValueError(f"{name!r} is there twice")
+        found[name] = value
+    return found
+
+
+def _summary(policies: Sequence[Attached]) -> str:
+    return ", ".join(" ".join((policy.name, *policy.clusters)) for policy in policies)
+
+
+# -- where a new key goes -------------------------------------------------------------
+
+
+class Delivery(NamedTuple):
+    """Where a key is written, and the settings that go with it."""
+
+    profile: Profile | None
+    settings: dict[str, str]
+
+
+def profile_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command the options that ``_delivery`` takes."""
+    name = click.option(
+        "--profile", metavar="NAME", help="The AWS profile to write.  [default: the user's name]"
+    )
+    none = click.option("--no-profile", is_flag=True, help="Only print the key.")
+    url = click.option(
+        "--endpoint-url", metavar="URL", help="Where the API is.  [default: that of the cluster in --dir]"
+    )
+    return name(none(url(command)))
+
+
+def _delivery(
+    target: Target, name: str, profile: str | None, no_profile: bool, endpoint_url: str | None
+) -> Delivery:
+    """Find out where a key will go before it is made: it is shown only once."""
+    from journal.security.credentials import TRUSTED
+    from synod.admin.profiles import Profile, ProfileRefused
+
+    other = "Name another profile with --profile, or write none: --no-profile."
+    try:
+        written = None if no_profile else Profile(profile or name)
+    except ProfileRefused as error:
+        raise CommandFailed(str(error), hint=other) from None
+    before = written.settings if written else {}
+    url = endpoint_url or (target.folder and local_url(target.folder)) or before.get("endpoint_url")
+    if profile is None and before.get("endpoint_url", url) != url:
+        raise CommandFailed(f"the profile {name} is for another API, {before['endpoint_url']}", hint=other)
+    settings = {"region": before.get("region", REGION_DEFAULT)}
+    if url:
+        settings["endpoint_url"] = check_url(url)
+    elif written:  # it would lead to AWS itself
+        click.echo("synod: no profile is written without --endpoint-url https://HOST:8400", err=True)
+        written = None
+    if target.identity is not None:
+        settings["ca_bundle"] = str(target.identity.absolute() / TRUSTED)
+    return Delivery(written, settings)
+
+
+def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery) -> None:
+    """Print a key, then write it: it is not lost where that fails."""
+    import shlex
+
+    profile, settings = delivery
+    told = {"access_key_id": key[0], "secret_access_key": key[1], **settings}
+    if target.as_json:
+        emit_json({"name": name, "profile": profile and profile.name, **told})
+    else:
+        click.echo(f"# The access key of {name}. Its secret is not shown again.")
+        for setting, value in told.items():
+            variable = "DEFAULT_REGION" if setting == "region" else setting.upper()
+            click.echo(f"export AWS_{variable}={shlex.quote(value)}")
+    if profile is not None:
+        profile.write(*key, settings)
+        if not target.as_json:
+            click.echo(
+                f"# Saved in {profile.credentials}. Try: aws --profile {profile.name} ecs list-clusters"
+            )
+
+
+def _done(target: Target, name: str, text: str) -> None:
+    if target.as_json:
+        emit_json({"name": name})
+    else:
+        click.echo(text)
+
+
+# -- commands -------------------------------------------------------------------------
+
+
+@user.command(
+    epilog=examples(
+        "synod user create ci --team web",
+        "synod user create me --admin --endpoint-url https://api.example:8400",
+        "synod user create web-worker --role --policy worker.json     for taskRoleArn",
+    )
+)
+@target_options
+@name_argument
+@policy_options
+@click.option("--role", "is_role", is_flag=True, help="Make a role for tasks instead; it has no access key.")
+@profile_options
+def create(target: Target, name: str, policies: list[Attached], is_role: bool, **where: Any) -> None:
+    """Create a user, print its access key, and write a profile for aws-cli and boto3."""
+    from synod.admin import users
+
+    delivery = None if is_role else _delivery(target, name, **where)
+    key = with_journal(target, lambda journal: users.create(journal, name, policies, is_role=is_role))
+    if delivery is None:
+        _done(target, name, f'role {name}: {_summary(policies)}. Tasks get it with "taskRoleArn": "{name}"')
+    else:
+        _deliver(target, name, key, delivery)
+
+
+@user.command(
+    epilog=examples("synod user rotate ci", "synod user rm ci --key AKIASYNOD…     the old one, later")
+)
+@target_options
+@name_argument
+@profile_options
+def rotate(target: Target, name: str, **where: Any) -> None:
+    """Give a user a new access key. The old one works until it is removed."""
+    from synod.admin import users
+
+    delivery = _delivery(target, name, **where)
+    _deliver(target, name, with_journal(target, lambda journal: users.add_key(journal, name)), delivery)
+
+
+@user.command(epilog=examples("synod user update ci --team web --team staging"))
+@target_options
+@name_argument
+@policy_options
+def update(target: Target, name: str, policies: list[Attached]) -> None:
+    """Replace all policies of a user or a role. Its keys stay."""
+    from synod.admin import users
+
+    with_journal(target, lambda journal: users.set_policies(journal, name, policies))
+    _done(target, name, f"{name}: {_summary(policies)}")
+
+
+@user.command(
+    "list", epilog=examples("synod user list", "synod user list --json     with their policy documents")
+)
+@target_options
+def list_(target: Target) -> None:
+    """List users and roles, their policies and their access keys."""
+    from synod.admin import users
+
+    found = with_journal(target, users.everybody)
+    if target.as_json:
+        emit_json({"users": [{"name": name, **one.to_map()} for name, one in found.items()]})
+        return
+    rows = []
+    for name, one in found.items():
+        keys = (f"{key.id} ({time.strftime('%F', time.localtime(key.created_at))})" for key in one.keys)
+        rows.append((name, "role" if one.is_role else "user", _summary(one.policies), ", ".join(keys)))
+    table(("name", "kind", "policies", "keys, oldest first"), rows)
+
+
+@user.command(epilog=examples("synod user rm ci", "synod user rm ci --key AKIASYNOD…"))
+@target_options
+@name_argument
+@click.option("--key", metavar="ID", help="Remove only this access key.")
+def rm(target: Target, name: str, key: str | None) -> None:
+    """Remove a user or a role. Its keys stop working at once."""
+    from synod.admin import users
+
+    with_journal(target, lambda journal: users.remove(journal, name, key))
+    _done(target, name, f"removed {key or name}")

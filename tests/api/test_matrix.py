@@ -1,0 +1,204 @@
+"""Every operation and route of the API, by every kind of user: allowed or refused as ``docs/users.md`` says.
+
+Requests are made from botocore's models and signed, so a new service is covered without a line here. They are
+all about things named ``web``. What is expected is written down apart from the policies.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import cache
+from typing import Any
+from unittest import mock
+from urllib.parse import urlsplit
+
+import botocore.auth
+import pytest
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+from botocore.serialize import create_serializer
+from botocore.session import Session
+
+from api import ecs
+from api.app import App
+from api.aws.errors import ApiError
+from api.calls import Service
+from api.iam import ready
+from api.iam.users import Attached
+from api.limits import Shares
+from api.routes import Route, Visit
+from api.services import SERVICES, routes
+from journal.http import Reply, Request
+from journal.security.policy import Caller
+from tests.api.test_gate import ELSEWHERE, NOW, World, of_user
+
+USERS = {
+    "admin": Attached(name="admin"),
+    "reader": Attached(name="read-only"),
+    "team": Attached(name="team", clusters=("web",)),
+    "other": Attached(name="team", clusters=("db", "we", "web-2")),
+    "powerless": Attached(name="team"),
+}
+CALLERS = (*USERS, "stranger", "unsigned")
+
+FREE = "sts:GetCallerIdentity"
+READS = r".*:(Describe|List|Get|Filter|Test|DiscoverInstances).*"
+VALUES = r"secretsmanager:Get.*|ssm:Get.*"
+SHARED = r"""
+    ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
+    | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
+"""
+"""What a team may do that is not about its own things."""
+ADMINS = r"""
+    ecs:(Put|Delete)AccountSetting.*
+"""
+PUBLIC: set[str] = set()
+"""Routes that ask for no key."""
+
+
+def arn(service: str, resource: str) -> str:
+    return f"arn:aws:{service}:us-east-1:123456789012:{resource}"
+
+
+GIVEN: dict[str, dict[str, Any]] = {
+    "ecs": {
+        **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
+        "resourceArn": arn("ecs", "service/web/api"),
+        "serviceDeploymentArns": arn("ecs", "service-deployment/web/api/1"),
+        "serviceRevisionArns": arn("ecs", "service-revision/web/api/1"),
+    },
+    "logs": {"logGroupName": "/ecs/web"},
+    "secretsmanager": {"SecretIdList": "web"},
+}
+"""Parameters that are optional, or for which the word web will not do; of a list, its one item."""
+
+
+def expected(action: str) -> set[str]:
+    def among(pattern: str) -> bool:
+        return re.fullmatch(pattern, action, re.VERBOSE) is not None
+
+    may = {"reader": among(READS) and not among(VALUES), "team": not among(ADMINS), "other": among(SHARED)}
+    return set(USERS) if among(FREE) else {"admin", *(name for name in may if may[name])}
+
+
+def sample(shape: Any, given: Mapping[str, Any], name: str = "") -> Any:
+    if shape.type_name == "structure":
+        names = [each for each in shape.members if each in shape.required_members or each in given]
+        return {each: sample(shape.members[each], given, each) for each in names}
+    if shape.type_name == "list":
+        return [sample(shape.member, given, name)]
+    return given.get(name) or {"string": "web", "boolean": True, "map": {}}.get(shape.type_name, 1)
+
+
+@cache
+def model_of(name: str, version: str) -> Any:
+    return Session().get_service_model(name, version)
+
+
+def signed_by(caller: str, service: str, asked: AWSRequest) -> Request:
+    if caller != "unsigned":
+        with mock.patch.object(
+            botocore.auth, "get_current_datetime", lambda: datetime.fromtimestamp(NOW, UTC)
+        ):
+            botocore.auth.SigV4Auth(Credentials(caller, "secret"), service, "us-east-1").add_auth(asked)
+    sent = asked.prepare()
+    headers = {name.lower(): value for name, value in sent.headers.items()} | {"host": "api.example"}
+    url = urlsplit(sent.url)
+    return Request(sent.method, url.path, url.query, headers, asked.body or b"", Caller(address=ELSEWHERE))
+
+
+def call_of(
+    caller: str, service: Service[Any], name: str, params: Mapping[str, Any] | None = None
+) -> Request:
+    model = model_of(service.name, service.version)
+    operation = model.operation_model(name)
+    if params is None:
+        params = sample(operation.input_shape, GIVEN.get(service.name, {})) if operation.input_shape else {}
+    made = create_serializer(model.resolved_protocol, False).serialize_to_request(params, operation)
+    url = f"http://api.example{made['url_path']}"
+    asked = AWSRequest(made["method"], url, made["headers"], made["body"], made["query_string"] or None)
+    return signed_by(caller, model.signing_name, asked)
+
+
+class Empty:
+    """A journal without records."""
+
+    async def get(self, _key: bytes) -> None:
+        return None
+
+
+@pytest.fixture(autouse=True)
+def only_rights(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("api.app.check", lambda _shape, _params: None)
+    monkeypatch.setattr("api.app.JournalOf", lambda _journal, _name: Empty())
+
+
+def guarded(services: Iterable[Service[Any]] = SERVICES) -> App:
+    """Return an application whose handlers only say that they were reached."""
+
+    async def reached(_call: Any) -> Mapping[str, Any]:
+        raise ApiError("Reached", "")
+
+    world = World(shares=Shares(1, 10_000, 1))
+    for name, policy in USERS.items():
+        for key, record in of_user(name, policy, name, "secret").items():
+            world.copy.put(key, record)
+    stubs = [replace(each, handlers=dict.fromkeys(each.handlers, reached)) for each in services]
+    return App(world.app.api, stubs, world.gate, routes=routes(world.app.api))
+
+
+async def deviations(service: Service[Any], operations: Iterable[str]) -> list[str]:
+    app, found = guarded([service]), []
+    for name in operations:
+        for caller in CALLERS:
+            reply = await app.respond(call_of(caller, service, name))
+            is_reached = "Reached" in f"{reply.body!r} {reply.headers}"
+            if is_reached is not (caller in expected(f"{service.name}:{name}")) or reply.status >= 500:
+                found.append(f"{name} by {caller}: {'allowed' if is_reached else reply.body.decode()}")
+    return found
+
+
+@pytest.mark.parametrize("service", SERVICES, ids=lambda service: service.name)
+async def test_every_operation_by_everybody(service: Service[Any]) -> None:
+    assert set(service.rights) == set(service.handlers)
+    found = await deviations(service, service.handlers)
+    assert not found, "\n".join(found)
+
+
+async def open_routes(app: App) -> set[str]:
+    """Return the routes that do not refuse whoever has no key."""
+    found = set()
+    for path in ("/_synod/reset", *(route.path for route in app.routes)):
+        for caller in ("stranger", "unsigned"):
+            for method in ("GET", "POST", "PUT", "DELETE"):
+                reply = await app.respond(
+                    signed_by(caller, "synod", AWSRequest(method, f"http://api.example{path}"))
+                )
+                if not re.search("UnrecognizedClient|MissingAuthentication|The API is at", str(reply)):
+                    found.add(path)
+    return found
+
+
+async def test_no_route_serves_strangers_but_static_files() -> None:
+    assert await open_routes(guarded()) == PUBLIC
+
+
+async def test_planted_holes_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    unchecked = replace(ecs.SERVICE, rights={"StopTask": lambda _call: ()})
+    assert "StopTask by powerless: allowed" in await deviations(unchecked, ["StopTask"])
+    monkeypatch.setattr(ready, "_READS", ("ecs:De*",))
+    assert await deviations(ecs.SERVICE, ["DeleteCluster"]) == ["DeleteCluster by reader: allowed"]
+    monkeypatch.setattr(ready, "_SHARED", ("ecs:Register*",))
+    assert await deviations(ecs.SERVICE, ["RegisterTaskDefinition"]) == [
+        "RegisterTaskDefinition by other: allowed"
+    ]
+
+    async def tell(_visit: Visit) -> Reply:
+        return Reply(b"all")
+
+    app = guarded()
+    app.routes = [Route("/debug", tell, is_public=True)]
+    assert await open_routes(app) == {"/debug"}

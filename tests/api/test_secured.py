@@ -1,0 +1,363 @@
+"""Users, roles of tasks, secrets and exec in a cluster: TLS required, roles enforced, both runtimes."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import io
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, redirect_stderr, redirect_stdout, suppress
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+from botocore.exceptions import ClientError
+
+from agent.docker.api import DockerApi
+from synod.cli.app import run
+from synod.local import LocalCluster
+from synod.local.api import wait_api
+from synod.local.state import free_ports
+from tests.api.world import DEADLINE_S, define, until
+from tests.dockerd import IMAGE, Dockerd
+from tests.registry import registry
+
+MARKER = "hunter2"
+"""In every secret's value."""
+RUNTIMES = pytest.mark.parametrize("runtime", ["process", "docker"])
+
+
+class Secured:
+    """The cluster, as its operator and its users see it."""
+
+    def __init__(self, cluster: LocalCluster, home: Path, stack: ExitStack) -> None:
+        self.cluster, self.home, self._stack = cluster, home, stack
+        self.url = f"https://{cluster.api_endpoint}"
+        self._session = boto3.Session(region_name="us-east-1")
+        self.boss, self.team = self.user("boss", "--admin"), self.user("ci", "--team", "default")
+        self.ecs, self.manager = self.client("ecs", self.team), self.client("secretsmanager", self.boss)
+
+    def synod(self, *words: str, code: int = 0) -> str:
+        with redirect_stdout(io.StringIO()) as out, redirect_stderr(out):
+            ended = run(words)
+        assert ended == code, out.getvalue()
+        return out.getvalue()
+
+    def program(self, *words: str, given: str = "") -> tuple[int, str]:
+        done = subprocess.run(
+            [sys.executable, "-m", *words],
+            input=given,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    def user(self, name: str, *options: str, verb: str = "create") -> list[str]:
+        told = json.loads(self.synod("user", verb, name, "--json", *options))
+        return [told["access_key_id"], told["secret_access_key"]]
+
+    def client(self, service: str, key: list[str]) -> Any:
+        names = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+        keys = dict(zip(names, key, strict=False))
+        made = self._session.client(service, endpoint_url=self.url, verify=str(self.cluster.trusted), **keys)
+        return self._stack.enter_context(closing(made))
+
+    def file(self, name: str, content: Any) -> str:
+        (self.home / name).write_text(json.dumps(content))
+        return str(self.home / name)
+
+    def start(self, runtime: str, container: dict[str, Any], **definition: Any) -> str:
+        """Have the team run a task; return its id."""
+        arn = define(self.ecs, "default-job", container={"image": IMAGE, **container}, **definition)
+        own = {"networkConfiguration": {"awsvpcConfiguration": {"subnets": ["subnet-1"]}}}
+        network = own if definition.get("networkMode") == "awsvpc" else {}
+        where = [{"type": "memberOf", "expression": f"attribute:runtime == {runtime}"}]
+        said = self.ecs.run_task(taskDefinition=arn, placementConstraints=where, **network)
+        assert not said["failures"]
+        return str(said["tasks"][0]["taskArn"].rpartition("/")[2])
+
+    def reaches(self, task: str, status: str) -> Any:
+        def look() -> Any:
+            return self.ecs.describe_tasks(tasks=[task])["tasks"][0]
+
+        until(lambda: look()["lastStatus"] in (status, "STOPPED"))
+        assert look()["lastStatus"] == status, look()
+        return look()
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterator[Secured]:
+    home = tmp_path_factory.mktemp("secured")
+    options = ("--task-subnet", "off", "--pull", "prefer-cached", "--volume", f"bucket={home}")
+    cluster = LocalCluster.create(home / "cluster", nodes=1, schedulers=1, tls="require", agent_args=options)
+    with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_") or name == "REQUESTS_CA_BUNDLE"]:
+            patch.delenv(name)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        patch.setenv("SYNOD_DIR", str(cluster.folder))
+        stack.callback(cluster.stop)
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        cluster.start_agent(1)
+        cluster.start_agent(2, docker_socket=str(docker.socket))
+        cluster.start_api(free_ports(1)[0])
+        cluster.wait_agents(DEADLINE_S)
+        wait_api(cluster, DEADLINE_S)
+        yield Secured(cluster, home, stack)
+
+
+@pytest.fixture(autouse=True)
+def there(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SYNOD_DIR", str(secured.cluster.folder))
+
+
+def outcome(call: Any, **params: Any) -> str:
+    """Return "" or the error of a call, which boto3 must not have repeated."""
+    try:
+        call(**params)
+    except ClientError as error:
+        assert error.response["ResponseMetadata"]["RetryAttempts"] == 0
+        return str(error)
+    return ""
+
+
+def audited(path: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in path.read_text().splitlines()]
+
+
+# -- users ------------------------------------------------------------------------------
+
+
+def test_aws_cli_needs_nothing_but_the_profile(secured: Secured) -> None:
+    assert f"endpoint_url = {secured.url}" in (secured.home / "config").read_text()
+    code, said = secured.program("awscli", "--profile", "ci", "sts", "get-caller-identity")
+    assert code == 0 and "user/ci" in said, said
+    assert (secured.home / "credentials").stat().st_mode & 0o777 == 0o600
+
+
+def test_strangers_are_refused_and_audited(secured: Secured) -> None:
+    assert "UnrecognizedClient" in outcome(secured.client("ecs", ["any", "any"]).list_clusters)
+    assert "InvalidSignature" in outcome(secured.client("ecs", [secured.team[0], "wrong"]).list_clusters)
+    assert "AccessDenied" in outcome(secured.ecs.create_cluster, clusterName="db")
+    entries = audited(secured.cluster.identity("api") / "audit" / "audit.log")
+    assert [entry["key"] for entry in entries if entry["event"] == "refused"][-3:] == [
+        "any",
+        *secured.team[:1] * 2,
+    ]
+    assert ("login", "ci") in [(entry["event"], entry["who"]) for entry in entries]
+
+
+def test_keys_are_rotated_and_rights_changed_while_the_api_runs(secured: Secured) -> None:
+    first, second = secured.user("ann", "--read-only"), secured.user("ann", verb="rotate")
+    old, new = secured.client("ecs", first), secured.client("ecs", second)
+    assert outcome(old.list_clusters) == outcome(new.list_clusters) == ""
+    assert first[0] in secured.synod("user", "rotate", "ann", code=1)
+    assert "exists already" in secured.synod("user", "create", "ann", "--admin", code=1)
+    assert second[0] in secured.synod("user", "list")
+    assert second[1] in (secured.home / "credentials").read_text()
+    secured.synod("user", "rm", "ann", "--key", first[0])
+    until(lambda: "UnrecognizedClient" in outcome(old.list_clusters))
+    assert "AccessDenied" in outcome(new.create_cluster, clusterName="ann")
+    secured.synod("user", "update", "ann", "--team", "ann")
+    until(lambda: not outcome(new.create_cluster, clusterName="ann"))
+    assert "ann: " in secured.synod("blame", "cluster/ann")
+    secured.synod("user", "rm", "ann")
+    until(lambda: "UnrecognizedClient" in outcome(new.list_clusters))
+
+
+def test_apply_calls_as_the_operator_or_by_a_profile(secured: Secured) -> None:
+    containers = [{"name": "main", "image": "a", "memory": 8}]
+    file = secured.file("applied.json", {"family": "db-job", "containerDefinitions": containers})
+    assert "user/ci is not authorized" in secured.synod("apply", file, "--profile", "ci", code=1)
+    assert "db-job:1: registered" in secured.synod("apply", file)
+
+
+def test_a_policy_holds_however_a_secret_is_named(secured: Secured) -> None:
+    arn = secured.manager.create_secret(Name="kept", SecretString=MARKER)["ARN"]
+    secured.client("ssm", secured.boss).put_parameter(Name="/kept/a", Value=MARKER, Type="String")
+    resources = [arn, "arn:aws:ssm:eu-west-1:*:parameter/kept/a"]
+    deny, allow = (
+        secured.file(
+            f"{effect}.json", {"Statement": {"Effect": effect, "Action": "*", "Resource": resources}}
+        )
+        for effect in ("Deny", "Allow")
+    )
+    denied, allowed = (
+        secured.user("but", "--admin", "--policy", deny),
+        secured.user("only", "--policy", allow),
+    )
+    no, yes = (secured.client("secretsmanager", key).get_secret_value for key in (denied, allowed))
+    for name in ("kept", arn, arn[:-7], arn.replace("us-east-1:1", "eu-west-1:9")):
+        assert "explicit deny" in outcome(no, SecretId=name)
+        assert yes(SecretId=name)["SecretString"] == MARKER
+    assert secured.client("ssm", denied).get_parameters_by_path(Path="/kept")["Parameters"] == []
+    entries = audited(secured.cluster.identity("api") / "audit" / "audit.log")
+    assert ("secret", "only", arn) in [(each["event"], each["who"], each.get("resource")) for each in entries]
+
+
+# -- roles of tasks ---------------------------------------------------------------------
+
+IN_TASK = """
+import boto3, json, os, time
+session = boto3.Session(region_name="us-east-1")
+told = {"key": session.get_credentials().get_frozen_credentials()[:3]}
+if "AWS_ENDPOINT_URL" in os.environ:
+    told["arn"] = session.client("sts").get_caller_identity()["Arn"]
+print(json.dumps(told), flush=True)
+time.sleep(600)
+"""
+FETCH = (
+    'busybox wget -qO- --header "Authorization: $AWS_CONTAINER_AUTHORIZATION_TOKEN$0"'
+    " $AWS_CONTAINER_CREDENTIALS_FULL_URI"
+)
+
+
+@pytest.mark.parametrize(
+    ("runtime", "mode"), [("process", "host"), ("docker", "bridge"), ("docker", "awsvpc")]
+)
+def test_boto3_in_a_task_has_the_rights_of_its_role(secured: Secured, runtime: str, mode: str) -> None:
+    role = f"default-{mode}"
+    secured.synod("user", "create", role, "--role", "--read-only")
+    variables = {"AWS_EC2_METADATA_DISABLED": "true"}
+    folders = sorted({"/usr", "/lib", "/lib64", sys.prefix, sys.base_prefix})  # the image has no Python
+    if runtime == "process":  # this API listens on loopback, where containers do not reach it
+        variables |= {"AWS_ENDPOINT_URL": secured.url, "AWS_CA_BUNDLE": str(secured.cluster.trusted)}
+        folders = []
+    mounts = {f"v{number}": path for number, path in enumerate(folders) if Path(path).exists()}
+    container = {
+        "command": [sys.executable, "-c", IN_TASK],
+        "memory": 256,
+        "stopTimeout": 2,
+        "environment": [{"name": name, "value": value} for name, value in variables.items()],
+        "mountPoints": [
+            {"sourceVolume": name, "containerPath": path, "readOnly": True} for name, path in mounts.items()
+        ],
+        "logConfiguration": {"logDriver": "awslogs", "options": {"awslogs-group": f"/ecs/{role}"}},
+    }
+    volumes = [{"name": name, "host": {"sourcePath": path}} for name, path in mounts.items()]
+    task = secured.start(runtime, container, taskRoleArn=role, networkMode=mode, volumes=volumes)
+    secured.reaches(task, "RUNNING")
+    logs = secured.client("logs", secured.team)
+    until(lambda: bool(logs.filter_log_events(logGroupName=f"/ecs/{role}")["events"]))
+    told = json.loads(logs.filter_log_events(logGroupName=f"/ecs/{role}")["events"][0]["message"])
+    assert runtime == "docker" or told["arn"].endswith(f"assumed-role/{role}/{task}")
+    as_task = secured.client("ecs", told["key"])
+    assert outcome(as_task.list_tasks) == ""
+    assert f"assumed-role/{role}/{task} is not authorized" in outcome(as_task.stop_task, task=task)
+    if mode == "bridge":
+        secured.cluster.kill_agent(2)
+        secured.cluster.start_agent(2)
+        secured.cluster.wait_agents(DEADLINE_S)
+        fetch = ("synod", "exec", task, "--", "/bin/sh", "-c", FETCH)
+        until(lambda: "SecretAccessKey" in secured.program(*fetch, "")[1])
+        assert "403 Forbidden" in secured.program(*fetch, "-wrong")[1]
+    secured.ecs.stop_task(task=task)
+    secured.reaches(task, "STOPPED")
+    assert "UnrecognizedClient" in outcome(as_task.list_tasks)
+
+
+def test_a_task_whose_role_does_not_exist_runs_without_keys(secured: Secured) -> None:
+    command = ["sh", "-c", 'test -z "$AWS_CONTAINER_CREDENTIALS_FULL_URI"']
+    task = secured.start("process", {"command": command}, taskRoleArn="arn:aws:iam::1:role/default-of-aws")
+    assert secured.reaches(task, "STOPPED")["containers"][0]["exitCode"] == 0
+
+
+# -- secrets and exec -------------------------------------------------------------------
+
+
+@RUNTIMES
+def test_exec_finds_every_form_of_secret_in_a_task(secured: Secured, runtime: str) -> None:
+    name = f"default/{runtime}"
+    first = secured.manager.create_secret(Name=name, SecretString=f"{MARKER}-old")
+    arn, whole = first["ARN"], json.dumps({"key": MARKER})
+    secured.synod("secret", "put", name, "--value", whole)
+    secured.client("ssm", secured.team).put_parameter(
+        Name=f"/{name}", Value=f"{MARKER}-p", Type="SecureString"
+    )
+    (secured.home / "a.env").write_text(f"FILE={MARKER}-file\n")
+    forms = {
+        **dict.fromkeys((name, arn, arn[:-7]), whole),
+        f"{arn}:key::": MARKER,
+        **dict.fromkeys((f"{arn}::AWSPREVIOUS:", f"{arn}:::{first['VersionId']}"), f"{MARKER}-old"),
+        **dict.fromkeys((f"/{name}", f"/{name}:1", f"arn:aws:ssm:a:1:parameter/{name}"), f"{MARKER}-p"),
+    }
+    container = {
+        "command": ["sleep", "600"],
+        "stopTimeout": 2,
+        "secrets": [{"name": f"S{number}", "valueFrom": form} for number, form in enumerate(forms)],
+        "environmentFiles": [{"type": "s3", "value": "arn:aws:s3:::bucket/a.env"}],
+    }
+    task = secured.start(runtime, container)
+    secured.reaches(task, "RUNNING")
+    code, said = secured.program("synod", "exec", task, "--", "sh", "-c", "env; cat; exit 3", given="typed")
+    wanted = {f"S{number}={value}" for number, value in enumerate(forms.values())}
+    assert code == 3 and {*wanted, f"FILE={MARKER}-file", "typed"} <= set(said.splitlines())
+    begun, ended = audited(secured.cluster.agent_folder(1 if runtime == "process" else 2) / "audit.log")[-2:]
+    assert (begun["event"], begun["task"], ended["event"]) == ("exec.begun", task, "exec.ended")
+    assert begun["who"].startswith("operator/") and "3" in ended["how"]
+    secured.ecs.stop_task(task=task)
+
+
+@RUNTIMES
+def test_a_task_whose_secret_is_missing_says_so(secured: Secured, runtime: str) -> None:
+    task = secured.start(
+        runtime, {"command": ["true"], "secrets": [{"name": "A", "valueFrom": "/default/none"}]}
+    )
+    assert secured.reaches(task, "STOPPED")["stoppedReason"].endswith("invalid parameters: /default/none")
+
+
+def test_docker_logs_in_to_a_registry_and_gets_secret_log_options(secured: Secured, docker: Dockerd) -> None:
+    login = json.dumps({"username": "ann", "password": MARKER})
+    arn = secured.manager.create_secret(Name="default/registry", SecretString=login)["ARN"]
+    options = [{"name": "tag", "valueFrom": f"{arn}:password::"}]
+    with registry() as private:
+        private.authorization = f"Basic {base64.b64encode(f'ann:{MARKER}'.encode()).decode()}"
+        container: dict[str, Any] = {"image": private.image("private"), "command": ["true"]}
+        assert "CannotPull" in str(secured.reaches(secured.start("docker", container), "STOPPED"))
+        container["repositoryCredentials"] = {"credentialsParameter": arn}
+        container["logConfiguration"] = {"logDriver": "json-file", "secretOptions": options}
+        (ran,) = secured.reaches(secured.start("docker", container), "STOPPED")["containers"]
+    assert ran.get("exitCode") == 0, ran
+
+    async def look(api: DockerApi) -> None:
+        found = await api.inspect(ran["runtimeId"])
+        assert found is not None and found["HostConfig"]["LogConfig"]["Config"]["tag"] == MARKER
+
+    docker.call(look)
+
+
+def test_a_service_gets_its_new_secret_and_nothing_shows_it(secured: Secured) -> None:
+    seen = secured.home / "seen"
+    seen.touch()
+    command = ["sh", "-c", f'printf %s "$A" | sha256sum >> {seen}; exec sleep 600']
+    secrets = [{"name": "A", "valueFrom": "default/followed"}]
+    secured.synod("secret", "put", "default/followed", "--value", f"{MARKER}1")
+    secured.ecs.create_service(
+        serviceName="following",
+        taskDefinition=define(secured.ecs, "default-web", container={"command": command, "secrets": secrets}),
+        desiredCount=1,
+        placementConstraints=[{"type": "memberOf", "expression": "attribute:runtime == process"}],
+        tags=[{"key": "synod:follow-secrets", "value": "true"}],
+    )
+    until(lambda: hashlib.sha256(f"{MARKER}1".encode()).hexdigest() in seen.read_text())
+    secured.synod("secret", "put", "default/followed", "--value", f"{MARKER}2")
+    until(lambda: hashlib.sha256(f"{MARKER}2".encode()).hexdigest() in seen.read_text())
+    secured.synod("snapshot", "save", str(secured.cluster.folder / "snapshot"))
+    shown = secured.synod("secret", "list") + secured.synod("user", "list", "--json")
+    kept = shown.encode()
+    for path in secured.cluster.folder.rglob("*"):
+        with suppress(OSError):  # folders, and files that were there for a moment
+            kept += path.read_bytes() if path.is_file() else b""
+    assert kept.count(b"default/followed") > 1
+    assert [secret for secret in (MARKER, secured.boss[1], secured.team[1]) if secret.encode() in kept] == []
+    secured.synod("secret", "rm", "default/followed")
+    assert "default/followed" not in secured.synod("secret", "list")
