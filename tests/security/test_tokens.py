@@ -18,7 +18,9 @@ def test_a_token_is_read_as_it_is_written():
     assert TOKEN.secret.hex() not in TOKEN.digest
 
 
-@pytest.mark.parametrize("text", ["", "nonsense", str(TOKEN)[:-1], str(TOKEN).replace("agent", "king")])
+@pytest.mark.parametrize(
+    "text", ["", "nonsense", str(TOKEN)[:-1], str(TOKEN).replace("agent", "king")], ids=range(4)
+)
 def test_what_is_none_is_refused_and_not_repeated(text):
     with pytest.raises(TokenInvalid, match="copy it whole") as refused:
         parse_token(text)
