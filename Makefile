@@ -16,6 +16,7 @@ MINUTES ?= 5
 SEED ?=
 CASE ?=
 RUNS ?= 200
+WORKERS ?= 3
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -41,9 +42,9 @@ demo: $(STAMP) ## Three nodes, three agents, two schedulers, one killed leader: 
 setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests $(STAMP)
 
-test: setup-tests ## Run all tests, on all cores; a skipped test is a failure
+test: setup-tests ## Run all tests; a skipped test is a failure: WORKERS=3
 	@$(MAKE) -s --no-print-directory $(STAMP)
-	@$(BIN)/pytest -n logical --maxprocesses 4 --dist loadgroup $(ARGS)
+	@$(BIN)/pytest --dist loadfile --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python' $(ARGS)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)

@@ -1,5 +1,4 @@
-"""Rules that hold for every test: a skip is a failure, nothing is left running, and what shares the machine's
-Docker, namespaces and ports runs in one process.
+"""Rules that hold for every test: a skip is a failure, and nothing is left running.
 
 A skipped test proves nothing, and CI does not read the yellow lines. A node that outlives
 its test would hold a port or a data folder and break a later one.
@@ -10,7 +9,6 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psutil
@@ -20,17 +18,6 @@ from tests.dockerd import Dockerd, dockerd
 
 _skipped: list[str] = []
 _left_running: list[str] = []
-
-ALONE = ("agent", "api", "bench", "chaos", "cli", "fuse", "program")
-"""Folders whose tests share what there is once on a machine: one worker runs them, one after the other."""
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Say which tests ``--dist loadgroup`` keeps together: those of ``ALONE``, else those of a file."""
-    here = Path(__file__).parent
-    for item in items:
-        file = item.path.relative_to(here)
-        item.add_marker(pytest.mark.xdist_group("alone" if file.parts[0] in ALONE else file.as_posix()))
 
 
 def pytest_sessionstart() -> None:
