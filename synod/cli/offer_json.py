@@ -153,7 +153,7 @@ def _offer(data: Any, where: str) -> Offer:
 
 def _commit(fields: dict[str, Any], where: str) -> Offer:
     """What a commit changed, to be done again. When and by whom it was is the new commit's own to say."""
-    _only(fields, {"revision", "slot", "time_ms", "client", "sequence", "label", "changes"}, where)
+    _only(fields, {"revision", "slot", "time_ms", "client", "who", "sequence", "label", "changes"}, where)
     mutations: list[Mutation] = []
     for i, change in _items(fields, "changes", where):
         place = f"{where}.changes[{i}]"

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -88,8 +89,10 @@ async def test_a_tasks_own_limit_holds_for_its_containers(machine: Machine, grou
 
 
 async def test_limits_are_set_and_groups_go_when_the_container_does(
-    machine: Machine, groups: Cgroups
+    machine: Machine, groups: Cgroups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    write = Mock(wraps=cgroups._write)  # new kernels take a soft limit of version 1, and forget it
+    monkeypatch.setattr(cgroups, "_write", write)
     runtime = machine.agent(cgroups=groups)
     local = of_task(
         local_task(
@@ -112,7 +115,7 @@ async def test_limits_are_set_and_groups_go_when_the_container_does(
     assert (memory / "main" / "memory.memsw.limit_in_bytes").read_text() == f"{64 << 20}\n", "no swap"
     assert (memory / "memory.limit_in_bytes").read_text() == f"{128 << 20}\n"
     assert (memory / "main" / "memory.limit_in_bytes").read_text() == f"{64 << 20}\n"
-    assert (memory / "main" / "memory.soft_limit_in_bytes").read_text() == f"{32 << 20}\n"
+    write.assert_any_call(memory / "main" / "memory.soft_limit_in_bytes", 32 << 20)
     assert await runtime.signal("t1", "main", kill=True)
     await ended(runtime)
     assert not task.exists() and not memory.exists()
