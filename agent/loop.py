@@ -40,6 +40,7 @@ from agent.decide.reconcile import (
     is_empty,
     reconcile,
 )
+from agent.decide.resolvers import Resolvers
 from agent.folder import AgentFolder, FolderError
 from agent.given import Giver
 from agent.machine import MACHINE_RETRY_S, Machine
@@ -104,6 +105,8 @@ class Agent:
         self.leaving: Callable[[LocalTask], Awaitable[None]] = _nothing_left
         """Called before a task is removed from this machine. Where it raises ``OSError`` the task stays."""
         self.giver = Giver(journal, self.cluster, self.instance, file_systems or {})
+        self.resolvers = Resolvers()
+        """Whom containers are told to ask for names."""
         self._journal = journal
         self._folder = folder
         self._wall = wall
@@ -353,7 +356,9 @@ class Agent:
                     self._under_way("remove", task, lambda: self._forget(task))
                 case Start(local, container, attempt):
                     given = self._given.get(local.id, NOTHING_GIVEN)
-                    self.machine.start(replace(local, given=given), container, attempt)
+                    self.machine.start(
+                        replace(self.resolvers.given_to(local), given=given), container, attempt
+                    )
                 case Report(task):
                     self._under_way("report", task, lambda: self._report(action))
                 case FetchDefinition(name, revision):

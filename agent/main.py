@@ -26,6 +26,8 @@ from agent.attributes import docker_capabilities, machine_attributes, process_ca
 from agent.cgroups import PARENT_DEFAULT, Cgroups
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
 from agent.decide.subnets import parse_subnet
+from agent.dns.listening import parse_server
+from agent.dns.start import serve_names
 from agent.docker import DockerRuntime, Pull
 from agent.docker.api import SOCKET_DEFAULT, DockerApi, DockerError
 from agent.docker.credentials import Credentials
@@ -48,6 +50,7 @@ from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers
 from agent.size import CPU_UNITS_A_CORE, Size, measure
 from agent.succession import succeed
+from agent.surroundings import Surroundings
 from agent.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
 from agent.task_metadata import (
     OWN_PORT_FILE,
@@ -58,7 +61,7 @@ from agent.task_metadata import (
     serve_tasks,
 )
 from cluster.demands import FILE_SYSTEM, LINUX
-from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
+from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.instances import NOT_NAMED
 from journal.client import connect
@@ -125,6 +128,10 @@ class AgentOptions:
     task_subnet: str = ""
     """Addresses for tasks in the network mode awsvpc, such as ``10.5.1.0/24``, which all machines reach. "":
     any, for this one alone. ``off``: they are in its own network (or the Docker engine's)."""
+    dns: str = OFF
+    """Where the DNS server listens, ``[address:]port``, or ``off``."""
+    dns_upstreams: tuple[str, ...] = ()
+    """Whom it asks for other names, ``address[:port]``. Empty: those of ``/etc/resolv.conf``."""
     logs_listen: str = ""
     """Where what tasks wrote is served to the cluster, ``host:port``, or ``off``; "": any port, where the
     journal reaches this machine."""
@@ -160,6 +167,14 @@ class AgentOptions:
                 parse_subnet(self.task_subnet)
             except ValueError as error:
                 raise ValueError(f"task_subnet: {error}") from None
+        if self.dns_upstreams and self.dns == OFF:
+            raise ValueError("dns_upstreams are of no use while dns is off")
+        for name, texts in (("dns", {self.dns} - {OFF}), ("dns_upstreams", self.dns_upstreams)):
+            for text in texts:
+                try:
+                    parse_server(text)
+                except ValueError as error:
+                    raise ValueError(f"{name}: {error}") from None
         for name, folder in self.file_systems.items():
             if not folder.startswith("/"):
                 raise ValueError(f"folder {folder!r} of file system {name} must begin with a slash")
@@ -264,6 +279,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         registration = replace(
             registration_of(options, size, known),
             logs=address,
+            ec2_instance_id=f"i-{uuid_of(folder.identity.instance).replace('-', '')[:17]}",
             address=await trio.to_thread.run_sync(own_address, options.endpoints),
             task_subnet=network.subnet if network is not None else "",
         )
@@ -294,8 +310,16 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         if for_keys:
             nursery.start_soon(TaskCredentials(agent, journal, for_keys, engine, log).serve)
         nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, log)
+        around = Surroundings(
+            options.cluster, names=options.dns != OFF, machines=bool(registration.task_subnet)
+        )
+        nursery.start_soon(around.run, journal, log)
         if network is not None and network.subnet:
-            nursery.start_soon(keep_routes, journal, options.cluster, agent.instance, network, log)
+            nursery.start_soon(keep_routes, around, agent.instance, network, log)
+        if options.dns != OFF:
+            await nursery.start(
+                serve_names, options.dns, options.dns_upstreams, agent, around, engine, network, log
+            )
         archive = Archive(folder.path / "streams")
         keeper = LogKeeper(
             archive,

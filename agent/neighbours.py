@@ -14,16 +14,13 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LEFT
-from agent.decide.subnets import instances_of, ways
+from agent.decide.subnets import ways
 from agent.folder import AgentFolder
 from agent.logs.serve import address_towards
 from agent.loop import Agent
 from agent.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear
 from agent.presence import AgentError
-from cluster import keys
-from cluster.keys import Kind
-from journal.client import Journal
-from journal.errors import JournalError
+from agent.surroundings import Surroundings
 
 RETRY_S = 5.0
 LOOK_AGAIN_S = 30.0
@@ -69,27 +66,16 @@ def own_address(endpoints: Sequence[str]) -> str:
 
 
 async def keep_routes(
-    journal: Journal, cluster: str, instance: str, network: TaskNetwork, log: FilteringBoundLogger
+    surroundings: Surroundings, instance: str, network: TaskNetwork, log: FilteringBoundLogger
 ) -> None:
     """Have a route to each other machine's tasks, until cancelled."""
     while True:
-        try:
-            await _follow(journal, cluster, instance, network)
-        except JournalError as error:
-            log.warning("network.not_followed", reason=str(error))
-        except OSError as error:
-            log.error("machine.refused", action="routes", reason=str(error))
-        await trio.sleep(RETRY_S)
-
-
-async def _follow(journal: Journal, cluster: str, instance: str, network: TaskNetwork) -> None:
-    async with journal.replica(keys.within(cluster, Kind.INSTANCE)) as replica:
-        news = trio.Event()
-        replica.subscribe(lambda _key, _record: news.set())
-        while True:
-            news = trio.Event()
-            found = instances_of(replica.scan())
-            if instance in found and found[instance].task_subnet == network.subnet:
+        found, pause_s = surroundings.machines(), LOOK_AGAIN_S
+        if instance in found and found[instance].task_subnet == network.subnet:
+            try:
                 await network.reach(ways(found, instance))
-            with trio.move_on_after(LOOK_AGAIN_S):
-                await news.wait()
+            except OSError as error:
+                log.error("machine.refused", action="routes", reason=str(error))
+                pause_s = RETRY_S
+        with trio.move_on_after(pause_s):
+            await surroundings.machines_changed.wait()

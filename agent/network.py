@@ -114,6 +114,11 @@ class TaskNetwork:
         """The machine's address in the network of its tasks."""
         return str(self._network.gateway.ip)
 
+    @property
+    def interface(self) -> IPv4Interface:
+        """The same, with that network."""
+        return self._network.gateway
+
     async def make(self, task: str, folder: Path) -> int:
         """Return an open namespace for a task that has none, connected. ``folder`` is the task's.
 

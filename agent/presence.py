@@ -175,6 +175,7 @@ class Presence:
             attributes=self._wanted.attributes,
             version_info=self._wanted.version_info,
             host=self._wanted.host,
+            ec2_instance_id=present.ec2_instance_id or self._wanted.ec2_instance_id,
             folder=self._wanted.folder,
             logs=self._wanted.logs,
             task_subnet=self._wanted.task_subnet,

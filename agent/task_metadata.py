@@ -12,6 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
+from ipaddress import IPv4Interface, IPv4Network
 from pathlib import Path
 from typing import Any
 
@@ -254,9 +255,20 @@ def at_engine(api: DockerApi) -> Stats:
 
 async def gateway(api: DockerApi) -> str:
     """Return where an engine's containers reach its machine, "" where they do not."""
+    found = await engine_bridge(api)
+    return str(found.ip) if found else ""
+
+
+async def engine_bridge(api: DockerApi) -> IPv4Interface | None:
+    """Return the machine's address in the network of an engine's containers, with that network."""
     try:
         found = await api.network("bridge")
     except DockerError:
-        return ""
+        return None
     configs = ((found or {}).get("IPAM") or {}).get("Config") or []
-    return next((str(each["Gateway"]) for each in configs if "." in (each.get("Gateway") or "")), "")
+    for each in configs:
+        with suppress(ValueError, IndexError):
+            subnet = IPv4Network(each.get("Subnet") or "", strict=False)
+            # In its first run an engine may name no gateway: it took the first address.
+            return IPv4Interface((each.get("Gateway") or subnet[1], subnet.prefixlen))
+    return None

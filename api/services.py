@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from api import ecs, logs, secretsmanager, ssm, sts
+from api import ec2, ecs, logs, secretsmanager, servicediscovery, ssm, sts
 from api.calls import Api, Service
 from api.routes import Route
 
 SERVICES: tuple[Service[Any], ...] = (
+    ec2.SERVICE,
     ecs.SERVICE,
     logs.SERVICE,
     secretsmanager.SERVICE,
+    servicediscovery.SERVICE,
     ssm.SERVICE,
     sts.SERVICE,
 )

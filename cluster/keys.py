@@ -32,6 +32,11 @@ key                                       holds                         written 
 ``balancer/group/<name>``                 a target group                the API
 ``balancer/group/<name>/target/<t>``      a target of one's own         the API
 ``balancer/process/<p>``                  a balancer process            that process, with its lease
+``names/namespace/<id>``                  a namespace of Cloud Map      the API
+``names/registry/<id>``                   a name in it                  the API
+``names/endpoint/<registry>/<e>``         an endpoint of one's own      the API
+``names/task/<c>/<t>/<registry>``         a task as an endpoint         the service scheduler
+``names/aliases/<c>``                     Service Connect's names       the service scheduler
 ``taskdef/<family>/<revision>``           a task definition             who registers it
 ``account/<name>[/<principal>]``          an account setting            the API
 ``loggroup/<digest>``                     a log group                   the API
@@ -64,7 +69,9 @@ SECRETS = b"secret/"
 NAMED_SECRETS = SECRETS + b"named/"
 PARAMETERS = SECRETS + b"parameter/"
 BALANCERS = b"balancer/"
-PREFIXES = (CLUSTERS, TASK_DEFINITIONS, ACCOUNTS, BALANCERS)
+NAMES = b"names/"
+REGISTRIES = NAMES + b"registry/"
+PREFIXES = (CLUSTERS, TASK_DEFINITIONS, ACCOUNTS, BALANCERS, NAMES)
 """Everything that is the cluster's in the journal."""
 
 DEFAULT_CLUSTER = "default"
@@ -110,6 +117,11 @@ class Kind(StrEnum):
     TARGET_GROUP = "group"
     REGISTERED_TARGET = "registered target"
     BALANCER_PROCESS = "process"
+    NAMESPACE = "namespace"
+    REGISTRY = "registry"
+    ENDPOINT = "endpoint"
+    TASK_ENDPOINT = "task endpoint"
+    ALIASES = "aliases"
     TASK_DEFINITION = "taskdef"
     ACCOUNT = "account"
 
@@ -134,7 +146,7 @@ class Parsed(NamedTuple):
     """Of a token, a queued run, a slot, a scheduled run, anything of balancers, or an account setting
     (``name`` or ``name/principal``)."""
     owner: str = ""
-    """Of a slot, or a target that was registered by hand: its group."""
+    """Of a slot, or a target that was registered by hand: its group. Of an endpoint: its registry."""
     schedule: str = ""
 
 
@@ -279,6 +291,28 @@ def balancer_process(process: str) -> bytes:
     return BALANCERS + f"process/{check_name(process, 'balancer process')}".encode()
 
 
+def namespace(namespace_id: str) -> bytes:
+    return NAMES + f"namespace/{check_name(namespace_id, 'namespace')}".encode()
+
+
+def registry(registry_id: str) -> bytes:
+    return REGISTRIES + check_name(registry_id, "registry").encode()
+
+
+def endpoints_of(registry_id: str) -> bytes:
+    """Return the prefix of what was registered by hand; an endpoint's label follows it."""
+    return NAMES + f"endpoint/{check_name(registry_id, 'registry')}/".encode()
+
+
+def task_endpoint(cluster_name: str, task_id: str, registry_id: str) -> bytes:
+    path = f"{check_name(task_id, 'task')}/{check_name(registry_id, 'registry')}"
+    return NAMES + f"task/{check_name(cluster_name, 'cluster')}/{path}".encode()
+
+
+def aliases(cluster_name: str) -> bytes:
+    return NAMES + f"aliases/{check_name(cluster_name, 'cluster')}".encode()
+
+
 def due_name(due_at: float) -> str:
     """Return the name of the run that is due at a time (seconds): ``20261220T030000Z``."""
     return datetime.fromtimestamp(due_at, UTC).strftime("%Y%m%dT%H%M%SZ")
@@ -401,6 +435,14 @@ def parse(key: bytes) -> Parsed | None:
             return Parsed(Kind(kind), name=item)
         case ["balancer", "group", group, "target", item]:
             return Parsed(Kind.REGISTERED_TARGET, name=item, owner=group)
+        case ["names", ("namespace" | "registry") as kind, item]:
+            return Parsed(Kind(kind), name=item)
+        case ["names", "endpoint", owner, item]:
+            return Parsed(Kind.ENDPOINT, name=item, owner=owner)
+        case ["names", "task", name, task_id, owner]:
+            return Parsed(Kind.TASK_ENDPOINT, name, task=task_id, owner=owner)
+        case ["names", "aliases", name]:
+            return Parsed(Kind.ALIASES, name)
         case ["account", name]:
             return Parsed(Kind.ACCOUNT, name=name)
         case ["account", name, principal]:

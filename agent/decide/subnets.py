@@ -15,6 +15,7 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.records import ContainerInstance, InstanceStatus
+from cluster.records.names import is_ipv4
 from journal.versions import Record
 
 BITS_MIN, BITS_MAX = 16, 29
@@ -81,7 +82,7 @@ def ways(instances: Mapping[str, ContainerInstance], own: str) -> dict[IPv4Netwo
     found: dict[IPv4Network, IPv4Address] = {}
     for _, record in sorted(registered(instances, own).items()):
         subnet = _subnet(record)
-        if subnet is not None and record.address:
+        if subnet is not None and is_ipv4(record.address):
             found[subnet] = IPv4Address(record.address)
     return found
 

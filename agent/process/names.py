@@ -1,4 +1,4 @@
-"""Whom a process in a network of its own asks for names: the machine's loopback is not there."""
+"""Whom a process asks for names. In a network of its own, the machine's loopback is not there."""
 
 from __future__ import annotations
 
@@ -41,9 +41,14 @@ def resolver(container: ContainerDefinition, told: str, beyond: str) -> str:
     return "\n".join((*servers, *domains, *kept, ""))
 
 
-def _servers(text: str) -> list[str]:
+def nameservers(text: str) -> list[str]:
+    """Return the servers that a ``resolv.conf`` names."""
     words = (line.split() for line in text.splitlines())
-    return [f"nameserver {each[1]}" for each in words if len(each) > 1 and each[0] == "nameserver"]
+    return [each[1] for each in words if len(each) > 1 and each[0] == "nameserver"]
+
+
+def _servers(text: str) -> list[str]:
+    return [f"nameserver {server}" for server in nameservers(text)]
 
 
 def _reached(text: str) -> list[str]:

@@ -61,6 +61,8 @@ class ProcessRuntime:
         self._cgroups = cgroups
         self._file_systems = dict(file_systems or {})
         self._network = network
+        self.gives_resolvers = False
+        """Whether ``dnsServers`` hold in the machine's network, too. That takes the right to mount."""
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
@@ -236,6 +238,7 @@ class ProcessRuntime:
             group=group,
             file_systems=self._file_systems,
             has_network=has_network,
+            has_resolver=self.gives_resolvers and bool(container.dns_servers),
         )
 
     def _spawn(self, folder: Path, network: int | None, variables: Mapping[str, str]) -> int:

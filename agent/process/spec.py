@@ -59,6 +59,7 @@ def make_spec(
     group: Group | None,
     file_systems: Mapping[str, str] | None = None,
     has_network: bool = False,
+    has_resolver: bool = False,
 ) -> dict[str, Any]:
     """Return what a supervisor needs to know. ``base``: the container's folder. ``has_network``: its task has
     one of its own. Raises ``Unfit``."""
@@ -81,7 +82,7 @@ def make_spec(
         "memoryEvents": group.events if group else None,
         "networkBindings": [] if has_network else [binding.to_map() for binding in bindings],
         "hasNetwork": has_network,
-        "files": resolver_files(container, base) if has_network else {},
+        "files": resolver_files(container, base) if has_network or has_resolver else {},
         "healthCheck": health.to_map() if health else None,
     }
 

@@ -15,6 +15,7 @@ from api.aws.arns import Arns
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import valid_revision
+from api.ecs.names import naming
 from api.ecs.tags import named_by
 from api.iam.needs import ANY_SUFFIX, Need
 from cluster.records import TaskDefinition
@@ -170,12 +171,12 @@ def _cluster_if_any(call: Call) -> str:
 
 
 RIGHTS: Mapping[str, Needs] = {
-    "CreateCluster": on_clusters("clusterName"),
+    "CreateCluster": naming(on_clusters("clusterName")),
     "DeleteCluster": on_clusters("cluster"),
     "DescribeClusters": on_clusters("clusters"),
     "ListClusters": nothing_by_name,
     "PutClusterCapacityProviders": on_clusters("cluster"),
-    "UpdateCluster": on_clusters("cluster"),
+    "UpdateCluster": naming(on_clusters("cluster")),
     "UpdateClusterSettings": on_clusters("cluster"),
     "DeregisterContainerInstance": on_clusters("cluster"),
     "DescribeContainerInstances": on("container-instance", "containerInstances"),
@@ -199,11 +200,11 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTasks": in_its_cluster,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
-    "CreateService": passing(on("service", "serviceName")),
+    "CreateService": naming(passing(on("service", "serviceName"))),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
     "ListServices": in_its_cluster,
-    "UpdateService": passing(on("service", "service")),
+    "UpdateService": naming(passing(on("service", "service"))),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

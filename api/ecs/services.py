@@ -20,6 +20,7 @@ from api.ecs.find import (
     service_of,
     tags_of,
 )
+from api.ecs.names import check_names
 from api.ecs.network import check_launch, launch_of
 from api.ecs.present import ZONE
 from api.ecs.run_task import CONSTRAINTS_MAX, LAUNCH_TYPES, strategy_of
@@ -80,6 +81,7 @@ async def create_service(call: Call) -> Mapping[str, Any]:
         require_cluster(state, cluster)
         wanted = _new(call, state, deployment)
         _refuse_unsupported(call)
+        check_names(state, cluster, wanted)
         view = state.service(cluster, name)
         if view is None or view.desired is None:
             return offers.create_service(cluster, wanted, at=state.revision), None
@@ -174,6 +176,7 @@ async def update_service(call: Call) -> Mapping[str, Any]:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
         new = _changed(call, state, now, deployment)
         _refuse_unsupported(call)
+        check_names(state, cluster, new, now.service)
         if new == now.service:
             return None, None
         return offers.change_service(cluster, now.service, new, now.desired.revision), None

@@ -19,7 +19,7 @@ from api.iam.needs import Need
 VERSIONS = ("2012-10-17", "2008-10-17")
 CONDITIONS = ("ArnEquals", "ArnLike")
 """They mean the same, in IAM too."""
-KEYS = ("ecs:cluster",)
+KEYS = ("ecs:cluster", "synod:namespace")
 STATEMENTS_MAX = 100
 ITEMS_MAX = 100
 """Of one list in a statement."""

@@ -11,6 +11,12 @@ READY = (ADMIN, READ_ONLY)
 
 _READS = (
     *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection"),
+    *(
+        "ec2:DescribeInstances",
+        "servicediscovery:Get*",
+        "servicediscovery:List*",
+        "servicediscovery:Discover*",
+    ),
     *("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents"),
     *("secretsmanager:DescribeSecret", "secretsmanager:List*", "ssm:DescribeParameters", "ssm:List*"),
 )
@@ -49,6 +55,7 @@ def team(cluster: str) -> dict[str, Any]:
     return _document(
         _allow(("ecs:*",), *(f"arn:aws:ecs:*:*:{kind}*" for kind in _IN_CLUSTER), *families) | inside,
         _allow(("ecs:List*", "ecs:Describe*", "ecs:DiscoverPollEndpoint")) | inside,
+        *_names(cluster),
         _allow(_SHARED),
         _allow(_ON_FAMILIES, *families),
         *(
@@ -62,6 +69,20 @@ def _named(service: str, starts: Sequence[str], cluster: str) -> Iterator[str]:
     for start in starts:
         for end in ("", "-*", "/*", ":*"):
             yield f"arn:aws:{service}:*:*:{start}{cluster}{end}"
+
+
+def _names(cluster: str) -> list[dict[str, Any]]:
+    """Every container resolves a namespace, so a team's are where they hide no name of the internet."""
+    arns = [
+        f"arn:aws:servicediscovery:*:*:namespace/{start}{cluster}.{end}"
+        for start in ("", "*.")
+        for end in ("internal", "local")
+    ]
+    shared = ("GetOperation", "ListNamespaces", "ListServices")
+    return [
+        {**_allow(("servicediscovery:*",)), "Condition": {"ArnLike": {"synod:Namespace": arns}}},
+        _allow([f"servicediscovery:{name}" for name in shared]),
+    ]
 
 
 def _allow(actions: Sequence[str], *resources: str) -> dict[str, Any]:

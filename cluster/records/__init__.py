@@ -90,6 +90,7 @@ from cluster.records.containers import (
 )
 from cluster.records.definitions import DockerVolume, FileSystem, HostVolume, TaskDefinition, Volume
 from cluster.records.instances import Alive, Away, Capacity, ContainerInstance, InstanceSettings, VersionInfo
+from cluster.records.names import Aliases, Endpoint, Namespace, Registry
 from cluster.records.schedules import Overlap, RunState, Schedule, ScheduledRun, ScheduleProgress
 from cluster.records.services import (
     EVENTS_MAX,
@@ -127,6 +128,7 @@ __all__ = [
     "STOP_TIMEOUT_S_MIN",
     "AccountSetting",
     "Action",
+    "Aliases",
     "Alive",
     "Attribute",
     "Away",
@@ -154,6 +156,7 @@ __all__ = [
     "DesiredStatus",
     "Device",
     "DockerVolume",
+    "Endpoint",
     "EnvironmentFile",
     "FileSystem",
     "ForwardTo",
@@ -172,6 +175,7 @@ __all__ = [
     "LogConfiguration",
     "ManagedAgent",
     "MountPoint",
+    "Namespace",
     "NetworkBinding",
     "NetworkInterface",
     "NetworkMode",
@@ -182,6 +186,7 @@ __all__ = [
     "Protocol",
     "QueuedRun",
     "RegisteredTarget",
+    "Registry",
     "Resource",
     "ResourceRequirement",
     "RestartPolicy",

@@ -37,6 +37,7 @@ from cluster.records import (
     Token,
 )
 from cluster.state.indexes import Label, Page
+from cluster.state.names import NameTable
 from cluster.state.tables import ALL, LIVE, ClusterTables, Tables
 from cluster.state.views import At, Counts, InstanceView, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
@@ -425,6 +426,11 @@ class ClusterState:
     def seen(self, cluster: str, task: str) -> Mapping[str, At[SeenTargets]]:
         """Return what each living balancer process sees of a task, by process. It goes with the state."""
         return self._of(cluster).seen.get(task, {})
+
+    @property
+    def names(self) -> NameTable:
+        """Return namespaces, registries and what their names lead to. It goes with the state."""
+        return self._tables.names
 
     # -- load balancers -------------------------------------------------------------
 

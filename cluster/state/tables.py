@@ -47,6 +47,7 @@ from cluster.records import (
     Token,
 )
 from cluster.state.indexes import Index, Label
+from cluster.state.names import NAME_RECORDS, NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
 
@@ -234,6 +235,7 @@ class Tables:
         self.family_index: Index[str] = Index()
         self.accounts: dict[bytes, At[AccountSetting]] = {}
         self.balancing = Balancing()
+        self.names = NameTable()
 
     def put(self, key: bytes, value: bytes | None, revision: Revision) -> None:
         """Take in what a key holds now; None: nothing."""
@@ -252,6 +254,8 @@ class Tables:
                 self._put_definition(parsed, record)
             case Kind.ACCOUNT:
                 _set(self.accounts, key, record)
+            case kind if kind in NAME_RECORDS:
+                self.names.put(parsed, record)
             case _ if parsed.cluster:
                 self._put_in_cluster(key, parsed, record)
             case _:
@@ -430,4 +434,5 @@ _RECORDS: Mapping[Kind, type[Record]] = {
     Kind.SCHEDULED_RUN: ScheduledRun,
     Kind.TASK_DEFINITION: TaskDefinition,
     Kind.ACCOUNT: AccountSetting,
+    **NAME_RECORDS,
 }

@@ -24,6 +24,7 @@ from journal.client.reach import delayed
 from journal.commits import Commit
 from journal.errors import JournalError
 from journal.offers import Offer, Rejected, Verdict
+from schedulers.names.loop import NamePublisher
 from schedulers.service.absences import Absences
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.due import Due, Name
@@ -102,11 +103,13 @@ class ServiceScheduler:
         self._instances_at = float("-inf")
         self._look_again = True
         self._due = Due()
+        self._names = NamePublisher(journal, feed.state, log)
         self._paces: dict[Name, _Pace] = {}
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_secrets)
+            nursery.start_soon(self._names.run)
             await self._run()
 
     async def _follow_secrets(self) -> None:
@@ -133,6 +136,7 @@ class ServiceScheduler:
     # -- deciding ---------------------------------------------------------------------
 
     def _hear(self, commit: Commit | None) -> None:
+        self._names.hear(commit)
         if commit is None:
             self._due.everything(self._feed.state)
             self._look_again = True

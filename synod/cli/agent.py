@@ -152,6 +152,20 @@ from synod.cli.tasks import numbers, pairs
     " reaches; 'off': they share this machine's.  [default: addresses that only this machine reaches]",
 )
 @click.option(
+    "--dns",
+    default="off",
+    show_default=True,
+    metavar="[ADDRESS:]PORT",
+    help="Serve services' names by DNS there (default address: 127.0.0.1), and be the containers' resolver.",
+)
+@click.option(
+    "--dns-upstream",
+    "dns_upstreams",
+    multiple=True,
+    metavar="ADDRESS[:PORT]",
+    help="Whom to ask for all other names; repeatable.  [default: those of /etc/resolv.conf]",
+)
+@click.option(
     "--logs",
     "logs_listen",
     default="",
@@ -189,6 +203,8 @@ def agent(
     keep_logs_mib: int,
     introspection: str,
     task_subnet: str,
+    dns: str,
+    dns_upstreams: tuple[str, ...],
     logs_listen: str,
     http_listen: str,
     log_level: str,
@@ -244,6 +260,8 @@ def agent(
             kept_logs_bytes_max=keep_logs_mib << 20,
             introspection=introspection,
             task_subnet=task_subnet,
+            dns=dns,
+            dns_upstreams=dns_upstreams,
             logs_listen=logs_listen if logs_listen in ("", OFF) else parse_address(logs_listen, "--logs"),
             http_listen=http_listen,
             log_level=log_level,

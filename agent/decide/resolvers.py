@@ -1,0 +1,38 @@
+"""Which resolver a container is told. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from agent.decide.model import LocalTask
+from cluster.records import NetworkMode
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Resolvers:
+    """Where the agent's DNS server has port 53, for containers in each network; "" where it has not."""
+
+    machine: str = ""
+    bridge: str = ""
+    """For the network mode bridge, wherever the runtime has such containers."""
+    own: str = ""
+    """For the network mode awsvpc."""
+
+    def given_to(self, local: LocalTask) -> LocalTask:
+        """Return a task whose containers ask the agent, unless they name ``dnsServers`` themselves.
+
+        The machine's resolvers are not listed behind it: musl asks all at once, and believes the first that
+        says "no such name".
+        """
+        definition = local.definition
+        mode, containers = definition.network_mode or NetworkMode.BRIDGE, definition.container_definitions
+        by_mode = {
+            NetworkMode.HOST: self.machine,
+            NetworkMode.BRIDGE: self.bridge,
+            NetworkMode.AWSVPC: self.own,
+        }
+        server = by_mode.get(mode)
+        if not server or (mode is NetworkMode.AWSVPC and any(each.dns_servers for each in containers)):
+            return local
+        told = tuple(replace(each, dns_servers=each.dns_servers or (server,)) for each in containers)
+        return replace(local, definition=replace(definition, container_definitions=told))

@@ -1,0 +1,116 @@
+"""Serves DNS by UDP and TCP.
+
+Whoever reaches it is told the cluster's names. Only this machine and its containers have other queries
+forwarded: it is no open resolver, wherever it listens.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Address, IPv4Interface
+
+import trio
+
+from agent.dns.answers import answer_alias, answer_name
+from agent.dns.upstream import Address, Upstream, receive_message, send_message
+from agent.dns.wire import Answer, Code, code_of, read_query, write_reply
+from cluster.state.names import NameTable
+
+FORWARDS_MAX = 256
+CONNECTIONS_MAX = 128
+"""At a time; one address gets half of either. Each takes a file, and the agent needs its files for tasks."""
+IDLE_S_MAX = 10.0
+QUERY_BYTES_MAX = 4096
+
+
+class Shares:
+    """So many places, of which no client gets more than half."""
+
+    def __init__(self, most: int) -> None:
+        self._most = most
+        self._held: Counter[str] = Counter()
+
+    @contextmanager
+    def take(self, client: str) -> Iterator[bool]:
+        """Hold a place for the block; False where there is none."""
+        self._held[client] += 1
+        try:
+            yield self._held[client] <= self._most // 2 and self._held.total() <= self._most
+        finally:
+            self._held[client] -= 1
+            if not self._held[client]:
+                del self._held[client]
+
+
+class DnsServer:
+    """``names`` returns None until the journal was heard. ``local``: see ``Listening``."""
+
+    def __init__(
+        self,
+        names: Callable[[], NameTable | None],
+        cluster: str,
+        upstream: Upstream,
+        local: Sequence[IPv4Interface],
+    ) -> None:
+        self._names = names
+        self._cluster = cluster
+        self._upstream = upstream
+        self._local = local
+        self._rng = random.Random()
+        self._forwards = Shares(FORWARDS_MAX)
+        self._connections = Shares(CONNECTIONS_MAX)
+
+    async def serve(self, sockets: Sequence[trio.socket.SocketType]) -> None:
+        """Serve until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for each in sockets:
+                if each.type == trio.socket.SOCK_DGRAM:
+                    nursery.start_soon(self._datagrams, each, nursery)
+                else:
+                    nursery.start_soon(trio.serve_listeners, self._connection, [trio.SocketListener(each)])
+
+    async def _datagrams(self, socket: trio.socket.SocketType, nursery: trio.Nursery) -> None:
+        async def respond(data: bytes, client: Address) -> None:
+            if reply := await self.reply(data, client[0], by_tcp=False):
+                with suppress(OSError), trio.move_on_after(1):
+                    await socket.sendto(reply, client)
+
+        while True:
+            nursery.start_soon(respond, *await socket.recvfrom(QUERY_BYTES_MAX))
+
+    async def _connection(self, stream: trio.SocketStream) -> None:
+        with suppress(OSError, trio.BrokenResourceError, trio.TooSlowError):
+            client = stream.socket.getpeername()[0]
+            with self._connections.take(client) as has_place:
+                while has_place:
+                    with trio.fail_after(IDLE_S_MAX):
+                        data = await receive_message(stream)
+                    if not (reply := await self.reply(data, client, by_tcp=True)):
+                        return
+                    with trio.fail_after(IDLE_S_MAX):
+                        await send_message(stream, reply)
+
+    async def reply(self, data: bytes, client: str, *, by_tcp: bool) -> bytes | None:
+        """Return the reply to any message from the address ``client``; None where it gets none."""
+        query = read_query(data)
+        if query is None:
+            return None
+        names, address = self._names(), IPv4Address(client)
+        here = next((str(each.ip) for each in self._local if address in each.network), "")
+        is_local = bool(here)
+        answer = Answer(query.problem) if query.problem else None
+        if answer is None and names is not None:
+            if is_local:
+                answer = answer_alias(names, self._cluster, query, on_loopback=address.is_loopback)
+            answer = answer or answer_name(names, query, here, self._rng)
+        if answer is None and is_local:
+            with self._forwards.take(client) as has_place:
+                reply = await self._upstream.ask(query, data, by_tcp=by_tcp) if has_place else None
+            # Until the cluster's names are known, nobody may remember that one of them does not exist.
+            if reply and (names is not None or code_of(reply) != Code.NXDOMAIN):
+                return reply
+            answer = Answer(Code.SERVFAIL)
+        return write_reply(query, answer or Answer(Code.REFUSED), by_tcp=by_tcp, recurses=is_local)

@@ -1,0 +1,46 @@
+"""The DNS server as a part of an agent."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.dns.listening import Listening, parse_server
+from agent.dns.server import DnsServer
+from agent.dns.upstream import Upstream
+from agent.docker.api import DockerApi
+from agent.loop import Agent
+from agent.network import TaskNetwork
+from agent.process import ProcessRuntime
+from agent.surroundings import Surroundings
+from agent.task_metadata import engine_bridge
+
+
+async def serve_names(
+    listen: str,
+    upstreams: Sequence[str],
+    agent: Agent,
+    surroundings: Surroundings,
+    engine: DockerApi | None,
+    network: TaskNetwork | None,
+    log: FilteringBoundLogger,
+    *,
+    task_status: trio.TaskStatus[None],
+) -> None:
+    """Serve until cancelled; started once the agent knows what to tell containers. Raises ``AgentError``."""
+    with Listening(log) as listening:
+        await listening.at(parse_server(listen))
+        agent.resolvers = await listening.for_containers(
+            agent.instance,
+            await engine_bridge(engine) if engine else None,
+            network.interface if network else None,
+            is_docker=engine is not None,
+        )
+        if isinstance(agent.machine.runtime, ProcessRuntime):
+            agent.machine.runtime.gives_resolvers = bool(agent.resolvers.machine)
+        upstream = Upstream([parse_server(each) for each in upstreams], listening.addresses)
+        log.info("dns.listening", at=",".join(f"{host}:{port}" for host, port in sorted(listening.addresses)))
+        task_status.started()
+        await DnsServer(surroundings.names, agent.cluster, upstream, listening.local).serve(listening.sockets)

@@ -1,0 +1,110 @@
+"""EC2, as far as ``DescribeInstances`` goes: tools that discover tasks ask it where machines are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from fnmatch import fnmatchcase
+from typing import Any
+
+from api.aws import errors
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid
+from api.aws.pages import page
+from api.calls import Call, Service
+from api.ecs.present import ZONE
+from api.iam.needs import by_action
+from cluster.records import InstanceStatus
+from cluster.state import InstanceView
+from cluster.targets import address_of
+
+PAGE_MAX = 1_000
+FILTER_VALUES_MAX = 200
+FILTER_VALUE_CHARS_MAX = 255
+
+_FACTS: Mapping[str, Callable[[InstanceView], str]] = {
+    "instance-id": lambda view: view.record.ec2_instance_id,
+    # Also while its agent is away: its tasks run on, and a proxy drops those of a machine that does not.
+    "instance-state-name": lambda view: "terminated" if view.status is InstanceStatus.INACTIVE else "running",
+    "instance-type": lambda view: view.attributes.get("ecs.instance-type", ""),
+    "availability-zone": lambda view: view.attributes.get(ZONE, ""),
+    "private-ip-address": address_of,
+    "private-dns-name": lambda view: view.record.host,
+}
+_STATE_CODES = {"running": 16, "terminated": 48}
+
+
+async def describe_instances(call: Call[Arns]) -> Mapping[str, Any]:
+    """Describe the machines of all clusters' container instances, by their ``ec2InstanceId``."""
+    filters = _filters(call)
+    if call.get("DryRun"):
+        raise ApiError("DryRunOperation", "The request would have succeeded, but DryRun is set.", status=412)
+    views = [view for cluster in call.state.cluster_names() for view in call.state.instances(cluster)]
+    views.sort(key=lambda view: view.status is not InstanceStatus.INACTIVE)  # of one id, a live one counts
+    machines = {view.record.ec2_instance_id: view for view in views if view.record.ec2_instance_id}
+    named = set(call.get("InstanceIds", [])) - {""}  # that is the id of one that was registered without
+    if unknown := named - machines.keys():
+        raise ApiError("InvalidInstanceID.NotFound", f"The instance ID {min(unknown)[:60]!r} does not exist")
+    params = {name[0].lower() + name[1:]: value for name, value in call.params.items()}
+    wanted = page(call.operation, params, most=PAGE_MAX, usual=PAGE_MAX)
+    fitting = (
+        name
+        for name in sorted(named if call.get("InstanceIds") else machines)
+        if name > wanted.after and all(_passes(machines[name], *each) for each in filters)
+    )
+    found, token = wanted.cut(fitting, str)
+    return {"Reservations": [_reservation(call, machines[name]) for name in found], "NextToken": token}
+
+
+def _filters(call: Call[Arns]) -> list[tuple[str, list[str]]]:
+    """Return each filter's name and patterns, in which only ``*`` and ``?`` are special."""
+    given = [(each.get("Name") or "", each.get("Values") or []) for each in call.get("Filters", [])]
+    texts = [value for _, values in given for value in values]
+    if len(texts) > FILTER_VALUES_MAX or any(len(text) > FILTER_VALUE_CHARS_MAX for text in texts):
+        raise invalid(f"Filters can have {FILTER_VALUES_MAX} values of {FILTER_VALUE_CHARS_MAX} characters.")
+    for name, _ in given:
+        if name not in _FACTS and name != "tag-key" and not name.startswith("tag:"):
+            raise invalid(f"The filter {name[:60]!r} is none of {', '.join(_FACTS)}, tag-key and tag:KEY.")
+    return [(name, [value.replace("[", "[[]") for value in values]) for name, values in given]
+
+
+def _passes(view: InstanceView, name: str, patterns: list[str]) -> bool:
+    if name in _FACTS:
+        facts = [_FACTS[name](view)]
+    elif name == "tag-key":
+        facts = list(_tags(view))
+    else:
+        facts = [value for key, value in _tags(view).items() if name == f"tag:{key}"]
+    return any(fnmatchcase(fact, pattern) for fact in facts for pattern in patterns)
+
+
+def _tags(view: InstanceView) -> dict[str, str]:
+    own = {tag.key: tag.value for tag in view.settings.record.tags} if view.settings else {}
+    return {**own, "aws:ecs:clusterName": view.cluster}
+
+
+def _reservation(call: Call[Arns], view: InstanceView) -> dict[str, Any]:
+    facts = {name: fact(view) for name, fact in _FACTS.items()}
+    state = facts["instance-state-name"]
+    instance = {
+        "InstanceId": facts["instance-id"],
+        "State": {"Code": _STATE_CODES[state], "Name": state},
+        "InstanceType": facts["instance-type"] or None,
+        "Placement": {"AvailabilityZone": facts["availability-zone"]},
+        "PrivateIpAddress": facts["private-ip-address"] or None,
+        "PrivateDnsName": facts["private-dns-name"],
+        "Architecture": view.attributes.get("ecs.cpu-architecture"),
+        "LaunchTime": view.record.registered_at,
+        "Tags": [{"Key": key, "Value": value} for key, value in _tags(view).items()],
+    }
+    number = facts["instance-id"].removeprefix("i-")
+    return {"ReservationId": f"r-{number}", "OwnerId": call.arns.account, "Instances": [instance]}
+
+
+SERVICE = Service(
+    name="ec2",
+    version="2016-11-15",
+    handlers={"DescribeInstances": describe_instances},
+    arns=Arns,
+    rights={"DescribeInstances": by_action("ec2")},
+    errors={errors.DENIED: "UnauthorizedOperation"},
+)

@@ -1,0 +1,36 @@
+"""Cloud Map: namespaces, the services in them, and their instances. Agents serve them by DNS.
+
+==============  ==========================================================
+``found``       finds what a call names; pages, filters and writes
+``operations``  ids of operations, which are over when they are given out
+``namespaces``  private DNS and HTTP namespaces
+``registries``  Cloud Map's services
+``endpoints``   its instances: registered by hand, or tasks of ECS services
+``tags``        of namespaces and registries
+``rights``      what each operation needs
+==============  ==========================================================
+"""
+
+from __future__ import annotations
+
+from api.aws import errors
+from api.aws.arns import Arns
+from api.calls import Service
+from api.servicediscovery import endpoints, namespaces, operations, registries, rights, tags
+
+HANDLERS = {
+    **namespaces.HANDLERS,
+    **registries.HANDLERS,
+    **endpoints.HANDLERS,
+    **tags.HANDLERS,
+    "GetOperation": operations.get_operation,
+}
+
+SERVICE = Service(
+    name="servicediscovery",
+    version="2017-03-14",
+    handlers=HANDLERS,
+    arns=Arns,
+    rights=dict.fromkeys(HANDLERS, rights.needs),
+    errors={errors.INVALID: "InvalidInput"},
+)

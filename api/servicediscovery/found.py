@@ -1,0 +1,107 @@
+"""What the handlers of Cloud Map share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid
+from api.aws.pages import page
+from api.calls import Call
+from api.ecs.find import tags_of
+from api.ecs.names import arn_of
+from cluster import keys
+from cluster.records import Tag
+from cluster.records.names import (
+    Named,
+    Namespace,
+    Registry,
+    namespace_id,
+)
+from cluster.state import At, ClusterState
+from journal.offers import Offer, Put
+
+T = TypeVar("T")
+
+
+def id_of(given: str) -> str:
+    """Return an id that may have come as an ARN."""
+    return given.rpartition("/")[2]
+
+
+def namespace_named(given: str) -> str:
+    """Return the id of a namespace that is given by its name or its ARN."""
+    return id_of(given) if given.startswith("arn:") else namespace_id(given)
+
+
+def namespace_of(state: ClusterState, given: str) -> At[Namespace]:
+    if at := state.names.namespaces.get(id_of(given)):
+        return at
+    raise ApiError("NamespaceNotFound", f"There is no namespace {given!r}.")
+
+
+def registry_of(state: ClusterState, given: str) -> At[Registry]:
+    if at := state.names.registries.get(id_of(given)):
+        return at
+    raise ApiError("ServiceNotFound", f"There is no service {given!r}.")
+
+
+def given_tags(call: Call[Arns]) -> tuple[Tag, ...]:
+    return tags_of([{"key": tag["Key"], "value": tag["Value"]} for tag in call.get("Tags", [])], "Tags")
+
+
+def creation(call: Call[Arns]) -> dict[str, Any]:
+    """Return the fields of ``Named`` for what a call creates."""
+    return {
+        "name": call.get("Name"),
+        "description": call.get("Description", ""),
+        "creator_request_id": call.get("CreatorRequestId", ""),
+        "created_at": call.now(),
+        "tags": given_tags(call),
+    }
+
+
+def repeats(wanted: Named, present: Named) -> bool:
+    """Say whether a call to create something is the one that did, sent again."""
+    return bool(wanted.creator_request_id) and replace(wanted, created_at=present.created_at) == present
+
+
+def shown_named(call: Call[Arns], record: Namespace | Registry) -> dict[str, Any]:
+    return {
+        "Id": record.id,
+        "Arn": arn_of(call.arns, record.id),
+        "ResourceOwner": call.arns.account,
+        "Name": record.name,
+        "Description": record.description or None,
+        "CreateDate": record.created_at,
+        "CreatorRequestId": record.creator_request_id or None,
+    }
+
+
+def write(state: ClusterState, record: Namespace | Registry, *also_read: bytes) -> Offer:
+    """Return the offer that puts a record, if it is as ``state`` has it. Raises ``ApiError``."""
+    if problem := record.problem():
+        raise invalid(f"{problem}.")
+    key = keys.namespace(record.id) if isinstance(record, Namespace) else keys.registry(record.id)
+    return Offer((Put(key, record.pack()),), (key, *also_read), at=state.revision, label=f"put {record.id}")
+
+
+def paged(call: Call[Arns], items: Mapping[str, T]) -> tuple[list[T], str | None]:
+    """Return the page that a call asks for, in the order of keys, and the token of the next one."""
+    wanted = page(call.operation, {name[0].lower() + name[1:]: value for name, value in call.params.items()})
+    found, token = wanted.cut(iter(sorted(key for key in items if key > wanted.after)), str)
+    return [items[key] for key in found], token
+
+
+def filtered(call: Call[Arns], **facts: str) -> bool:
+    """Say whether something passes the call's ``Filters``."""
+    for each in call.get("Filters", []):
+        fact, condition = {**facts, "RESOURCE_OWNER": "SELF"}[each["Name"]], each.get("Condition") or "EQ"
+        values = tuple(map(id_of, each["Values"]) if each["Name"] == "NAMESPACE_ID" else each["Values"])
+        if condition == "BETWEEN":
+            raise invalid(f"Filters: {each['Name']} takes EQ, IN or BEGINS_WITH.")
+        if not (fact.startswith(values) if condition == "BEGINS_WITH" else fact in values):
+            return False
+    return True

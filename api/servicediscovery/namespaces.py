@@ -1,0 +1,125 @@
+"""Namespaces. There is one network here, so ``Vpc`` says nothing, and a name exists once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError
+from api.calls import Call, Handler
+from api.servicediscovery.found import (
+    creation,
+    filtered,
+    namespace_of,
+    paged,
+    repeats,
+    shown_named,
+    write,
+)
+from api.servicediscovery.operations import done
+from cluster import keys
+from cluster.records.names import (
+    Namespace,
+)
+from cluster.state import ClusterState
+from journal.offers import Delete, Offer, prefix_range
+
+NAMESPACES_MAX = 1_000
+
+
+async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
+    wanted = _with_ttl(
+        Namespace(**creation(call), in_dns=call.operation != "CreateHttpNamespace"), call.params
+    )
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        if at := state.names.namespaces.get(wanted.id):
+            if repeats(wanted, at.record):
+                return None, None
+            why = f"The namespace {at.record.name} exists."
+            raise ApiError("NamespaceAlreadyExists", why, fields={"NamespaceId": wanted.id})
+        if len(state.names.namespaces) >= NAMESPACES_MAX:
+            raise ApiError("ResourceLimitExceeded", f"There can be at most {NAMESPACES_MAX} namespaces.")
+        return write(state, wanted), None
+
+    await call.change(decide)
+    return done(call, "CREATE_NAMESPACE", wanted.id)
+
+
+async def update_namespace(call: Call[Arns]) -> Mapping[str, Any]:
+    given = call.get("Namespace")
+
+    def decide(state: ClusterState) -> tuple[Offer, str]:
+        record = _with_ttl(namespace_of(state, call.get("Id")).record, given)
+        if given.get("Description") is not None:
+            record = replace(record, description=given["Description"])
+        return write(state, record), record.id
+
+    return done(call, "UPDATE_NAMESPACE", await call.change(decide))
+
+
+async def delete_namespace(call: Call[Arns]) -> Mapping[str, Any]:
+    def decide(state: ClusterState) -> tuple[Offer, str]:
+        record = namespace_of(state, call.get("Id")).record
+        if count := _service_count(state, record):
+            raise ApiError(
+                "ResourceInUse", f"The namespace {record.name} has {count} services: delete them first."
+            )
+        key, inside = keys.namespace(record.id), prefix_range(keys.REGISTRIES)
+        return Offer(
+            (Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}"
+        ), record.id
+
+    return done(call, "DELETE_NAMESPACE", await call.change(decide))
+
+
+async def get_namespace(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"Namespace": _shown(call, namespace_of(call.state, call.get("Id")).record)}
+
+
+async def list_namespaces(call: Call[Arns]) -> Mapping[str, Any]:
+    records = (at.record for at in call.state.names.namespaces.values())
+    fitting = {
+        one.name: one for one in records if filtered(call, TYPE=_type(one), NAME=one.name, HTTP_NAME=one.name)
+    }
+    found, token = paged(call, fitting)
+    return {"Namespaces": [_shown(call, each) for each in found], "NextToken": token}
+
+
+def _with_ttl(record: Namespace, given: Mapping[str, Any]) -> Namespace:
+    properties = given.get("Properties")
+    return replace(record, negative_ttl=properties["DnsProperties"]["SOA"]["TTL"]) if properties else record
+
+
+def _type(record: Namespace) -> str:
+    return "DNS_PRIVATE" if record.in_dns else "HTTP"
+
+
+def _service_count(state: ClusterState, record: Namespace) -> int:
+    return [at.record.namespace for at in state.names.registries.values()].count(record.id)
+
+
+def _shown(call: Call[Arns], record: Namespace) -> dict[str, Any]:
+    zone = {"HostedZoneId": record.id.replace("ns-", "Z").upper(), "SOA": {"TTL": record.negative_ttl}}
+    return {
+        **shown_named(call, record),
+        "Type": _type(record),
+        "ServiceCount": _service_count(call.state, record),
+        "Properties": {
+            "DnsProperties": zone if record.in_dns else {},
+            "HttpProperties": {"HttpName": record.name},
+        },
+    }
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "CreateHttpNamespace": create_namespace,
+    "CreatePrivateDnsNamespace": create_namespace,
+    "UpdateHttpNamespace": update_namespace,
+    "UpdatePrivateDnsNamespace": update_namespace,
+    "DeleteNamespace": delete_namespace,
+    "GetNamespace": get_namespace,
+    "ListNamespaces": list_namespaces,
+}

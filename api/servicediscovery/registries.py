@@ -1,0 +1,147 @@
+"""Cloud Map's services: one name each."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid
+from api.calls import Call, Handler
+from api.servicediscovery.found import (
+    creation,
+    filtered,
+    id_of,
+    namespace_of,
+    paged,
+    registry_of,
+    repeats,
+    shown_named,
+    write,
+)
+from api.servicediscovery.operations import done
+from cluster import keys
+from cluster.records.names import (
+    Namespace,
+    Registry,
+    name_problem,
+)
+from cluster.state import ClusterState
+from journal.offers import Delete, Offer, prefix_range
+
+REGISTRIES_MAX = 10_000
+
+
+async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
+    dns = call.get("DnsConfig", {})
+    given = call.get("NamespaceId") or dns.get("NamespaceId")
+    if not given:
+        raise invalid("NamespaceId is required.")
+    wanted = Registry(
+        **creation(call),
+        namespace=id_of(given),
+        ttls=_ttls(call.params),
+        routing_policy=dns.get("RoutingPolicy") or "MULTIVALUE",
+        has_custom_health=call.get("HealthCheckCustomConfig") is not None,
+    )
+
+    def decide(state: ClusterState) -> tuple[Offer | None, Registry]:
+        _check(wanted, namespace_of(state, given).record)
+        if at := state.names.registries.get(wanted.id):
+            if repeats(wanted, at.record):
+                return None, at.record
+            why = f"The service {at.record.name} exists."
+            raise ApiError("ServiceAlreadyExists", why, fields={"ServiceId": wanted.id})
+        if len(state.names.registries) >= REGISTRIES_MAX:
+            raise ApiError("ResourceLimitExceeded", f"There can be at most {REGISTRIES_MAX} services.")
+        return write(state, wanted, keys.namespace(wanted.namespace)), wanted
+
+    return {"Service": _shown(call, await call.change(decide))}
+
+
+async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
+    given = call.get("Service")
+
+    def decide(state: ClusterState) -> tuple[Offer, Registry]:
+        record = registry_of(state, call.get("Id")).record
+        record = replace(record, ttls=_ttls(given) or record.ttls)
+        if given.get("Description") is not None:
+            record = replace(record, description=given["Description"])
+        _check(record, namespace_of(state, record.namespace).record)
+        return write(state, record), record
+
+    record = await call.change(decide)
+    return done(call, "UPDATE_SERVICE", record.namespace, record.id)
+
+
+async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
+    def decide(state: ClusterState) -> tuple[Offer, None]:
+        record = registry_of(state, call.get("Id")).record
+        if count := len(state.names.endpoints(record.id)):
+            raise ApiError("ResourceInUse", f"The service {record.name} has {count} registered instances.")
+        key, inside = keys.registry(record.id), prefix_range(keys.endpoints_of(record.id))
+        return Offer((Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}"), None
+
+    await call.change(decide)
+    return {}
+
+
+async def get_service(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"Service": _shown(call, registry_of(call.state, call.get("Id")).record)}
+
+
+async def list_services(call: Call[Arns]) -> Mapping[str, Any]:
+    records = (at.record for at in call.state.names.registries.values())
+    fitting = {
+        f"{one.name} {one.namespace}": one for one in records if filtered(call, NAMESPACE_ID=one.namespace)
+    }
+    found, token = paged(call, fitting)
+    return {"Services": [_shown(call, each) for each in found], "NextToken": token}
+
+
+def _ttls(given: Mapping[str, Any]) -> dict[str, int]:
+    """Return the TTLs of a service's records. Raises ``ApiError`` for what is not served."""
+    if given.get("HealthCheckConfig"):
+        raise invalid("HealthCheckConfig is Route 53's, and not supported here: use HealthCheckCustomConfig.")
+    dns = given.get("DnsConfig")
+    if not dns:
+        return {}
+    if given.get("Type") == "HTTP":
+        raise invalid("A service of the Type HTTP has no DnsConfig.")
+    ttls = {each["Type"]: each["TTL"] for each in dns["DnsRecords"]}
+    if not ttls or len(ttls) < len(dns["DnsRecords"]) or ttls.keys() - {"A", "SRV"}:
+        raise invalid("DnsConfig.DnsRecords: A, SRV or one of each is supported here.")
+    return ttls
+
+
+def _check(record: Registry, namespace: Namespace) -> None:
+    if record.ttls and not namespace.in_dns:
+        raise invalid(f"DnsConfig: {namespace.name} is an HTTP namespace, which is not in DNS.")
+    if record.ttls and (problem := name_problem(f"{record.name}.{namespace.name}")):
+        raise invalid(f"Name: {problem}.")
+
+
+def _shown(call: Call[Arns], record: Registry) -> dict[str, Any]:
+    dns = {
+        "NamespaceId": record.namespace,
+        "RoutingPolicy": record.routing_policy,
+        "DnsRecords": [{"Type": kind, "TTL": ttl} for kind, ttl in record.ttls.items()],
+    }
+    return {
+        **shown_named(call, record),
+        "NamespaceId": record.namespace,
+        "InstanceCount": len(call.state.names.endpoints(record.id)),
+        "Type": "DNS_HTTP" if record.ttls else "HTTP",
+        "DnsConfig": dns if record.ttls else None,
+        "HealthCheckCustomConfig": {"FailureThreshold": 1} if record.has_custom_health else None,
+    }
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "CreateService": create_service,
+    "UpdateService": update_service,
+    "DeleteService": delete_service,
+    "GetService": get_service,
+    "ListServices": list_services,
+}

@@ -1,0 +1,28 @@
+"""What each operation of Cloud Map needs: its action, on the namespace or service that it names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from api.aws.arns import Arns
+from api.calls import Call
+from api.ecs.names import need_on
+from api.iam.needs import Need
+from api.servicediscovery.found import id_of, namespace_named
+from cluster.records.names import (
+    namespace_id,
+)
+
+
+def needs(call: Call[Arns]) -> Iterator[Need]:
+    given = call.get("Id") or call.get("ServiceId") or call.get("ResourceARN") or call.get("NamespaceId")
+    given = given or call.get("DnsConfig", {}).get("NamespaceId")
+    name = call.get("NamespaceName") or call.get("Name")
+    if given:
+        yield need_on(call.state, call.arns, call.operation, id_of(given))
+    elif name and call.operation.startswith("Create"):
+        yield need_on(call.state, call.arns, call.operation, namespace_id(name), name)
+    elif name:
+        yield need_on(call.state, call.arns, call.operation, namespace_named(name), name)
+    else:
+        yield Need(f"servicediscovery:{call.operation}")

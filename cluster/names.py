@@ -1,0 +1,80 @@
+"""Which tasks a name leads to. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from cluster.codec import RecordInvalid
+from cluster.records import HealthStatus, InstanceStatus, Service, TargetState
+from cluster.records.names import Endpoint, ServiceRegistry
+from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.state.views import Phase
+from cluster.targets import address_of
+
+
+def registries_of(service: Service) -> list[ServiceRegistry]:
+    """Return a service's ``serviceRegistries``; none where they cannot be read."""
+    given = service.extra.get("serviceRegistries")
+    try:
+        return [ServiceRegistry.from_map(each) for each in given] if isinstance(given, list) else []
+    except RecordInvalid:
+        return []
+
+
+def endpoints_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint]:
+    """Return what a task should be in each registry: nothing unless it runs, and is to go on running."""
+    if task is None or task.phase is not Phase.RUNNING:
+        return {}
+    view = state.service(task.cluster, task.task.service)
+    if view is None or task.id not in state.service_index(task.cluster, view.name):
+        return {}  # anybody may start a task in a service's group
+    host = state.instance(task.cluster, task.instance)
+    if host is None or host.status is InstanceStatus.INACTIVE:
+        return {}
+    found = {}
+    for entry in registries_of(view.service):
+        address, port = place_of(state, task, entry.container_name, entry.container_port)
+        endpoint = Endpoint(
+            id=task.id,
+            address=address,
+            port=entry.port or port,
+            health=_health(state, view.service, task, host),
+            cluster=task.cluster,
+        )
+        if address and entry.registry in state.names.registries and not endpoint.problem():
+            found[entry.registry] = endpoint
+    return found
+
+
+def place_of(state: ClusterState, task: TaskView, container: str, port: int) -> tuple[str, int]:
+    """Return the address of a task, and where a port of one of its containers is there (0: nowhere)."""
+    containers = task.status.containers if task.status else ()
+    for each in containers:
+        if each.network_interfaces:
+            return each.network_interfaces[0].private_ipv4_address, port
+    bindings = [binding for each in containers if each.name == container for binding in each.network_bindings]
+    outside = next((out for each in bindings for inside, out in each.pairs() if inside == port), 0)
+    at = state.definition(task.task.task_definition)
+    if not outside and at is not None and at.record.network_mode in ("host", "awsvpc"):
+        outside = port
+    return address_of(state.instance(task.cluster, task.instance)), outside
+
+
+def usable(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    """Return the healthy endpoints; where there is none, those of which nothing bad is known.
+
+    So a name outlives the agents of all its tasks, as the tasks do.
+    """
+    possible = [each for each in endpoints if each.health is not HealthStatus.UNHEALTHY]
+    return [each for each in possible if each.health is HealthStatus.HEALTHY] or possible
+
+
+def _health(state: ClusterState, service: Service, task: TaskView, host: InstanceView) -> HealthStatus:
+    checked = task.status.health_status if task.status else None  # None: it has no health check
+    seen = {target.state for at in state.seen(task.cluster, task.id).values() for target in at.record.targets}
+    has_passed = TargetState.HEALTHY in seen
+    if checked not in (None, HealthStatus.HEALTHY) or (TargetState.UNHEALTHY in seen and not has_passed):
+        return HealthStatus.UNHEALTHY
+    if not host.connected or (service.load_balancers and not has_passed):
+        return HealthStatus.UNKNOWN
+    return HealthStatus.HEALTHY

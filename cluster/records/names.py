@@ -1,0 +1,178 @@
+"""Names: Cloud Map's namespaces, services and instances, and what an ECS service asks of them. PURE.
+
+Cloud Map's "service" is a *registry* here, as ECS calls it, and its "instance" an *endpoint*: both words are
+taken. Every agent reads these records, so they hold addresses and ports and nothing else of a task.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+from cluster.codec import Record, empty_map
+from cluster.keys import uuid_of
+from cluster.records.common import HealthStatus, Tag
+
+DNS_NAME_CHARS_MAX = 189
+"""Of DNS's 253, 64 are left for an endpoint's label in front."""
+TTL_S_MAX = 2**31 - 1
+PORT_MAX = 65_535
+ALIAS_NUMBERS = 1 << 22
+
+_LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Named(Record):
+    """What namespaces and registries share."""
+
+    name: str
+    description: str = ""
+    creator_request_id: str = ""
+    created_at: float = 0.0
+    tags: tuple[Tag, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Namespace(Named):
+    in_dns: bool = True
+    """False: only DiscoverInstances finds what is in it."""
+    negative_ttl: int = 15
+    """Seconds for which a resolver may remember that a name has no answer."""
+
+    @property
+    def id(self) -> str:
+        return namespace_id(self.name)
+
+    def problem(self) -> str | None:
+        return _ttl_problem(self.negative_ttl) or (name_problem(self.name) if self.in_dns else None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Registry(Named):
+    """One name in a namespace."""
+
+    namespace: str
+    """Its id."""
+    ttls: Mapping[str, int] = empty_map()
+    """Seconds, by type of DNS record. Empty: it is not in DNS."""
+    routing_policy: str = "MULTIVALUE"
+    has_custom_health: bool = False
+
+    @property
+    def id(self) -> str:
+        return registry_id(self.namespace, self.name)
+
+    def problem(self) -> str | None:
+        return next(filter(None, map(_ttl_problem, self.ttls.values())), None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Endpoint(Record):
+    """What a name leads to: a task, or something that was registered by hand."""
+
+    id: str
+    address: str = ""
+    port: int = 0
+    health: HealthStatus = HealthStatus.HEALTHY
+    """UNKNOWN: it is given out only where none is HEALTHY."""
+    cluster: str = ""
+    """Of a task."""
+    attributes: Mapping[str, str] = empty_map()
+    """Of one that was registered by hand."""
+
+    def problem(self) -> str | None:
+        if self.address and not is_ipv4(self.address):
+            return f"{self.address[:60]!r} is not an IPv4 address"
+        return None if 0 <= self.port <= PORT_MAX else f"port {self.port} is outside 1 to {PORT_MAX}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Aliases(Record):
+    """The Service Connect aliases that one cluster's tasks see."""
+
+    numbers: Mapping[str, int] = empty_map()
+    """By DNS name: see ``cluster.aliases.addresses_of``."""
+
+    def problem(self) -> str | None:
+        fit = all(0 <= number < ALIAS_NUMBERS for number in self.numbers.values())
+        return None if fit else f"a number is outside 0 to {ALIAS_NUMBERS - 1}"
+
+
+# -- parts of an ECS service ----------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceRegistry(Record):
+    registry_arn: str = ""
+    port: int = 0
+    container_name: str = ""
+    container_port: int = 0
+
+    @property
+    def registry(self) -> str:
+        return self.registry_arn.rpartition("/")[2]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientAlias(Record):
+    port: int
+    dns_name: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectedPort(Record):
+    port_name: str
+    discovery_name: str = ""
+    client_aliases: tuple[ClientAlias, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceConnect(Record):
+    enabled: bool = False
+    namespace: str = ""
+    services: tuple[ConnectedPort, ...] = ()
+
+
+# -- ids ------------------------------------------------------------------------------
+# They are digests of names: no name is given twice, and DNS finds a record without an index.
+
+
+def namespace_id(name: str) -> str:
+    return f"ns-{_digest(name.lower())[:16]}"
+
+
+def registry_id(namespace: str, name: str) -> str:
+    return f"srv-{_digest(f'{namespace} {name.lower()}')[:16]}"
+
+
+def endpoint_label(endpoint: str) -> str:
+    """Return what stands for an endpoint's id in keys and in DNS."""
+    return endpoint.lower() if _LABEL.fullmatch(endpoint) else _digest(endpoint)
+
+
+def name_problem(name: str) -> str | None:
+    """Return why a text is no DNS name of ours, None where it is one."""
+    if len(name) > DNS_NAME_CHARS_MAX:
+        return f"the DNS name {name[:60]!r}… is longer than {DNS_NAME_CHARS_MAX} characters"
+    if not all(map(_LABEL.fullmatch, name.split("."))):
+        return f"{name!r} is not a DNS name: labels of 1 to 63 letters, digits, '-' and '_', joined by dots"
+    return None
+
+
+def is_ipv4(text: str) -> bool:
+    try:
+        IPv4Address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _ttl_problem(ttl: int) -> str | None:
+    return None if 0 <= ttl <= TTL_S_MAX else f"TTL {ttl} is outside 0 to {TTL_S_MAX}"
+
+
+def _digest(text: str) -> str:
+    return uuid_of(text).replace("-", "")
