@@ -129,7 +129,7 @@ def login_of(local: LocalTask, container: ContainerDefinition) -> dict[str, str]
     try:
         told = json.loads(local.given.texts[wanted.value_from])
         user, password = told["username"], told["password"]
-    except (ValueError, TypeError, KeyError):
+    except (ValueError, TypeError, KeyError, RecursionError):
         user = password = ""
     if not (isinstance(user, str) and isinstance(password, str) and user and password):
         raise Unfit(f"repositoryCredentials: the secret {wanted.value_from} has no username and password")

@@ -101,7 +101,7 @@ class App:
 
     async def _answer(self, request: Request, request_id: str) -> Reply:
         """Answer a call, and take note of how long it took and what became of it."""
-        began, result = trio.current_time(), OK
+        began, result, who = trio.current_time(), OK, ANONYMOUS
         signed = requests.credential(request)
         is_reset = request.path == RESET and request.method == "POST"
         asked = Asked(JSON) if is_reset else requests.read(request, self._models, signed)
@@ -114,7 +114,7 @@ class App:
                     )
         except ApiError as error:
             what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
-            self._note(error, request, what or f"{request.method} {request.path}")
+            self._note(error, request, who, what or f"{request.method} {request.path}")
             names = asked.protocol.names
             if asked.model is not None:
                 names = {**names, **self._by_name[asked.model.name].errors}
@@ -132,15 +132,17 @@ class App:
 
     async def _visit(self, route: Route, request: Request, request_id: str) -> Reply:
         """Answer a request to a route."""
+        who = ANONYMOUS
         try:
             with self._bounded(request_id):
-                who = ANONYMOUS if route.is_public else await self._identify(request, Asked(JSON))
+                if not route.is_public:
+                    who = await self._identify(request, Asked(JSON))
                 call = partial(self._run_named, request, who)
                 visit = Visit(api=self._api_of(who), request=request, who=who, call=call)
                 with self.gate.share(who):
                     reply = await route.respond(visit)
         except ApiError as error:
-            self._note(error, request, f"{request.method} {request.path}")
+            self._note(error, request, who, f"{request.method} {request.path}")
             body = json.dumps({"__type": error.code, "message": error.message}).encode()
             return Reply(body, 429 if error.code == THROTTLED else error.status, "application/json")
         return while_allowed(reply, lambda: self.gate.holds(who, request.caller, self.api.live))
@@ -150,10 +152,10 @@ class App:
         self.audit.heard(request.caller, who)
         return who
 
-    def _note(self, error: ApiError, request: Request, what: str) -> None:
+    def _note(self, error: ApiError, request: Request, who: Principal, what: str) -> None:
         if error.code in REFUSALS:
             signed = requests.credential(request)
-            self.audit.refused(request.caller, what, signed.access_key if signed else "", str(error))
+            self.audit.refused(request.caller, who, what, signed.access_key if signed else "", str(error))
 
     @contextmanager
     def _bounded(self, request_id: str) -> Iterator[None]:

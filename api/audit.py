@@ -45,13 +45,13 @@ class ApiAudit:
             if need.action.startswith(SECRET_READS):
                 self._log.write("secret", caller, who=who.label, what=what, resource=need.resource)
 
-    def refused(self, caller: Caller, what: str, key: str, why: str) -> None:
+    def refused(self, caller: Caller, who: Principal, what: str, key: str, why: str) -> None:
         if not self._refusals.enter(_host(caller), self._wall()):
             self._omitted += 1
             return
         self._refusals.leave(_host(caller))
         omitted, self._omitted = {"omitted": self._omitted} if self._omitted else {}, 0
-        self._log.write("refused", caller, what=what, key=key, why=why, **omitted)
+        self._log.write("refused", caller, who=who.label, what=what, key=key, why=why, **omitted)
 
 
 def _host(caller: Caller) -> str:

@@ -82,7 +82,8 @@ class Users:
             return
         try:
             user = User.unpack(record.value or b"")
-            principal = Principal(name, user.statements())
+            teams = tuple(cluster for policy in user.policies for cluster in policy.clusters)
+            principal = Principal(name, user.statements(), teams=teams)
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -72,6 +73,12 @@ class Given:
     """Why the task cannot have what it refers to, so that it ends."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """By which its containers fetch the keys of its role."""
+
+    def hidden_in(self, text: str) -> str:
+        """Return an error's text without any secret that it quotes: reasons are for everybody to read."""
+        for secret in sorted(filter(None, map(str.strip, self.texts.values())), key=len, reverse=True):
+            text = text.replace(secret, "***").replace(json.dumps(secret)[1:-1], "***")
+        return text
 
 
 NOTHING_GIVEN = Given()

@@ -193,7 +193,12 @@ class DockerRuntime:
                     if container_id is not None:
                         await self._start_by_id(container_id)
         except _Failed as failed:
-            refused = {"reason": str(failed), "exitCode": failed.exit_code, "at": self._wall()}
+            name, colon, why = str(failed).partition(": ")
+            refused = {
+                "reason": name + colon + local.given.hidden_in(why),
+                "exitCode": failed.exit_code,
+                "at": self._wall(),
+            }
             self._write_note(local.id, container, refused=refused)
 
     async def signal(self, task: str, container: str, *, kill: bool) -> bool:

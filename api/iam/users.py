@@ -88,6 +88,8 @@ class Principal(NamedTuple):
     """The access key by which it is known, if by one."""
     cluster: str = ""
     """Of the task."""
+    teams: tuple[str, ...] = ()
+    """The clusters of its team policy, for the text of refusals."""
 
     @property
     def label(self) -> str:
@@ -110,6 +112,9 @@ class Principal(NamedTuple):
             why = f"because no identity-based policy allows the {need.action} action"
             if self.is_denied(need):
                 why = "with an explicit deny in an identity-based policy"
+            elif self.teams and need.resource != "*":
+                team = self.teams[0]
+                why += f". Team {team} has its cluster, and what is named {team}, {team}-* or {team}/*"
             what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
             raise ApiError(DENIED, f"User: {self.arn(account)} {what} {why}", status=403)
 

@@ -207,11 +207,14 @@ def text_of(value_from: str, value: bytes) -> str:
         return text
     try:
         parts: Any = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         parts = None
     if not isinstance(parts, dict):
         raise SecretMissing(f"the secret {value_from} is no JSON object, so it has no key {key}")
     if key not in parts:
         raise SecretMissing(f"retrieved secret from Secrets Manager did not contain json key {key}")
     part = parts[key]
-    return part if isinstance(part, str) else json.dumps(part, ensure_ascii=False)
+    given = part if isinstance(part, str) else json.dumps(part, ensure_ascii=False)
+    if re.search(r"[\x00\ud800-\udfff]", given):
+        raise SecretMissing(f"the secret {value_from} is binary, and only text can be given to a container")
+    return given

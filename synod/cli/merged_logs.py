@@ -16,6 +16,7 @@ import trio
 from agent.logs.client import LogReader
 from agent.logs.lines import LINES_MAX, Line, Wanted
 from agent.logs.merge import Stream, merged
+from journal.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit_bytes
 from synod.cli.terminal import screen
@@ -105,7 +106,7 @@ def _containers(state: ClusterState, view: TaskView) -> list[str]:
 def _print(stream: Stream, line: Line, colour: str) -> None:
     """Print a line, behind the name of its container where there is a colour for that."""
     if colour:
-        name = f"{stream.view.id[:SHOWN_TASK]} {stream.container} | "
+        name = f"{stream.view.id[:SHOWN_TASK]} {printable(stream.container)} | "
         if sys.stdout.isatty() and "NO_COLOR" not in os.environ:
             terminal = screen(sys.stdout)
             terminal.write(click.style(name, fg=colour))

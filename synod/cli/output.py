@@ -80,13 +80,13 @@ def progress(text: str, *, quiet: bool = False) -> Iterator[Callable[[str], None
         yield lambda _text: None
         return
     from rich.console import Console
-    from rich.markup import escape
+    from rich.text import Text
 
-    status = Console(file=screen(sys.stderr)).status(escape(printable(text)))
+    status = Console(file=screen(sys.stderr)).status(Text(printable(text)))
     with unread:
         status.start()
     try:
-        yield lambda more: status.update(f"{escape(printable(text))} [dim]{escape(printable(more))}[/dim]")
+        yield lambda more: status.update(Text.assemble(printable(text), " ", (printable(more), "dim")))
     finally:
         with unread:
             status.stop()

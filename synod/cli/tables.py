@@ -80,7 +80,8 @@ class Table:
         self._out.flush()
 
     def _text(self, cell: str) -> str:
-        return printable(cell) if self._is_terminal else cell
+        """Escape in a pipe too: a table is for people, and ``synod ps | grep`` ends on their terminal."""
+        return printable(cell, "" if self._is_terminal else "\n")
 
     def _print_head(self, widths: Sequence[int]) -> None:
         if self._has_head:

@@ -3,7 +3,7 @@
 A value, a label, a task's log or the text of an error may hold what moves the cursor, changes the window's
 title or writes from right to left. All that commands print goes through ``sys.stdout`` and ``sys.stderr``,
 so it is escaped there, whichever command it is. What draws (colours, a spinner) writes to ``screen()``
-itself. Pipes and files get every byte as it was.
+itself. Pipes and files get every byte as it was, except in tables.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class TerminalText(io.TextIOWrapper):
     """A terminal as a text stream that escapes what is not text."""
 
     def __init__(self, terminal: TextIO) -> None:
-        super().__init__(
-            terminal.buffer, encoding=terminal.encoding, errors="backslashreplace", line_buffering=True
-        )
+        # click takes an ASCII stream for misconfigured, and would write past this one to its buffer.
+        encoding = "utf-8" if codecs.lookup(terminal.encoding).name == "ascii" else terminal.encoding
+        super().__init__(terminal.buffer, encoding=encoding, errors="backslashreplace", line_buffering=True)
         self.terminal = terminal
         self._decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
 

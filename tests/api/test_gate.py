@@ -212,7 +212,7 @@ async def test_what_one_may_not_do_is_denied_before_it_is_done() -> None:
     assert await world.ask(signed("DeleteCluster", b'{"cluster":"db"}')) == (
         f"400 AccessDeniedException: {user}ecs:DeleteCluster on resource: "
         "arn:aws:ecs:eu-west-1:123456789012:cluster/db because no identity-based policy allows the "
-        "ecs:DeleteCluster action"
+        "ecs:DeleteCluster action. Team web has its cluster, and what is named web, web-* or web/*"
     )
     assert "cluster/db" in await world.ask(signed("DescribeClusters", b'{"clusters":["web","db"]}'))
     assert "synod:Reset" in await world.ask(signed(path="/_synod/reset"))
@@ -270,6 +270,7 @@ async def test_refusals_are_in_the_audit_and_secrets_are_not(tmp_path: Path) -> 
     assert (login["event"], login["who"], login["key"]) == ("login", "ci", KEY)
     assert (denied["what"], denied["key"], denied["from"]) == ("ecs:DeleteCluster", KEY, ELSEWHERE)
     assert "user/ci is not authorized" in denied["why"] and "InvalidSignatureException" in wrong["why"]
+    assert (denied["who"], wrong["who"]) == ("ci", "(anonymous)")
     assert SECRET not in text
 
 

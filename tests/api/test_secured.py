@@ -326,7 +326,10 @@ def test_docker_logs_in_to_a_registry_and_gets_secret_log_options(secured: Secur
         container["repositoryCredentials"] = {"credentialsParameter": arn}
         container["logConfiguration"] = {"logDriver": "json-file", "secretOptions": options}
         (ran,) = secured.reaches(secured.start("docker", container), "STOPPED")["containers"]
+        options[0]["name"] = "mode"  # the engine refuses its value, and quotes it
+        refused = str(secured.reaches(secured.start("docker", container), "STOPPED"))
     assert ran.get("exitCode") == 0, ran
+    assert "***" in refused and MARKER not in refused
 
     async def look(api: DockerApi) -> None:
         found = await api.inspect(ran["runtimeId"])

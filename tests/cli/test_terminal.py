@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import pty
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import click
 import pytest
 
 from journal.text import printable
+from synod.cli.output import progress, table
+from synod.cli.terminal import TerminalText
 from synod.local import LocalCluster
 from tests.cli.conftest import Synod, synod_alone
 
@@ -100,3 +105,39 @@ def test_a_pipe_gets_every_byte(synod: Synod, here: LocalCluster) -> None:
 def test_text_is_what_people_read(text: str, shown: str) -> None:
     assert printable(text) == shown
     assert printable("a\tb\n", "\n\t") == "a\tb\n"
+
+
+def test_a_table_is_text_in_a_pipe_too(capsys: pytest.CaptureFixture[str]) -> None:
+    table(("reason",), [(EVIL,)])
+    assert capsys.readouterr().out.endswith(f"{SHOWN}\n")
+
+
+class Screen(io.BytesIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def test_neither_an_ascii_locale_nor_markup_gets_past(monkeypatch: pytest.MonkeyPatch) -> None:
+    screen, markup = Screen(), "[red]a[/b] :smile: \\"
+    monkeypatch.setattr(sys, "stdout", TerminalText(io.TextIOWrapper(screen, "ascii")))
+    monkeypatch.setattr(sys, "stderr", TerminalText(io.TextIOWrapper(screen, "utf-8")))
+    monkeypatch.setenv("TERM", "xterm")
+    click.echo(EVIL)
+    assert screen.getvalue().decode() == f"{SHOWN}\n"
+    with progress(markup) as update:
+        update(EVIL)
+    assert markup in screen.getvalue().decode() and screen.getvalue().decode().count(SHOWN) > 1
+
+
+def test_no_command_writes_past_the_guard() -> None:
+    """Those named escape what they write themselves."""
+    past = re.compile(
+        r"screen\(|std(out|err)\.buffer|__std(out|err)__|get_binary_stream|os\.write\(|from rich"
+    )
+    commands = (Path(__file__).resolve().parents[2] / "synod" / "cli").glob("*.py")
+    assert {path.stem for path in commands if past.search(path.read_text())} == {
+        "merged_logs",
+        "output",
+        "tables",
+        "terminal",
+    }

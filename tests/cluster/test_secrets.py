@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
 from cluster import keys
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import ContainerDefinition, LogConfiguration, Secret, Task, TaskDefinition
+from cluster.records import ContainerDefinition, LogConfiguration, Secret, Task, TaskDefinition, TaskOverride
 from cluster.records.secrets import ParameterVersion, SecretVersion, StoredParameter, StoredSecret
 from cluster.secrets.access import why_not
 from cluster.secrets.references import SecretMissing, find, find_all, needs, parse, text_of
 from cluster.secrets.versions import STAGES_MAX, VERSIONS_MAX, StageRefused, move, with_version
+from cluster.task_keys import role_secret_key, task_role
 
 ARN = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:"
 PREFIX = (
@@ -161,6 +163,12 @@ def test_a_key_of_a_json_object_is_given_as_text() -> None:
         ("none", value, "retrieved secret from Secrets Manager did not contain json key none"),
         ("any", b"s3cret", f"the secret {ARN}db:any:: is no JSON object, so it has no key any"),
         ("any", b'["s3cret"]', f"the secret {ARN}db:any:: is no JSON object, so it has no key any"),
+        ("a", b"[" * 60_000, f"the secret {ARN}db:a:: is no JSON object, so it has no key a"),
+        (
+            "a",
+            rb'{"a": "\u0000"}',
+            f"the secret {ARN}db:a:: is binary, and only text can be given to a container",
+        ),
         ("", b"s3cret\xff", f"the secret {ARN}db::: is binary, and only text can be given to a container"),
     ):
         with pytest.raises(SecretMissing) as raised:
@@ -201,6 +209,14 @@ def test_an_agent_opens_what_a_task_of_its_own_refers_to(space: Space) -> None:
         assert why("i-1", keys.sealed(db, "new"), reason) == other
     gone = keys.task("default", "i-1", "t-2")
     assert why("i-1", keys.sealed(db, "new"), gone) == "there is no task t-2 on its instance"
+
+
+def test_an_agent_opens_the_role_of_its_task_and_no_other(space: Space) -> None:
+    task = Task(task_definition="web:1", cpu=1, memory=1, overrides=TaskOverride(task_role_arn="role/web"))
+    there = {**with_task(space, "key"), TASK: task.pack()}
+    assert why_not("i-1", role_secret_key("web"), TASK, there.get) == ""
+    assert why_not("i-1", role_secret_key("boss"), TASK, there.get) == "task t-1 does not refer to it"
+    assert task_role(replace(task, started_by=TAKEN_IN), None) == ""
 
 
 def test_a_task_that_an_agent_entered_itself_is_no_reason(space: Space) -> None:
