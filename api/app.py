@@ -106,7 +106,7 @@ class App:
         is_reset = request.path == RESET and request.method == "POST"
         asked = Asked(JSON) if is_reset else requests.read(request, self._models, signed)
         try:
-            with self._bounded(request_id):
+            with self._bounded(request_id, self._waits_s(asked)):
                 who = await self._identify(request, asked)
                 with self.gate.share(who):
                     reply = await (
@@ -157,15 +157,20 @@ class App:
             signed = requests.credential(request)
             self.audit.refused(request.caller, who, what, signed.access_key if signed else "", str(error))
 
+    def _waits_s(self, asked: Asked) -> float:
+        if asked.model is None or asked.operation is None:
+            return 0.0
+        return self._by_name[asked.model.name].waits_s.get(asked.operation.name, 0.0)
+
     @contextmanager
-    def _bounded(self, request_id: str) -> Iterator[None]:
+    def _bounded(self, request_id: str, waits_s: float = 0.0) -> Iterator[None]:
         """Serve within the limits of time and number. Whatever goes wrong is raised as ``ApiError``."""
         settings = self.api.settings
         if self.inflight >= settings.requests_inflight_max:
             raise throttled()
         self.inflight += 1
         try:
-            with trio.fail_after(settings.request_timeout_s):
+            with trio.fail_after(settings.request_timeout_s + waits_s):
                 yield
         except trio.TooSlowError:
             raise server(f"The request took longer than {settings.request_timeout_s:g} s.") from None

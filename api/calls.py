@@ -19,6 +19,7 @@ from api.aws.errors import ApiError, invalid, server
 from api.iam.needs import Need
 from api.iam.users import ROOT, Principal
 from api.live import LiveState
+from api.queues import Queues
 from api.settings import ApiSettings
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
@@ -49,6 +50,7 @@ class Api:
     """Seconds since the epoch."""
     rng: random.Random
     log: FilteringBoundLogger
+    queues: Queues = field(default_factory=Queues)
 
 
 @dataclass(frozen=True, kw_only=True)  # without slots: ``Call[EcsArns](...)`` fails with them
@@ -145,6 +147,8 @@ class Service(Generic[A]):
     """What each operation needs. One that is not here needs its action on everything."""
     errors: Mapping[str, str] = field(default_factory=dict)
     """What the service calls the errors that all share (``api.aws.errors``)."""
+    waits_s: Mapping[str, float] = field(default_factory=dict)
+    """Operations that wait by design, and how much longer than others they may take."""
 
 
 __all__ = ["CHANGES_MAX", "Api", "ApiError", "Call", "Decide", "Handler", "Needs", "Service"]

@@ -154,6 +154,7 @@ async def _serve(
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:
         background.start_soon(live.run)
+        background.start_soon(api.queues.run, journal, api.wall, log)
         background.start_soon(sweep, api, watched.rounds_of("sweep"))
         await server.serve(sockets, stop)
         background.cancel_scope.cancel()

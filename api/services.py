@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from api import ec2, ecs, logs, secretsmanager, servicediscovery, ssm, sts
+from api import ec2, ecs, logs, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.calls import Api, Service
 from api.routes import Route
 
@@ -14,6 +14,7 @@ SERVICES: tuple[Service[Any], ...] = (
     logs.SERVICE,
     secretsmanager.SERVICE,
     servicediscovery.SERVICE,
+    sqs.SERVICE,
     ssm.SERVICE,
     sts.SERVICE,
 )

@@ -6,12 +6,14 @@ A shape is botocore's (``botocore.model``): ``type_name``, ``members``, ``metada
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
+
+from api.aws import sqs
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -46,12 +48,27 @@ class Model:
     operations: Mapping[str, Operation]
     errors: Mapping[str, Any]
     """Shapes, by code."""
+    former: Model | None = None
+    """The same service in the query protocol, where older clients still speak that..."""
+    former_codes: Mapping[str, str] = field(default_factory=dict)
+    """...and what its errors are called there."""
 
 
 @cache
 def load(name: str, version: str | None = None) -> Model:
     """Return the model of a service by botocore's name of it, the newest one unless told otherwise."""
-    found = ServiceModel(Loader().load_service_model(name, "service-2", api_version=version), name)
+    description = Loader().load_service_model(name, "service-2", api_version=version)
+    if name != "sqs":
+        return _model(name, description)
+    json, query = (
+        replace(_model(name, each), former_codes=sqs.QUERY_CODES)
+        for each in sqs.in_both_protocols(description)
+    )
+    return replace(json, former=query)
+
+
+def _model(name: str, description: Mapping[str, Any]) -> Model:
+    found = ServiceModel(description, name)
     metadata = found.metadata
     operations = {}
     for each in found.operation_names:

@@ -17,6 +17,7 @@ from api.aws.errors import ApiError, malformed, unknown_operation
 from api.aws.model import Model, Operation
 from api.aws.protocols import EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol
 from api.aws.protocols.rest import find
+from api.aws.sqs import with_queue
 from journal.http.messages import Request
 
 ALGORITHM = "AWS4-HMAC-SHA256"
@@ -87,7 +88,7 @@ def read(request: Request, models: Collection[Model], signed: Credential | None)
         return _by_target(target, models)
     is_form = request.headers.get("content-type", "").partition(";")[0].strip().lower() == FORM
     if is_form or "Action=" in request.query_string:
-        return _by_action(request, models, scope)
+        return _by_action(request, [each.former or each for each in models], scope)
     if scope:
         return _by_path(request, models, scope)
     why = "Nothing says which operation is meant: X-Amz-Target, Action and Version, or a signature is wanted."
@@ -129,6 +130,8 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
         return Asked(protocol, problem=unknown_operation(f"{_short(what)} is not served here."))
     model = next((each for each in fitting if action in each.operations), fitting[0])
     found = _found(EC2 if "ec2" in model.protocols else QUERY, model, action)
+    if model.name == "sqs" and found.operation is not None:
+        form = with_queue(form, request.path, found.operation.input)
     return Asked(found.protocol, found.model, found.operation, form, found.problem)
 
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from cluster.codec import Record, empty_map
 from cluster.keys import NameInvalid
 
-EVERYTHING = b"sqs/"
+SQS = b"sqs/"
 QUEUES = b"sqs/queue/"
 ENVELOPES = b"sqs/envelope/"
 SENT = b"sqs/sent/"

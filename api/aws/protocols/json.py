@@ -26,7 +26,10 @@ class Json(Protocol):
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
         body = {"__type": error.code, "message": error.message, **error.fields}
         status = 400 if error.status == 403 else error.status  # only XML and rest know who is forbidden
-        return Reply(dump(body), status, _content_type(model), {"x-amzn-errortype": error.code})
+        headers = {"x-amzn-errortype": error.code}
+        if model is not None and error.code in model.former_codes:
+            headers["x-amzn-query-error"] = f"{model.former_codes[error.code]};Sender"
+        return Reply(dump(body), status, _content_type(model), headers)
 
 
 def _content_type(model: Model | None) -> str:

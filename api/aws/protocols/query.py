@@ -107,7 +107,7 @@ class Query(Protocol):
         return Reply(xml.document(root), 200, xml.CONTENT_TYPE)
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
-        return xml_failure(model, error, request_id)
+        return xml_failure(model, error.named(model.former_codes) if model else error, request_id)
 
 
 def xml_failure(model: Model | None, error: ApiError, request_id: str) -> Reply:

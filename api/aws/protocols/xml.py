@@ -18,12 +18,12 @@ from api.aws.protocols import scalars
 HEAD = '<?xml version="1.0" encoding="UTF-8"?>\n'
 CONTENT_TYPE = "text/xml"
 
-_IMPOSSIBLE = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+IMPOSSIBLE = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 def text(said: str) -> str:
     """Return text as XML; what XML cannot have is shown as U+FFFD."""
-    return escape(_IMPOSSIBLE.sub("\ufffd", said), {"\r": "&#13;", '"': "&quot;"})
+    return escape(IMPOSSIBLE.sub("\ufffd", said), {"\r": "&#13;", '"': "&quot;"})
 
 
 def element(name: str, inside: str, attributes: str = "") -> str:

@@ -1,0 +1,42 @@
+"""SQS, in its JSON and its query protocol. ``cluster.messages`` has how the journal keeps the queues."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from api.aws import errors
+from api.aws.arns import Arns
+from api.calls import Call, Handler, Service
+from api.sqs import queues, receiving, rights, sending
+from api.sqs.attributes import WAIT_S_MAX
+
+
+def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
+    """Let a handler see queues that are as new as the cluster's state."""
+
+    async def handle(call: Call[Arns]) -> Mapping[str, Any]:
+        await call.api.queues.reached(call.state.revision)
+        return await handler(call)
+
+    return handle
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    name: _up_to_date(handler)
+    for name, handler in {**queues.HANDLERS, **sending.HANDLERS, **receiving.HANDLERS}.items()
+}
+
+SERVICE = Service(
+    name="sqs",
+    version="2012-11-05",
+    handlers=HANDLERS,
+    arns=Arns,
+    rights=dict.fromkeys(HANDLERS, rights.needs),
+    errors={
+        errors.INVALID: "InvalidParameterValue",
+        errors.THROTTLED: "RequestThrottled",
+        errors.UNSUPPORTED: "UnsupportedOperation",
+    },
+    waits_s={"ReceiveMessage": WAIT_S_MAX},
+)

@@ -1,0 +1,123 @@
+"""A queue's attributes, which are all text in SQS: read into its record, and shown. PURE."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError
+from cluster.messages.backlog import Counts
+from cluster.messages.records import MESSAGE_BYTES_MAX, Queue
+
+DELAY_S_MAX = 900
+VISIBILITY_S_MAX = 43_200
+WAIT_S_MAX = 20
+POLICY_CHARACTERS_MAX = 8_192
+
+_NUMBERS = {
+    "DelaySeconds": ("delay_seconds", 0, DELAY_S_MAX),
+    "MaximumMessageSize": ("maximum_message_size", 1_024, MESSAGE_BYTES_MAX),
+    "MessageRetentionPeriod": ("message_retention_period", 60, 14 * 86_400),
+    "ReceiveMessageWaitTimeSeconds": ("receive_message_wait_time_seconds", 0, WAIT_S_MAX),
+    "VisibilityTimeout": ("visibility_timeout", 0, VISIBILITY_S_MAX),
+}
+_FIXED = {
+    "SqsManagedSseEnabled": "false",
+    "KmsMasterKeyId": "",
+    "KmsDataKeyReusePeriodSeconds": "",
+    "RedriveAllowPolicy": "",
+}
+_FIXED_OF_FIFO = {"DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"}
+
+
+def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
+    """Return a queue with these attributes. Raises ``ApiError``."""
+    fields: dict[str, Any] = {}
+    fixed = _FIXED | _FIXED_OF_FIFO
+    for name, text in given.items():
+        if name in _NUMBERS:
+            field, least, most = _NUMBERS[name]
+            fields[field] = _number(name, text, least, most)
+        elif name == "RedrivePolicy":
+            fields["dead_letter_queue"], fields["max_receive_count"] = read_redrive_policy(text)
+        elif name == "ContentBasedDeduplication" and queue.is_fifo:
+            fields["content_based_deduplication"] = _flag(name, text)
+        elif name == "FifoQueue":
+            if _flag(name, text) is not queue.is_fifo:
+                raise bad_value(name, "the name of a FIFO queue, and of no other, ends in .fifo")
+        elif name == "Policy":
+            if len(text) > POLICY_CHARACTERS_MAX:
+                raise bad_value(name, f"it has more than {POLICY_CHARACTERS_MAX} characters")
+            fields["policy"] = text
+        elif name not in fixed:
+            raise unknown(name)
+        elif text != fixed[name]:
+            raise bad_value(name, f"{text[:60]!r} is not supported here")
+    return replace(queue, **fields)
+
+
+def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
+    """Return every attribute that there is a name for; empty where this queue does not have it."""
+    redrive = {
+        "deadLetterTargetArn": arns.arn("sqs", queue.dead_letter_queue),
+        "maxReceiveCount": queue.max_receive_count,
+    }
+    by_content = json.dumps(queue.content_based_deduplication)
+    of_fifo = {"FifoQueue": "true", "ContentBasedDeduplication": by_content, **_FIXED_OF_FIFO}
+    return {
+        "QueueArn": arns.arn("sqs", queue.name),
+        "ApproximateNumberOfMessages": str(counts.visible),
+        "ApproximateNumberOfMessagesNotVisible": str(counts.in_flight),
+        "ApproximateNumberOfMessagesDelayed": str(counts.delayed),
+        "CreatedTimestamp": str(int(queue.created_at)),
+        "LastModifiedTimestamp": str(int(queue.changed_at)),
+        "Policy": queue.policy,
+        "RedrivePolicy": json.dumps(redrive) if queue.dead_letter_queue else "",
+        **{name: str(getattr(queue, field)) for name, (field, _, _) in _NUMBERS.items()},
+        **_FIXED,
+        **(of_fifo if queue.is_fifo else dict.fromkeys(of_fifo, "")),
+    }
+
+
+def read_redrive_policy(text: str) -> tuple[str, int]:
+    """Return the dead-letter queue's name, and after how many receives a message goes there."""
+    if not text:
+        return "", 0
+    try:
+        policy = json.loads(text)
+        name = name_in(policy["deadLetterTargetArn"])
+    except (ValueError, TypeError, KeyError, RecursionError):
+        name = None
+    if name is None:
+        raise bad_value("RedrivePolicy", "a JSON object with a queue's ARN in deadLetterTargetArn is wanted")
+    return name, _number("RedrivePolicy.maxReceiveCount", str(policy.get("maxReceiveCount", 10)), 1, 1_000)
+
+
+def name_in(arn: str) -> str | None:
+    """Return the name in a queue's ARN; None if it is not one."""
+    found = re.fullmatch(r"arn:[\w-]+:sqs:[\w-]*:\d*:([\w.-]{1,80})", arn, re.ASCII)
+    return found[1] if found else None
+
+
+def unknown(name: str) -> ApiError:
+    return ApiError("InvalidAttributeName", f"Unknown Attribute {name[:60]}.")
+
+
+def bad_value(name: str, why: str) -> ApiError:
+    return ApiError("InvalidAttributeValue", f"Invalid value for the parameter {name}: {why}.")
+
+
+def _number(name: str, text: str, least: int, most: int) -> int:
+    if not re.fullmatch(r"[0-9]{1,10}", text) or not least <= int(text) <= most:
+        raise bad_value(name, f"{text[:60]!r} is not {least} to {most}")
+    return int(text)
+
+
+def _flag(name: str, text: str) -> bool:
+    if text.lower() not in ("true", "false"):
+        raise bad_value(name, f"{text[:60]!r} is not true or false")
+    return text.lower() == "true"

@@ -1,0 +1,110 @@
+"""What the handlers of SQS share: a call's queue, a change that may meet others, and batches."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from api.aws.arns import Arns
+from api.aws.errors import INVALID, ApiError, invalid
+from api.calls import Call, Handler
+from cluster.messages.records import QUEUE_BYTES_MAX, QUEUE_MESSAGES_MAX, Queue
+from journal.client import OfferRejected
+from journal.errors import OfferInvalid
+from journal.offers import Offer, Reason
+
+T = TypeVar("T")
+
+BATCH_MAX = 10
+FULL = "OverLimit"
+
+Entry = Mapping[str, Any]
+Outcome = Mapping[str, Any] | ApiError
+Many = Callable[[Call[Arns], Sequence[Entry]], Awaitable[Sequence[Outcome]]]
+"""Does the same for several entries with one offer, and returns what became of each."""
+
+
+def name_of(call: Call[Arns]) -> str:
+    """Return the name of the call's queue. Only the end of a URL counts: any process serves any queue."""
+    return str(call.get("QueueName") or call.get("QueueUrl", "").rstrip("/").rpartition("/")[2])
+
+
+def queue_of(call: Call[Arns]) -> tuple[Queue, int]:
+    """Return the call's queue, and the revision of its record. Raises ``ApiError``."""
+    found = call.api.queues.by_name.get(name_of(call))
+    if found is None:
+        raise ApiError("QueueDoesNotExist", "The specified queue does not exist.")
+    return found
+
+
+async def commit(call: Call[Arns], offer: Offer) -> int:
+    """Return the revision of an offer; 0 if another was faster. The queues show either when it returns."""
+    try:
+        revision = await call.api.journal.offer(offer)
+    except OfferInvalid as error:
+        raise invalid(f"The request is too large to be kept: {error}") from None
+    except OfferRejected as rejected:
+        if rejected.receipt.reason is Reason.BOUNDS:
+            most = f"{QUEUE_MESSAGES_MAX} messages, and {QUEUE_BYTES_MAX >> 20} MiB"
+            raise ApiError(FULL, f"The queue is full: it holds at most {most}.", status=403) from None
+        await call.api.queues.reached((await call.api.live.latest()).revision)
+        return 0
+    await call.api.queues.reached(revision)
+    return revision
+
+
+def within(entry: Entry, name: str, least: int, most: int, default: int) -> int:
+    """Return a number among the parameters. Raises ``ApiError``."""
+    value: int | None = entry.get(name)
+    if value is not None and not least <= value <= most:
+        raise invalid(f"Value {value} for parameter {name} is invalid: it must be {least} to {most}.")
+    return default if value is None else value
+
+
+def each(read: Callable[[Entry], T], entries: Sequence[Entry]) -> list[T | ApiError]:
+    """Return what ``read`` returns or raises for each entry."""
+    found: list[T | ApiError] = []
+    for entry in entries:
+        try:
+            found.append(read(entry))
+        except ApiError as error:
+            found.append(error)
+    return found
+
+
+def single_and_batch(operation: str, many: Many) -> Mapping[str, Handler[Arns]]:
+    """Return the handlers of an operation and of its batch."""
+
+    async def single(call: Call[Arns]) -> Mapping[str, Any]:
+        (outcome,) = await many(call, [call.params])
+        if isinstance(outcome, ApiError):
+            raise outcome
+        return outcome
+
+    async def batch(call: Call[Arns]) -> Mapping[str, Any]:
+        entries = call.get("Entries")
+        _check_ids([entry["Id"] for entry in entries])
+        successful, failed = [], []
+        for entry, outcome in zip(entries, await many(call, entries), strict=True):
+            if isinstance(outcome, ApiError):
+                code = "InvalidParameterValue" if outcome.code == INVALID else outcome.code
+                failed.append(
+                    {"Id": entry["Id"], "SenderFault": True, "Code": code, "Message": outcome.message}
+                )
+            else:
+                successful.append({"Id": entry["Id"], **outcome})
+        return {"Successful": successful, "Failed": failed}
+
+    return {operation: single, f"{operation}Batch": batch}
+
+
+def _check_ids(ids: Sequence[str]) -> None:
+    if not ids:
+        raise ApiError("EmptyBatchRequest", "A batch needs at least one entry.")
+    if len(ids) > BATCH_MAX:
+        raise ApiError("TooManyEntriesInBatchRequest", f"A batch has at most {BATCH_MAX} entries.")
+    if not all(re.fullmatch(r"[A-Za-z0-9_-]{1,80}", one) for one in ids):
+        raise ApiError("InvalidBatchEntryId", "An Id is 1 to 80 letters, digits, hyphens and underscores.")
+    if len(set(ids)) < len(ids):
+        raise ApiError("BatchEntryIdsNotDistinct", "Two entries have the same Id.")

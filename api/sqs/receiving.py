@@ -1,0 +1,188 @@
+"""ReceiveMessage, and what is done with a receipt handle.
+
+A message is hidden in the journal before it is handed out, and stays there until it is deleted. So whoever
+dies, consumer or API process, it comes again when its visibility timeout is over.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any
+
+import trio
+
+from api.aws.arns import Arns
+from api.aws.errors import THROTTLED, ApiError
+from api.calls import Call, Handler
+from api.queues import Store
+from api.sqs.attributes import VISIBILITY_S_MAX, WAIT_S_MAX
+from api.sqs.calls import BATCH_MAX, FULL, Entry, Outcome, commit, each, queue_of, single_and_batch, within
+from api.sqs.contents import md5, md5_of_attributes, sequence_number, shown_attribute
+from cluster.keys import uuid_of
+from cluster.messages import offers
+from cluster.messages.offers import Stored
+from cluster.messages.records import Message, Queue, body_key
+from cluster.offers import together
+
+PAUSE_S_MIN = 0.001
+
+_HANDLE = re.compile(r"[0-9a-f]{32}_(?P<id>.{1,255})_[0-9]{1,19}")
+
+
+async def receive_message(call: Call[Arns]) -> Mapping[str, Any]:
+    queue, _ = queue_of(call)
+    count = within(call.params, "MaxNumberOfMessages", 1, BATCH_MAX, 1)
+    hidden_s = within(call.params, "VisibilityTimeout", 0, VISIBILITY_S_MAX, queue.visibility_timeout)
+    wait_s = within(call.params, "WaitTimeSeconds", 0, WAIT_S_MAX, queue.receive_message_wait_time_seconds)
+    deadline = trio.current_time() + wait_s
+    began = call.now()
+    while expiry := call.api.queues.expiry(queue_of(call)[0], began):
+        await commit(call, expiry)
+    while True:
+        store = call.api.queues.store(queue_of(call)[0].store)
+        if store.backlog.ready_at() <= call.now():
+            async with store.receiving:
+                taken = await _take(call, count, hidden_s)
+            if taken:
+                return {"Messages": taken}
+        elif trio.current_time() < deadline:
+            await _wait(call, store, deadline)
+        else:
+            return {}
+
+
+async def _wait(call: Call[Arns], store: Store, deadline: float) -> None:
+    """Return when a message may be ready, or at the deadline. Long polls leave room for other calls."""
+    queues, most = call.api.queues, call.api.settings.requests_inflight_max // 2
+    if queues.waiting >= most:
+        raise ApiError(THROTTLED, f"Rate exceeded: {most} long polls are waiting at this process already.")
+    ready_in_s = max(store.backlog.ready_at() - call.now(), PAUSE_S_MIN)
+    queues.waiting += 1
+    try:
+        with trio.move_on_at(min(deadline, trio.current_time() + ready_in_s)):
+            await store.news.park()
+    finally:
+        queues.waiting -= 1
+
+
+async def _take(call: Call[Arns], count: int, hidden_s: int) -> list[Entry]:
+    """Hide the next messages and return them. Nothing: the queue has changed, look again."""
+    (queue, _), now = queue_of(call), call.now()
+    ready = list(islice(call.api.queues.store(queue.store).backlog.ready(now), count))
+    if not ready:
+        return []
+    read = await call.api.journal.get_many([body_key(queue.store, it.id) for it in ready])
+    taken = []
+    for stored, record in zip(ready, read.records, strict=True):
+        if record is None:  # deleted meanwhile; or by hand, and then its envelope must follow
+            await commit(call, offers.remove(queue, [stored]))
+            return []
+        message = Message.unpack(record.value)
+        if await _dead_letter(call, queue, stored, message):
+            return []
+        envelope = replace(
+            stored.envelope,
+            visible_at=now + hidden_s,
+            receives=stored.envelope.receives + 1,
+            first_received_at=stored.envelope.first_received_at or now,
+        )
+        taken.append((stored._replace(envelope=envelope), message))
+    if not await commit(call, offers.hide(queue, [stored for stored, _ in taken])):
+        return []
+    return [_shown(call, queue, stored, message) for stored, message in taken]
+
+
+async def _dead_letter(call: Call[Arns], queue: Queue, stored: Stored, message: Message) -> bool:
+    """Move a message that was received too often. False: it stays, as where that queue is gone or full."""
+    dead, _ = call.api.queues.by_name.get(queue.dead_letter_queue, (None, 0))
+    if dead is None or stored.envelope.receives < queue.max_receive_count:
+        return False
+    if message.id in call.api.queues.store(dead.store).backlog.messages:
+        message = replace(message, id=uuid_of(call.new_id()))
+    system = {**message.system, "DeadLetterQueueSourceArn": call.arns.arn("sqs", queue.name)}
+    sending = offers.send(dead, [replace(message, system=system)], call.now())
+    try:
+        await commit(call, together(sending, offers.remove(queue, [stored])))
+    except ApiError as error:
+        if error.code != FULL:
+            raise
+        return False
+    return True
+
+
+def _shown(call: Call[Arns], queue: Queue, stored: Stored, message: Message) -> Entry:
+    envelope = stored.envelope
+    system = {
+        "SentTimestamp": str(int(envelope.sent_at * 1000)),
+        "ApproximateReceiveCount": str(envelope.receives),
+        "ApproximateFirstReceiveTimestamp": str(int((envelope.first_received_at or 0) * 1000)),
+        "MessageGroupId": message.group,
+        "SequenceNumber": sequence_number(stored.created, envelope.position) if message.group else "",
+        **message.system,
+    }
+    asked = {*call.get("AttributeNames", []), *call.get("MessageSystemAttributeNames", [])}
+    names = set(call.get("MessageAttributeNames", []))
+    prefixes = ("",) if names & {"All", "*"} else tuple(name[:-2] for name in names if name.endswith(".*"))
+    own = {name: it for name, it in message.attributes.items() if name in names or name.startswith(prefixes)}
+    return {
+        "MessageId": message.id,
+        "ReceiptHandle": _handle(queue, stored),
+        "MD5OfBody": md5(message.body.encode()),
+        "Body": message.body,
+        "Attributes": {name: text for name, text in system.items() if text and asked & {"All", name}} or None,
+        "MD5OfMessageAttributes": md5_of_attributes(own),
+        "MessageAttributes": {name: shown_attribute(it) for name, it in own.items()} or None,
+    }
+
+
+async def delete(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
+    """Delete messages, by the handle of any receive. One that is gone already is no fault."""
+    while True:
+        queue, _ = queue_of(call)
+        found = each(partial(_handled, call, queue), entries)
+        messages = {it.id: it for it in found if isinstance(it, Stored)}
+        if not messages or await commit(call, offers.remove(queue, [*messages.values()])):
+            return [it if isinstance(it, ApiError) else {} for it in found]
+
+
+async def change_visibility(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
+    while True:
+        queue, _ = queue_of(call)
+        found = each(partial(_hidden_anew, call, queue), entries)
+        messages = {it.id: it for it in found if isinstance(it, Stored)}
+        if not messages or await commit(call, offers.hide(queue, [*messages.values()])):
+            return [it if isinstance(it, ApiError) else {} for it in found]
+
+
+def _hidden_anew(call: Call[Arns], queue: Queue, entry: Entry) -> Stored:
+    hidden_s = within(entry, "VisibilityTimeout", 0, VISIBILITY_S_MAX, queue.visibility_timeout)
+    stored = _handled(call, queue, entry)
+    if stored is None or _handle(queue, stored) != entry["ReceiptHandle"]:
+        raise ApiError("MessageNotInflight", "The message was deleted, or has been received again since.")
+    if stored.envelope.visible_at <= call.now():
+        raise ApiError("MessageNotInflight", "The message's visibility timeout is over.")
+    return stored._replace(envelope=replace(stored.envelope, visible_at=call.now() + hidden_s))
+
+
+def _handle(queue: Queue, stored: Stored) -> str:
+    return f"{queue.store}_{stored.id}_{stored.envelope.receives}"
+
+
+def _handled(call: Call[Arns], queue: Queue, entry: Entry) -> Stored | None:
+    """Return the message of a receipt handle; None if this queue does not have it."""
+    handle = _HANDLE.fullmatch(entry["ReceiptHandle"])
+    if handle is None:
+        raise ApiError("ReceiptHandleIsInvalid", f"{entry['ReceiptHandle'][:100]!r} is not a receipt handle.")
+    messages = call.api.queues.store(queue.store).backlog.messages
+    return messages.get(handle["id"]) if handle[0].startswith(queue.store) else None
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "ReceiveMessage": receive_message,
+    **single_and_batch("DeleteMessage", delete),
+    **single_and_batch("ChangeMessageVisibility", change_visibility),
+}

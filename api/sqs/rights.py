@@ -1,0 +1,20 @@
+"""What each operation of SQS needs: its action on its queue. A batch needs the action of a single call."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from api.aws.arns import Arns
+from api.calls import Call
+from api.iam.needs import Need
+from api.sqs.attributes import read_redrive_policy
+from api.sqs.calls import name_of
+
+
+def needs(call: Call[Arns]) -> Iterator[Need]:
+    if call.operation == "ListQueues":
+        yield Need("sqs:ListQueues")
+        return
+    yield Need(f"sqs:{call.operation.removesuffix('Batch')}", call.arns.arn("sqs", name_of(call)))
+    if policy := call.get("Attributes", {}).get("RedrivePolicy"):  # it is a way to send to that queue
+        yield Need("sqs:SendMessage", call.arns.arn("sqs", read_redrive_policy(policy)[0]))

@@ -1,0 +1,259 @@
+"""Queues through two API processes, on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import defaultdict
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from api.queues import SWEEP_S
+from cluster import keys
+from cluster.messages import offers
+from cluster.messages.backlog import Backlog
+from cluster.messages.offers import Stored
+from cluster.messages.records import SQS, Envelope, Message
+from journal.offers import prefix_range
+from tests.agent.world import world
+from tests.api.virtual import Client, Failed, api_process
+
+
+class Queue:
+    def __init__(self, app, name):
+        self.app, self.name, self.sqs = app, name, Client(app, "sqs")
+
+    async def __call__(self, operation, **params):
+        return await self.sqs(operation, QueueUrl=f"http://any/1/{self.name}", **params)
+
+    async def send(self, *bodies, **params):
+        return [await self("SendMessage", MessageBody=body, **params) for body in bodies]
+
+    async def receive(self, count=10, **params):
+        return (await self("ReceiveMessage", MaxNumberOfMessages=count, **params)).get("Messages", [])
+
+    async def bodies(self, count=10, **params):
+        return [message["Body"] for message in await self.receive(count, **params)]
+
+    async def delete(self, message):
+        await self("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
+
+    async def kinds(self):
+        """Return what kinds of records the journal has of queues."""
+        found = await self.app.api.journal.scan(*prefix_range(SQS))
+        return [key.split(b"/")[1].decode() for key, _ in found.items]
+
+
+@pytest.fixture
+def queues(tmp_path):
+    @asynccontextmanager
+    async def through_two(name="q", **attributes):
+        async with (
+            world(tmp_path) as here,
+            api_process(here) as one,
+            api_process(here, requests_inflight_max=8) as two,
+        ):
+            await Client(one, "sqs")("CreateQueue", QueueName=name, Attributes=attributes)
+            yield Queue(one, name), Queue(two, name)
+
+    return through_two
+
+
+def test_no_replica_of_the_clusters_state_follows_queues():
+    assert not SQS.startswith(keys.PREFIXES)
+
+
+async def test_a_message_comes_again_until_it_is_deleted(queues, autojump_clock):
+    async with queues(VisibilityTimeout="5") as (one, two):
+        await one.send("a")
+        (first,) = await two.receive()
+        assert await one.bodies(WaitTimeSeconds=4) == []
+        (again,) = await one.receive(WaitTimeSeconds=4, AttributeNames=["ApproximateReceiveCount"])
+        assert again["Attributes"] == {"ApproximateReceiveCount": "2"}
+        with pytest.raises(Failed, match="MessageNotInflight"):
+            await two("ChangeMessageVisibility", ReceiptHandle=first["ReceiptHandle"], VisibilityTimeout=0)
+        await two("ChangeMessageVisibility", ReceiptHandle=again["ReceiptHandle"], VisibilityTimeout=0)
+        (last,) = await one.receive()
+        await two.delete(last)
+        await one.delete(last)
+        assert await one.kinds() == ["queue", "size"]
+
+
+async def test_a_long_poll_ends_with_a_message_or_after_all_of_its_time(queues, autojump_clock):
+    async with queues(ReceiveMessageWaitTimeSeconds="20") as (one, two):
+        began, ended = trio.current_time(), []
+
+        async def poll():
+            ended.append((await two.bodies(), round(trio.current_time() - began)))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(poll)
+            await trio.sleep(3)
+            with pytest.raises(Failed, match="4 long polls"):
+                await two.receive()
+            await two.send("later", DelaySeconds=4)
+            await one.send("now")
+        assert ended == [(["now"], 3), (["later"], 7), ([], 20), ([], 20)]
+
+
+async def test_consumers_that_race_and_fail_handle_each_resources_events_once_and_in_order(
+    queues, autojump_clock
+):
+    async with queues(VisibilityTimeout="2") as (one, two):
+        rng, handled = random.Random(1), defaultdict(list)
+
+        async def consume(queue):
+            while messages := await queue.receive(rng.randint(1, 4), WaitTimeSeconds=5):
+                for message in messages:
+                    if rng.random() < 0.15:
+                        break
+                    await trio.sleep(rng.uniform(0, 0.1))
+                    handled[int(message["Body"]) % 3].append(int(message["Body"]))
+                    await queue.delete(message)
+
+        async with trio.open_nursery() as nursery:
+            for queue in (one, two, one, two):
+                nursery.start_soon(consume, queue)
+            record, _ = one.app.api.queues.by_name["q"]
+            for first in range(0, 90, 9):  # neither ids nor the sender's clock are in order
+                events = [
+                    Message(id=f"{rng.random()}", body=f"{n}", group=f"r{n % 3}")
+                    for n in range(first, first + 9)
+                ]
+                await one.app.api.journal.offer(offers.send(record, events, trio.current_time() - first))
+        assert handled == {resource: list(range(resource, 90, 3)) for resource in range(3)}
+
+
+@pytest.mark.parametrize("limit", ["QUEUE_MESSAGES_MAX", "QUEUE_BYTES_MAX"])
+async def test_a_full_queue_refuses_and_a_delete_makes_room_once(queues, autojump_clock, monkeypatch, limit):
+    monkeypatch.setattr(offers, limit, 2)
+    async with queues() as (one, two):
+        await one.send("a", "b")
+        (message,) = await one.receive(1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(one.delete, message)
+            nursery.start_soon(two.delete, message)
+        await two.send("c")
+        with pytest.raises(Failed, match="OverLimit: The queue is full"):
+            await two.send("d")
+        assert await one.bodies() == ["b", "c"]
+
+
+async def test_what_is_purged_expired_or_deleted_leaves_the_journal(queues, autojump_clock):
+    async with queues(MessageRetentionPeriod="65") as (one, two):
+        await one.send("purged")
+        await two("PurgeQueue")
+        await one.send("expires")
+        await trio.sleep(SWEEP_S + 1)
+        assert await one.kinds() == ["body", "envelope", "queue", "size"]
+        await trio.sleep(35)
+        await one.send("stays")
+        assert await two.bodies() == ["stays"]
+        await two("DeleteQueue")
+        with pytest.raises(Failed, match="NonExistentQueue"):
+            await one.send("lost")
+        await trio.sleep(SWEEP_S)
+        assert await one.kinds() == []
+
+
+async def test_a_fifo_queue_takes_a_message_once_within_its_window(queues, autojump_clock, monkeypatch):
+    for module in ("api.queues", "api.sqs.sending"):
+        monkeypatch.setattr(f"{module}.DEDUPLICATION_S", 10)
+    async with queues("q.fifo", FifoQueue="true", ContentBasedDeduplication="true") as (one, two):
+        answers = []
+
+        async def send(queue):
+            answers.extend(await queue.send("a", MessageGroupId="g"))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, one)
+            nursery.start_soon(send, two)
+        assert answers[0] == answers[1]
+        await trio.sleep(SWEEP_S + 1)
+        assert "sent" not in await one.kinds()
+        await one.send("b", "a", "b", MessageGroupId="g")
+        (first,) = await one.receive(1)
+        assert await two.bodies() == [], "its group waits"
+        await one.delete(first)
+        assert await two.bodies() == ["b", "a"]
+
+
+async def test_a_message_that_nobody_can_handle_moves_to_the_dead_letter_queue(queues, autojump_clock):
+    async with queues(VisibilityTimeout="0") as (one, two):
+        policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:1:dead", "maxReceiveCount": "2"})
+        with pytest.raises(Failed, match="dead must be another queue that exists"):
+            await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})
+        await one.sqs("CreateQueue", QueueName="dead")
+        await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})
+        await one.send("poison")
+        assert [await two.bodies() for _ in range(3)] == [["poison"], ["poison"], []]
+        assert await Queue(one.app, "dead").bodies() == ["poison"]
+
+
+async def test_ten_messages_of_the_largest_size_come_in_one_answer(queues, autojump_clock):
+    async with queues() as (one, two):
+        bodies = [str(digit) * 256 * 1024 for digit in range(10)]
+        await one.send(*bodies)
+        assert await two.bodies() == bodies
+
+
+async def test_what_is_wrong_is_refused_by_name(queues, autojump_clock):
+    entry = {"Id": "a", "MessageBody": "x"}
+    number = {"n": {"DataType": "Number", "StringValue": "one"}}
+    async with queues() as (one, _):
+        for operation, params, said in (
+            ("SendMessage", {"MessageBody": ""}, "MessageBody must not be empty"),
+            ("SendMessage", {"MessageBody": "a\0"}, "InvalidMessageContents: MessageBody: character 2"),
+            ("SendMessage", {"MessageBody": "x" * 262_145}, "has 262145 bytes"),
+            ("SendMessage", {"MessageBody": "x", "MessageAttributes": number}, "'one' is not a number"),
+            ("SendMessageBatch", {"Entries": []}, "EmptyBatchRequest"),
+            ("SendMessageBatch", {"Entries": [entry] * 2}, "BatchEntryIdsNotDistinct"),
+            ("SendMessageBatch", {"Entries": [entry] * 11}, "TooManyEntries"),
+            ("ReceiveMessage", {"WaitTimeSeconds": 21}, "WaitTimeSeconds"),
+            ("DeleteMessage", {"ReceiptHandle": "../x"}, "ReceiptHandleIsInvalid"),
+            ("GetQueueAttributes", {"AttributeNames": ["Colour"]}, "InvalidAttributeName"),
+            ("SetQueueAttributes", {"Attributes": {"DelaySeconds": "²"}}, "DelaySeconds"),
+            ("SetQueueAttributes", {"Attributes": {"RedrivePolicy": "[1]"}}, "RedrivePolicy"),
+            ("SetQueueAttributes", {"Attributes": {"KmsMasterKeyId": "k"}}, "not supported"),
+        ):
+            with pytest.raises(Failed, match=said):
+                await one(operation, **params)
+        for name, said in (("a/b", "QueueName"), ("a.fifo", "FifoQueue"), ("q", "QueueAlreadyExists")):
+            with pytest.raises(Failed, match=said):
+                await one.sqs("CreateQueue", QueueName=name, Attributes={"DelaySeconds": "1"})
+        mixed = await one("SendMessageBatch", Entries=[{"Id": "b", "MessageBody": "\0"}, entry])
+        assert [[it["Id"] for it in mixed[kind]] for kind in ("Failed", "Successful")] == [["b"], ["a"]]
+        assert await one.bodies() == ["x"]
+
+
+def test_the_backlog_agrees_with_a_plain_list():
+    rng, backlog, plain = random.Random(3), Backlog(), {}
+    for revision in range(2_000):
+        name, now = str(rng.randrange(15)), rng.randrange(10)
+        if rng.random() < 0.3:
+            backlog.drop(name)
+            plain.pop(name, None)
+        else:
+            group = rng.choice(("", "1", "2"))
+            envelope = Envelope(
+                group=group, size=1, sent_at=0, visible_at=rng.randrange(10), receives=rng.randrange(2)
+            )
+            plain[name] = Stored(name, envelope, revision, revision)
+            backlog.put(plain[name])
+        hidden = [it for it in plain.values() if it.envelope.visible_at > now]
+        assert {it.id for it in backlog.ready(now)} == {
+            it.id for it in plain.values() if not any(_holds_up(other, it) for other in hidden)
+        }
+        in_flight = sum(it.envelope.receives for it in hidden)
+        assert backlog.counts(now) == (len(plain) - len(hidden), in_flight, len(hidden) - in_flight)
+        assert (backlog.ready_at() <= now) == any(backlog.ready(now))
+
+
+def _holds_up(hidden, message):
+    is_same_group = message.envelope.group and hidden.envelope.group == message.envelope.group
+    return hidden is message or (
+        is_same_group and (hidden.envelope.receives or hidden.created < message.created)
+    )

@@ -1,0 +1,67 @@
+"""API processes on a real node in one thread, on virtual time. botocore writes requests and reads answers."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Any
+
+import trio
+from botocore.loaders import Loader
+from botocore.model import ServiceModel
+
+from api.app import App
+from api.aws.model import load
+from api.calls import Api
+from api.live import LiveState
+from api.services import SERVICES
+from api.settings import ApiSettings
+from cluster.feed import share
+from journal.program.logs import get_logger
+from tests.agent.world import World
+from tests.api.test_protocols import received, sent
+
+
+class Failed(Exception):
+    """``code: message``"""
+
+
+@cache
+def _model(service: str) -> ServiceModel:
+    return ServiceModel(Loader().load_service_model(service, "service-2"), service)
+
+
+@dataclass(frozen=True)
+class Client:
+    app: App
+    service: str
+
+    async def __call__(self, operation: str, **params: Any) -> Any:
+        request = sent(_model(self.service), operation, params)
+        signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/{self.service}/aws4_request"
+        reply = await self.app.respond(replace(request, headers={**request.headers, "authorization": signed}))
+        answer = received(_model(self.service), load(self.service).operations[operation], reply)
+        if reply.status >= 300:
+            raise Failed(f"{answer['Error']['Code']}: {answer['Error']['Message']}")
+        del answer["ResponseMetadata"]
+        return answer
+
+
+@asynccontextmanager
+async def api_process(here: World, **settings: Any) -> AsyncIterator[App]:
+    async with here.client() as journal, share(journal) as feed, trio.open_nursery() as nursery:
+        api = Api(
+            settings=ApiSettings(**settings),
+            journal=journal,
+            live=LiveState(journal, feed),
+            wall=trio.current_time,
+            rng=random.Random(here.clients),
+            log=get_logger(),
+        )
+        nursery.start_soon(api.live.run)
+        nursery.start_soon(api.queues.run, journal, api.wall, api.log)
+        yield App(api, SERVICES)
+        nursery.cancel_scope.cancel()
