@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from api import ec2, ecs, logs, secretsmanager, servicediscovery, sqs, ssm, sts
+from api import ec2, ecs, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.calls import Api, Service
 from api.routes import Route
 
@@ -12,6 +12,7 @@ SERVICES: tuple[Service[Any], ...] = (
     ec2.SERVICE,
     ecs.SERVICE,
     logs.SERVICE,
+    scheduler.SERVICE,
     secretsmanager.SERVICE,
     servicediscovery.SERVICE,
     sqs.SERVICE,

@@ -40,6 +40,7 @@ key                                       holds                         written 
 ``taskdef/<family>/<revision>``           a task definition             who registers it
 ``account/<name>[/<principal>]``          an account setting            the API
 ``loggroup/<digest>``                     a log group                   the API
+``schedulegroup/<digest>``                a schedule group              the API
 ``secret/named/<digest>``                 a secret, without its values  the API, `synod secret`
 ``secret/parameter/<digest>``             a parameter, without them     the API
 ``secret/value/<digest>/<digest>``        a value of either, sealed     with its record
@@ -64,6 +65,7 @@ TASK_DEFINITIONS = b"taskdef/"
 ACCOUNTS = b"account/"
 LOG_GROUPS = b"loggroup/"
 """They are read when they are asked for, and in no prefix that anybody follows."""
+SCHEDULE_GROUPS = b"schedulegroup/"
 SECRETS = b"secret/"
 """As the log groups."""
 NAMED_SECRETS = SECRETS + b"named/"
@@ -248,6 +250,10 @@ def slot(cluster_name: str, owner: str, name: str) -> bytes:
 
 def schedule(cluster_name: str, name: str) -> bytes:
     return cluster(cluster_name) + f"/schedule/{check_name(name, 'schedule')}".encode()
+
+
+def schedule_group(name: str) -> bytes:
+    return SCHEDULE_GROUPS + _digest(name).encode()
 
 
 def schedule_progress(cluster_name: str, name: str) -> bytes:

@@ -38,6 +38,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("account/**", "put change delete"),
         Write("loggroup/**", "put change delete"),
         Write("names/**", "put change delete"),
+        Write("schedulegroup/**", "put change delete"),
         Write("sqs/**", "put change delete"),
         Write("secret/**", "put change delete"),
         Write("balancer/**", "put change delete"),

@@ -29,7 +29,10 @@ def delete_schedule(view: ScheduleView) -> Offer:
     mutations += [Delete(keys.scheduled_run(view.cluster, view.name, run)) for run in view.runs]
     return Offer(
         tuple(mutations),
-        expect=((key, view.desired.revision),),
+        expect=(
+            (key, view.desired.revision),
+            (key + b"/progress", view.progress.revision if view.progress else 0),
+        ),
         label=label_of(f"delete schedule {view.name}"),
     )
 

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from enum import StrEnum
+from operator import attrgetter
+from typing import Any
 
-from cluster.codec import Record
+from cluster.codec import Record, empty_map
 from cluster.records.clusters import QueuedRun
 
 STARTING_DEADLINE_S = 3600
+SCHEDULES_MAX = 10_000
+"""In one cluster."""
+
+_TIMING = attrgetter("expression", "timezone", "start_date", "end_date", "enabled")
 
 
 class Overlap(StrEnum):
@@ -28,6 +35,28 @@ class RunState(StrEnum):
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"
     SKIPPED = "SKIPPED"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleGroup(Record):
+    """A namespace of EventBridge Scheduler's."""
+
+    name: str
+    token: str = ""
+    tags: Mapping[str, str] = empty_map()
+    created_at: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin(Record):
+    """How EventBridge Scheduler knows a schedule that was made through it."""
+
+    group: str
+    name: str
+    token: str = ""
+    asked: Mapping[str, Any] = empty_map()
+    """Parameters that are shown again as they were sent."""
+    modified_at: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +80,14 @@ class Schedule(Record):
     created_at: float = 0.0
     changed_at: float = 0.0
     """What was due before then is not this schedule's."""
+    origin: Origin | None = None
+
+    def following(self, before: Schedule | None) -> Schedule:
+        """Return it as a change of ``before``. Unless its times change, what is due already stays due."""
+        if before is None:
+            return self
+        changed_at = before.changed_at if _TIMING(before) == _TIMING(self) else self.changed_at
+        return replace(self, created_at=before.created_at, changed_at=changed_at)
 
     def problem(self) -> str | None:
         if self.starting_deadline < 0:

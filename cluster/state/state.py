@@ -419,6 +419,9 @@ class ClusterState:
         every: Mapping[str, ScheduleView] = self._of(cluster).schedules
         return {name: view for name, view in every.items() if view.desired}
 
+    def schedule_count(self, cluster: str) -> int:
+        return len(self._of(cluster).schedules)
+
     def schedule(self, cluster: str, name: str) -> ScheduleView | None:
         view: ScheduleView | None = self._of(cluster).schedules.get(name)
         return view if view and view.desired else None

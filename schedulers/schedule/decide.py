@@ -19,6 +19,8 @@ from cluster import keys, offers
 from cluster.keys import NameInvalid
 from cluster.offers.schedules import decide_runs, delete_schedule
 from cluster.records import (
+    ClusterStatus,
+    DefinitionStatus,
     DesiredStatus,
     Overlap,
     RunState,
@@ -26,6 +28,7 @@ from cluster.records import (
     ScheduledRun,
     ScheduleProgress,
     StopCode,
+    TaskOverride,
 )
 from cluster.state import ClusterState, ScheduleView, TaskView
 from journal.offers import Offer
@@ -38,6 +41,11 @@ RUNS_KEPT = 100
 SKIPPED_AT_ONCE = 1_000
 OPEN_MAX = 100
 """Runs of one schedule that may go at once: one that never ends must not fill the cluster."""
+STOPS_AT_ONCE = 200
+ON_TIME_S = 10
+"""So late a run starts whatever its deadline: no scheduler is there at the very instant."""
+FAILURE_KEPT_S = 86_400
+"""A schedule that is to go when it is over stays for so long if its last run did not succeed."""
 MISSED = "nobody was there to start it"
 
 Zones = Callable[[str], tzinfo]
@@ -60,12 +68,22 @@ def _times(expression: str, zone: tzinfo, since: float) -> Times:
 def due_after(schedule: Schedule, zone: tzinfo, moment: float) -> float | None:
     """Return when a schedule is due next after ``moment``; None: never. Raises ``ExpressionInvalid``."""
     begins = schedule.start_date or 0.0
-    found = _times(schedule.expression, zone, schedule.start_date or schedule.created_at).after(
-        datetime.fromtimestamp(max(moment, begins - 1e-6), UTC)
-    )
+    try:
+        found = _times(schedule.expression, zone, schedule.start_date or schedule.created_at).after(
+            datetime.fromtimestamp(max(moment, begins - 0.001), UTC)
+        )
+    except OverflowError:  # beyond the calendar
+        return None
     due_at = found.timestamp() if found is not None else None
     over = due_at is not None and schedule.end_date is not None and due_at > schedule.end_date
     return None if over else due_at
+
+
+def check_due(schedule: Schedule, zones: Zones) -> None:
+    """Raise ``ExpressionInvalid`` unless a schedule can be read and, if it is enabled, will be due."""
+    if due_after(schedule, zones(schedule.timezone), schedule.changed_at) is None and schedule.enabled:
+        within = " between its start and end dates" if schedule.start_date or schedule.end_date else ""
+        raise ExpressionInvalid(f"{schedule.expression!r} is never due{within} from now on")
 
 
 _next = lru_cache(maxsize=20_000)(due_after)
@@ -95,12 +113,25 @@ def decide(view: ScheduleView, state: ClusterState, now: float, zones: Zones) ->
         return Step()  # it was checked when it was made; who wrote it otherwise sees it in `synod cron list`
     if due_at is None:
         is_over = view.schedule.enabled and view.schedule.delete_after and not progress.open
-        return Step(delete_schedule(view) if is_over else None)
+        return _remove(view, now) if is_over else Step()
     if due_at > now:
         return Step(wake_at=due_at)
-    if now - due_at > view.schedule.starting_deadline:
+    if _is_missed(view.schedule, due_at, now):
         return Step(_skip_missed(view, progress, due_at, now, zones))
     return Step(_due(view, state, progress, due_at, now))
+
+
+def _is_missed(schedule: Schedule, due_at: float, now: float) -> bool:
+    return now - due_at > max(schedule.starting_deadline, ON_TIME_S)
+
+
+def _remove(view: ScheduleView, now: float) -> Step:
+    last: ScheduledRun | None = view.runs.values()[-1].record if view.runs else None
+    if last is not None and last.state is not RunState.SUCCEEDED:
+        until = (last.ended_at or last.decided_at) + FAILURE_KEPT_S
+        if now < until:
+            return Step(wake_at=until)
+    return Step(delete_schedule(view))
 
 
 def _skip_missed(
@@ -111,7 +142,7 @@ def _skip_missed(
     missed = [due_at]
     while len(missed) < SKIPPED_AT_ONCE:
         following = due_after(schedule, zone, missed[-1])
-        if following is None or now - following <= schedule.starting_deadline:
+        if following is None or not _is_missed(schedule, following, now):
             break
         missed.append(following)
     runs = [
@@ -146,15 +177,23 @@ def _due(
         return without(str(error), is_failure=True)
     if definition is None:
         return without(f"there is no task definition {schedule.run.task_definition}", is_failure=True)
+    if definition.record.status is not DefinitionStatus.ACTIVE:
+        return without(f"task definition {definition.record.name} is inactive", is_failure=True)
+    if (cluster := state.cluster(view.cluster)) and cluster.record.status is not ClusterStatus.ACTIVE:
+        return without(f"cluster {view.cluster} is deleted", is_failure=True)
     short = hashlib.sha256(f"{view.name}/{name}".encode()).hexdigest()[:8]
     queued = keys.run_name(schedule.run.priority, due_at, short)
     run = replace(schedule.run, task_definition=definition.record.name, submitted_at=due_at)
+    if run.overrides is not None:
+        run = replace(run, overrides=_in_context(run.overrides, due_at, short))
     started = ScheduledRun(
         due_at=due_at, state=RunState.STARTED, queued=queued, count=run.count, decided_at=now
     )
     more: Sequence[Offer] = ()
     if schedule.overlap is Overlap.REPLACE:
         more = [stop for each in progress.open for stop in _stops(view, state, each, now)]
+    if len(more) > STOPS_AT_ONCE:
+        return decide_runs(view, progress, [], *more[:STOPS_AT_ONCE], label=f"schedule {view.name}: stop")
     return decide_runs(
         view,
         replace(progress, through=due_at, open=(*progress.open, name)),
@@ -164,6 +203,26 @@ def _due(
         forget=_too_old(view, 1),
         label=f"schedule {view.name}: start {name}",
     )
+
+
+def _in_context(overrides: TaskOverride, due_at: float, run_id: str) -> TaskOverride:
+    """Fill in those of EventBridge Scheduler's context attributes that differ from run to run."""
+    due = f"{datetime.fromtimestamp(due_at, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+    def filled(text: str) -> str:
+        return text.replace("<aws.scheduler.scheduled-time>", due).replace(
+            "<aws.scheduler.execution-id>", run_id
+        )
+
+    containers = tuple(
+        replace(
+            one,
+            command=one.command and tuple(map(filled, one.command)),
+            environment=tuple(replace(pair, value=filled(pair.value)) for pair in one.environment),
+        )
+        for one in overrides.container_overrides
+    )
+    return replace(overrides, container_overrides=containers)
 
 
 def _too_old(view: ScheduleView, more: int) -> list[str]:
@@ -220,5 +279,5 @@ def _ended(view: ScheduleView, state: ClusterState, name: str, now: float) -> Sc
     ended_at = max((status.stopped_at or now for status in statuses), default=now)
     if bad is None:
         return replace(run, state=RunState.SUCCEEDED, ended_at=ended_at, reason="")
-    why = bad.stopped_reason or ("" if bad.exit_code is None else f"exit code {bad.exit_code}")
+    why = ": ".join(filter(None, (bad.stopped_reason, f"exit code {bad.exit_code}" if bad.exit_code else "")))
     return replace(run, state=RunState.FAILED, ended_at=ended_at, reason=why)

@@ -1,8 +1,9 @@
 """When something is due: ``rate(…)``, ``cron(…)``, ``at(…)`` and the five fields of Unix. PURE.
 
-Times are those of a time zone. Where its clocks are put forward, a time that does not exist there is passed
-over; where they are put back, a time that comes twice counts the first time. ``rate`` counts seconds and
-knows no clocks.
+Times are those of a time zone. When its clocks change, ``cron(…)`` does as AWS: a time that does not exist is
+passed over, and one that comes twice counts the first time. Five fields do as Vixie cron: a fixed time that
+does not exist is made up for when the clocks have jumped, and ``*`` for minutes or hours goes on through an
+hour that is repeated. ``rate`` counts seconds and knows no clocks.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from itertools import product
 from typing import Protocol
 
 from schedulers.schedule.fields import (
@@ -108,17 +110,29 @@ class Cron:
     fits: Fits
     """Whether a day of these months does."""
     zone: tzinfo
+    repeats: bool = False
+    """Whether a time that comes twice is due twice."""
+    makes_up: bool = False
+    """Whether a time that does not exist is due at the next one that does."""
 
     def after(self, moment: datetime) -> datetime | None:
-        here = moment.astimezone(self.zone).replace(tzinfo=None)
+        found = (self._after(moment, fold) for fold in ((0, 1) if self.repeats else (0,)))
+        return min(filter(None, found), default=None)
+
+    def _after(self, moment: datetime, fold: int) -> datetime | None:
+        """``fold``: which of a time that comes twice counts, the first (0) or the second."""
+        offset = moment.astimezone(self.zone).replace(fold=fold).utcoffset() or timedelta()
+        here = (moment.astimezone(UTC) + offset).replace(tzinfo=None)
         for day in self._days(here.date()):
-            for hour in self.hours:
-                if day == here.date() and hour < here.hour:
+            first = (here.hour, here.minute) if day == here.date() else (0, 0)
+            for hour, minute in product([hour for hour in self.hours if hour >= first[0]], self.minutes):
+                if (hour, minute) < first:
                     continue
-                for minute in self.minutes:
-                    found = _existing(datetime.combine(day, time(hour, minute)), self.zone)
-                    if found is not None and found > moment:
-                        return found
+                naive = datetime.combine(day, time(hour, minute, fold=fold))
+                while (found := _existing(naive, self.zone)) is None and self.makes_up:
+                    naive += timedelta(minutes=1)
+                if found is not None and found > moment:
+                    return found
         return None
 
     def _days(self, day: date) -> Iterator[date]:
@@ -134,7 +148,7 @@ class Cron:
 
 
 def _existing(naive: datetime, zone: tzinfo) -> datetime | None:
-    """Return the first moment at which clocks show ``naive``, None where they never do."""
+    """Return the moment at which clocks show ``naive``, None where they never do."""
     moment = naive.replace(tzinfo=zone).astimezone(UTC)
     return moment if moment.astimezone(zone).replace(tzinfo=None) == naive else None
 
@@ -172,7 +186,8 @@ def _of_unix(text: str, zone: tzinfo) -> Cron:
         return of_month or of_week if both else of_month and of_week
 
     numbers = sorted(MINUTES.numbers(minutes)), sorted(HOURS.numbers(hours))
-    return Cron(*numbers, MONTH.numbers(month), None, fits, zone)
+    is_fixed = "*" not in (minutes[0], hours[0])
+    return Cron(*numbers, MONTH.numbers(month), None, fits, zone, repeats=not is_fixed, makes_up=is_fixed)
 
 
 def _of_moment(text: str, zone: tzinfo) -> Once:
@@ -182,4 +197,5 @@ def _of_moment(text: str, zone: tzinfo) -> Once:
         naive = datetime.fromisoformat(text)
     except ValueError as error:
         raise ExpressionInvalid(f"at({text}): {error}") from None
+    YEAR.number(text[:4])
     return Once(naive.replace(tzinfo=zone).astimezone(UTC))

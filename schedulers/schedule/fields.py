@@ -37,7 +37,7 @@ class Field:
 
     def _part(self, text: str) -> Sequence[int]:
         span, slash, step = text.partition("/")
-        if slash and not (step.isascii() and step.isdecimal() and 0 < int(step[:9]) <= self.last):
+        if slash and not (step.isascii() and step.isdecimal() and 0 < int(step) <= self.last):
             raise self.invalid(f"{step!r} is no step")
         if span == "*":
             first, last = self.first, self.last
@@ -56,7 +56,7 @@ class Field:
     def number(self, text: str) -> int:
         if text.upper() in self.names:
             return self.names[text.upper()]
-        if not (text.isascii() and text.isdecimal() and self.first <= int(text[:9]) <= self.last):
+        if not (text.isascii() and text.isdecimal() and self.first <= int(text) <= self.last):
             known = f", or {next(iter(self.names))} to {list(self.names)[-1]}" if self.names else ""
             raise self.invalid(f"{text!r} is not {self.first} to {self.last}{known}")
         return int(text)

@@ -6,11 +6,13 @@ import datetime
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
-from synod.cli.common import Number, Target, examples, target_options, with_journal
+from synod.cli.common import Target, examples, target_options, with_journal
 from synod.cli.failures import FAILED, CommandFailed, misuse
 from synod.cli.output import emit_json, table
 from synod.cli.tasks import cluster_name_option, open_feed, pairs
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 
 OVERLAPS = ("allow", "forbid", "replace")
 CHANGES_MAX = 10
+DEADLINE_S_MAX = 366 * 86_400
 
 
 @click.group(epilog=examples('synod cron add "0 3 * * *" -- ./backup.sh', "synod cron list"))
@@ -58,7 +61,7 @@ def cron() -> None:
 )
 @click.option(
     "--deadline",
-    type=Number(0),
+    type=click.IntRange(0, DEADLINE_S_MAX),
     default=3600,
     show_default=True,
     metavar="SECONDS",
@@ -83,27 +86,40 @@ def add(
 
     EXPRESSION: five fields as in crontab, or AWS's rate(…), cron(…) and at(…).
     """
+    from cluster import keys
+    from cluster.records import Overlap, QueuedRun, Schedule
     from schedulers.run_task import define_command, family_of_command
-    from schedulers.schedule.expression import times
-    from schedulers.schedule.fields import ExpressionInvalid
+    from schedulers.schedule.decide import check_due
     from schedulers.schedule.zones import zone_of
 
     if bool(command) is bool(definition):
         raise misuse("say what to run: a command behind --, or --definition")
-    try:
-        times(expression, zone_of(how["timezone"]))
-    except ExpressionInvalid as error:
-        raise misuse(str(error)) from None
+    for option in ("env", "cpu", "memory") if definition else ():
+        if click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
+            raise misuse(f"--{option} is for a command: a task definition has its own")
+    is_named, now = bool(name), time.time()
     name = name or (family_of_command(command) if command else definition.partition(":")[0])
+    wanted = Schedule(
+        expression=expression,
+        timezone=how["timezone"],
+        run=QueuedRun(task_definition=definition, count=how["count"], started_by=f"schedule/{name}"),
+        overlap=Overlap[how["overlap"].upper()],
+        starting_deadline=how["deadline"],
+        delete_after=expression.startswith("at("),
+        created_at=now,
+        changed_at=now,
+    )
+    try:
+        keys.check_name(name, "schedule")
+        check_due(wanted, zone_of)
+    except ValueError as error:
+        raise misuse(str(error)) from None
 
     async def put(journal: Journal, feed: ClusterFeed) -> None:
-        from cluster import keys, offers
-        from cluster.records import Overlap, QueuedRun, Schedule
-        from journal.types import Revision
-
+        if feed.state.cluster(cluster_name) is None:
+            raise CommandFailed(f"there is no cluster {cluster_name}", code=FAILED)
         what = definition
         try:
-            keys.check_name(name, "schedule")
             if command:
                 size = {"cpu": how["cpu"], "memory": how["memory"]}
                 known = await define_command(
@@ -114,32 +130,38 @@ def add(
                 raise CommandFailed(f"there is no task definition {definition}", code=FAILED)
         except ValueError as error:
             raise misuse(str(error)) from None
-        run = QueuedRun(task_definition=what, count=how["count"], started_by=f"schedule/{name}"[:36])
-
-        def change(view: ScheduleView | None) -> Offer:
-            now = time.time()
-            made = Schedule(
-                expression=expression,
-                timezone=how["timezone"],
-                run=run,
-                overlap=Overlap[how["overlap"].upper()],
-                starting_deadline=int(how["deadline"]),
-                delete_after=expression.startswith("at("),
-                created_at=view.schedule.created_at if view else now,
-                changed_at=now,
-            )
-            revision = view.desired.revision if view and view.desired else Revision(0)
-            return offers.put_schedule(cluster_name, name, made, revision)
-
+        made = replace(wanted, run=replace(wanted.run, task_definition=what))
+        change = partial(_put, feed, cluster_name, name, made, is_named)
         view = await _changed(journal, feed, cluster_name, name, change)
         assert view is not None
         due = _due_text(view)
         if target.as_json:
             emit_json(_row(view))
         else:
-            click.echo(f"schedule {name}: next at {due}" if due else f"schedule {name} is never due")
+            click.echo(f"schedule {name}: next at {due}" if due else f"schedule {name} is due now")
 
     _with_feed(target, put)
+
+
+def _put(
+    feed: ClusterFeed, cluster_name: str, name: str, made: Schedule, is_named: bool, view: ScheduleView | None
+) -> Offer:
+    """Return the offer that adds a schedule, or changes one that was meant."""
+    from cluster import offers
+    from cluster.records.schedules import SCHEDULES_MAX
+    from journal.types import Revision
+
+    if view is None or view.desired is None:
+        if feed.state.schedule_count(cluster_name) >= SCHEDULES_MAX:
+            raise CommandFailed(f"a cluster has at most {SCHEDULES_MAX} schedules", code=FAILED)
+        return offers.put_schedule(cluster_name, name, made, Revision(0))
+    made = made.following(view.schedule)
+    if view.schedule.origin:
+        raise CommandFailed(f"schedule {name} is EventBridge Scheduler's: use UpdateSchedule", code=FAILED)
+    if not is_named and made != view.schedule:
+        hint = f"Give this one another --name, or change that one with --name {name}."
+        raise CommandFailed(f"there is a schedule {name} already", code=FAILED, hint=hint)
+    return offers.put_schedule(cluster_name, name, made, view.desired.revision)
 
 
 @cron.command("list", epilog=examples("synod cron list", "synod cron list --json | jq '.schedules[].next'"))
@@ -153,6 +175,7 @@ def list_schedules(target: Target, cluster_name: str) -> None:
         if target.as_json:
             emit_json({"cluster": cluster_name, "revision": feed.state.revision, "schedules": rows})
             return
+        rows = [row | {"next": "paused"} if row["paused"] else row for row in rows]
         columns = ("name", "expression", "timezone", "runs", "next", "last", "became", "why")
         table(columns, [[row[column] for column in columns] for row in rows])
 
@@ -170,7 +193,7 @@ def runs(target: Target, name: str, cluster_name: str) -> None:
         view = _find(feed, cluster_name, name)
         rows = [
             {
-                "due": _time(at.record.due_at),
+                "due": _time(view, at.record.due_at),
                 **dict(zip(("state", "why"), _became(feed, view, run), strict=True)),
             }
             for run, at in reversed(view.runs.items())
@@ -225,7 +248,7 @@ def _switch(target: Target, name: str, cluster_name: str, *, enabled: bool) -> N
     def change(view: ScheduleView | None) -> Offer | None:
         if view is None or view.desired is None:
             return None
-        changed: Schedule = replace(view.schedule, enabled=enabled, changed_at=time.time())
+        changed = replace(view.schedule, enabled=enabled, changed_at=time.time()).following(view.schedule)
         return offers.put_schedule(cluster_name, name, changed, view.desired.revision)
 
     async def switch(journal: Journal, feed: ClusterFeed) -> None:
@@ -261,8 +284,10 @@ async def _changed(
         try:
             await feed.reached(await journal.offer(offer))
             break
-        except OfferRejected as rejected:
-            await feed.reached(rejected.receipt.revision)
+        except OfferRejected:
+            await feed.reached(await journal.revision())
+    else:
+        raise CommandFailed(f"schedule {name} is not changed: others keep changing it", code=FAILED)
     return feed.state.schedule(cluster_name, name)
 
 
@@ -277,13 +302,17 @@ def _find(feed: ClusterFeed, cluster_name: str, name: str) -> ScheduleView:
 def _row(view: ScheduleView, feed: ClusterFeed | None = None) -> dict[str, Any]:
     last = view.runs.keys()[-1] if view.runs else ""
     became, why = _became(feed, view, last) if last and feed else ("", "")
+    if feed and view.progress and became == "SKIPPED":  # perhaps for one that still waits
+        earlier = (_became(feed, view, run) for run in view.progress.record.open if run in view.runs)
+        why = next((f"{why}, and waits: {reason}" for state, reason in earlier if state == "WAITING"), why)
     return {
         "name": view.name,
         "expression": view.schedule.expression,
         "timezone": view.schedule.timezone,
         "runs": view.schedule.run.task_definition,
         "next": _due_text(view),
-        "last": _time(view.runs[last].record.due_at) if last else "",
+        "paused": not view.schedule.enabled,
+        "last": _time(view, view.runs[last].record.due_at) if last else "",
         "became": became,
         "why": why,
         "missed": view.progress.record.missed if view.progress else 0,
@@ -308,8 +337,16 @@ def _due_text(view: ScheduleView) -> str:
         due_at = next_due(view, zone_of)
     except ExpressionInvalid as error:
         return str(error)
-    return _time(due_at) if due_at is not None else ""
+    return _time(view, due_at) if due_at is not None else ""
 
 
-def _time(moment: float) -> str:
-    return datetime.datetime.fromtimestamp(moment).astimezone().isoformat(" ", "seconds")
+def _time(view: ScheduleView, moment: float) -> str:
+    """Return a time as the schedule's clocks show it."""
+    from schedulers.schedule.fields import ExpressionInvalid
+    from schedulers.schedule.zones import zone_of
+
+    try:
+        zone = zone_of(view.schedule.timezone)
+    except ExpressionInvalid:
+        zone = datetime.UTC
+    return datetime.datetime.fromtimestamp(moment, zone).isoformat(" ", "seconds")

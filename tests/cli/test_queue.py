@@ -76,25 +76,27 @@ def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:
 
 
 def test_what_is_due_runs_and_says_how_it_ended(synod):
-    due = datetime.now(UTC) + timedelta(seconds=2)
+    due = datetime.now(UTC) + timedelta(seconds=4)
     at = f"at({due:%Y-%m-%dT%H:%M:%S})"
     added = synod("cron", "add", at, "--name", "once", "--cpu", "10", "--", "sh", "-c", "exit 3")
-    assert added.code == 0 and "schedule once: next at" in added.out, added
+    assert added.code == 0 and "schedule once" in added.out, added
     nightly = ("cron", "add", "30 2 * * *", "--timezone", "Europe/Berlin", "--name", "nightly", "--json")
     assert synod(*nightly, "--definition", "run-sh").json["next"]
     deadline = time.monotonic() + READY_S
-    while "FAILED" not in (listed := synod("cron", "list")).out:  # it went when it had ended, and is gone
-        if "once" not in listed.out:
-            break
+    while "exit code 3" not in (listed := synod("cron", "list", "--json")).out:
         assert time.monotonic() < deadline, listed
     [task] = [each for each in synod("ps", "--all", "--json").json["tasks"] if each["exit_code"] == 3]
     assert task["started_by"] == "schedule/once"
-    assert synod("cron", "pause", "nightly").code == 0
+    assert synod("cron", "rm", "once").code == synod("cron", "pause", "nightly").code == 0
     [row] = synod("cron", "list", "--json").json["schedules"]
     assert (row["name"], row["next"], row["runs"]) == ("nightly", "", "run-sh")
     assert synod("cron", "resume", "nightly").code == synod("cron", "runs", "nightly").code == 0
     assert synod("cron", "rm", "nightly").code == 0
+    assert synod("cron", "add", "@yearly", "--", "sh", "-c", "true").code == 0
     for wrong, named in (
+        (("add", "@yearly", "--", "sh", "-c", "false"), "there is a schedule run-sh already"),
+        (("add", "0 0 30 2 *", "--", "true"), "never due"),
+        (("add", "@daily", "--definition", "run-sh", "--env", "A=b"), "--env is for a command"),
         (("add", "0 25 * * *", "--", "true"), "hours: '25'"),
         (("add", "@daily", "--timezone", "Europe/Atlantis", "--", "true"), "no time zone"),
         (("add", "@daily", "--timezone", "../../etc/passwd", "--", "true"), "no time zone"),

@@ -91,6 +91,8 @@ def test_a_rate_counts_from_its_beginning():
         ("cron(0 0 32W * ? *)", "day of month: '32'"),
         ("at(2026-02-30T00:00:00)", "at"),
         ("at(tomorrow)", "is not such as"),
+        ("at(0001-01-01T00:00:00)", "year: '0001'"),
+        ("0 00000000199 * * *", "hours"),
         ("every day", "is not such as"),
         ("0 3 * *", "is not such as"),
         ("61 3 * * *", "minutes: '61'"),
@@ -152,3 +154,39 @@ def test_each_due_minute_is_found_and_no_other(zone):
         while (at_ := due.after(at_)) is not None and at_ < start + timedelta(days=12):
             found.append(at_)
         assert found == expected, expression
+
+
+def test_five_fields_meet_a_change_of_the_clocks_as_vixie_cron_does():
+    assert first("15,30 2 * * *", "2027-03-27 12:00", 2, BERLIN) == ["2027-03-28 03:00", "2027-03-29 02:15"]
+    assert first("30 2 * * *", "2027-10-30 12:00", 2, BERLIN) == ["2027-10-31 02:30", "2027-11-01 02:30"]
+    for night in ("2027-03-27 22:00", "2027-10-30 22:00"):
+        moments = [at(night) + timedelta(minutes=20 * step) for step in range(20)]
+        assert [times("*/20 * * * *", BERLIN).after(moment) for moment in moments[:-1]] == moments[1:]
+
+
+def test_any_text_is_refused_or_has_a_next_time():
+    rng, now, refused = random.Random(5), at("2198-06-01 00:00"), 0
+    pieces = [*"0123456789*?/-,#LW ()²", "", "MON", "000000000", "9999"]
+    for _ in range(3_000):
+        text = rng.choice(
+            (
+                "cron(1/5 2-4 3W * ? *)",
+                "cron(0 0 ? 1 3#2 2199)",
+                "*/5 1 * * 0",
+                "rate(2 days)",
+                "at(2199-12-31T23:00:00)",
+            )
+        )
+        place = rng.randrange(len(text))
+        text = (
+            text[:place]
+            + "".join(rng.choices(pieces, k=rng.choice((1, 1, 2))))
+            + text[place + rng.randrange(3) :]
+        )
+        try:
+            found = times(text, BERLIN).after(now)
+        except ExpressionInvalid:
+            refused += 1
+        else:
+            assert found is None or found > now, text
+    assert 100 < refused < 2_900

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -228,3 +229,35 @@ def test_a_run_of_what_does_not_exist_fails_and_says_so():
     world = World(expression="rate(1 minute)", run=QueuedRun(task_definition="gone", count=1))
     world.settle(60.0)
     assert world.runs()["19700101T000100Z"] == (RunState.FAILED, "there is no task definition gone")
+
+
+def test_a_deadline_of_nothing_still_starts_what_is_on_time():
+    world = World(expression="rate(1 minute)", starting_deadline=0)
+    world.settle(120.5)
+    assert [at.record.submitted_at for at in world.queue().values()] == [120.0]
+
+
+def test_a_change_that_keeps_the_times_keeps_the_run_that_is_due():
+    world = World(expression="rate(1 minute)")
+    before = world.view.desired
+    changed = replace(before.record, description="new", changed_at=70.0).following(before.record)
+    world.journal.offer(put_schedule(CLUSTER, "s", changed, before.revision))
+    world.settle(71.0)
+    assert len(world.queue()) == 1
+
+
+def test_a_deletion_that_has_not_heard_of_a_run_cannot_leave_it_behind():
+    world = World(expression="rate(1 minute)")
+    deletion = delete_schedule(world.view)
+    world.settle(60.0)
+    with pytest.raises(Refused):
+        world.journal.offer(deletion)
+
+
+def test_a_single_run_that_was_missed_is_listed_for_a_day():
+    world = World(expression="at(1970-01-01T00:05:00)", delete_after=True)
+    gone_at = world.settle(10_000.0)
+    assert [*world.runs().values()] == [(RunState.SKIPPED, MISSED)]
+    assert gone_at == 10_000 + 86_400
+    world.settle(gone_at)
+    assert world.view is None

@@ -1,0 +1,37 @@
+"""EventBridge Scheduler, with clusters as targets. Its schedules are the same as those of ``synod cron``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from api.aws import errors
+from api.aws.arns import Arns
+from api.calls import Call, Handler, Service
+from api.ecs.as_target import needs_of
+from api.iam.needs import Need
+from api.scheduler import groups, schedules
+
+HANDLERS: Mapping[str, Handler[Arns]] = {**groups.HANDLERS, **schedules.HANDLERS}
+
+
+def _needs(call: Call[Arns]) -> Iterator[Need]:
+    """Need the action on what the call names; and of a target, what it takes to run its task oneself."""
+    action = f"scheduler:{call.operation}"
+    if call.operation.startswith("ListSchedule"):
+        yield Need(action)
+    elif call.operation in groups.HANDLERS:
+        yield Need(action, groups.arn_of(call, groups.name_of(call)))
+    else:
+        yield Need(action, schedules.arn_of(call, *schedules.name_of(call)))
+    if call.get("Target", {}).get("EcsParameters"):
+        yield from needs_of(call, schedules.target_of(call))
+
+
+SERVICE = Service(
+    name="scheduler",
+    version="2021-06-30",
+    handlers=HANDLERS,
+    arns=Arns,
+    rights=dict.fromkeys(HANDLERS, _needs),
+    errors={errors.SERVER: "InternalServerException"},
+)

@@ -1,0 +1,203 @@
+"""Schedules: written here, run by ``schedulers.schedule``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from api.aws.arns import Arns
+from api.aws.errors import invalid
+from api.calls import Call, Handler
+from api.ecs.as_target import run_of
+from api.scheduler import groups
+from api.scheduler.groups import DEFAULT, Group, conflict, not_found, too_many
+from cluster import keys, offers
+from cluster.records.schedules import SCHEDULES_MAX, STARTING_DEADLINE_S, Origin, Schedule
+from cluster.state import ScheduleView
+from journal.offers import Offer
+from journal.types import Revision
+from schedulers.schedule.decide import check_due
+from schedulers.schedule.fields import ExpressionInvalid
+from schedulers.schedule.zones import zone_of
+
+INPUT_CHARACTERS_MAX = 8_192
+"""As ECS limits overrides."""
+_OF_TARGET = {"Arn", "RoleArn", "EcsParameters", "Input", "RetryPolicy"}
+
+
+def name_of(call: Call[Arns]) -> tuple[str, str]:
+    """Return the group and the name of the call's schedule."""
+    return call.get("GroupName", DEFAULT), call.get("Name")
+
+
+def arn_of(call: Call[Arns], group: str, name: str) -> str:
+    return call.arns.arn("scheduler", f"schedule/{group}/{name}")
+
+
+def target_of(call: Call[Arns]) -> Mapping[str, Any]:
+    """Return the call's target, with the context attributes filled in that are the same for every run."""
+    text = call.get("Target").get("Input") or ""
+    if len(text) > INPUT_CHARACTERS_MAX:
+        raise invalid(f"Target.Input has at most {INPUT_CHARACTERS_MAX} characters, not {len(text)}.")
+    text = text.replace("<aws.scheduler.schedule-arn>", arn_of(call, *name_of(call)))
+    return {**call.get("Target"), "Input": text.replace("<aws.scheduler.attempt-number>", "1")}
+
+
+async def create_schedule(call: Call[Arns]) -> Mapping[str, Any]:
+    def decide(group: Group) -> Offer | None:
+        found = _find(call)
+        if found is None:
+            return _added(call, group, *_wanted(call, None))
+        if found[0].token != call.get("ClientToken"):
+            raise conflict(f"Schedule {call.get('Name')}")
+        return None
+
+    await groups.change(call, name_of(call)[0], decide)
+    return {"ScheduleArn": arn_of(call, *name_of(call))}
+
+
+async def update_schedule(call: Call[Arns]) -> Mapping[str, Any]:
+    """Replace a schedule: what is left out gets its default."""
+
+    def decide(group: Group) -> Offer:
+        _, view = _require(call)
+        assert view.desired is not None
+        cluster, schedule = _wanted(call, view.schedule)
+        if cluster == view.cluster:
+            return offers.put_schedule(cluster, view.name, schedule, view.desired.revision)
+        through = view.progress.record.through if view.progress else 0.0
+        moved = replace(schedule, changed_at=max(schedule.changed_at, through))
+        return offers.together(_added(call, group, cluster, moved), offers.delete_schedule(view))
+
+    await groups.change(call, name_of(call)[0], decide)
+    return {"ScheduleArn": arn_of(call, *name_of(call))}
+
+
+async def delete_schedule(call: Call[Arns]) -> Mapping[str, Any]:
+    return await call.change(lambda _: (offers.delete_schedule(_require(call)[1]), {}))
+
+
+async def get_schedule(call: Call[Arns]) -> Mapping[str, Any]:
+    return _shown(call, *_require(call))
+
+
+async def list_schedules(call: Call[Arns]) -> Mapping[str, Any]:
+    if call.get("GroupName"):
+        await groups.read(call, call.get("GroupName"))
+    found = {
+        f"{origin.group}/{origin.name}": (origin, view)
+        for origin, view in groups.members(call.state, call.get("GroupName"))
+        if origin.name.startswith(call.get("NamePrefix", "")) and call.get("State") in (None, _state(view))
+    }
+    asked = groups.page_of(call)
+    names, token = asked.cut((name for name in sorted(found) if name > asked.after), str)
+    return {"Schedules": [_shown(call, *found[name]) for name in names], "NextToken": token}
+
+
+def _stored_name(call: Call[Arns]) -> str:
+    """Return the schedule's name in its cluster, where names have neither groups nor dots."""
+    group, name = name_of(call)
+    if group == DEFAULT and "." not in name:
+        return name
+    return f"{group}-{name}-{keys.uuid_of(f'{group}/{name}')[:8]}".replace(".", "_")
+
+
+def _find(call: Call[Arns]) -> tuple[Origin, ScheduleView] | None:
+    stored = _stored_name(call)
+    for cluster in call.state.clusters:
+        view = call.state.schedule(cluster, stored)
+        if view and (origin := view.schedule.origin) and (origin.group, origin.name) == name_of(call):
+            return origin, view
+    return None
+
+
+def _require(call: Call[Arns]) -> tuple[Origin, ScheduleView]:
+    found = _find(call)
+    if found is None:
+        raise not_found(f"Schedule {call.get('Name')}")
+    return found
+
+
+def _added(call: Call[Arns], group: Group, cluster: str, schedule: Schedule) -> Offer:
+    name = _stored_name(call)
+    if call.state.schedule(cluster, name):
+        raise conflict(f"In cluster {cluster} a schedule {name}, made by `synod cron` or a rule,")
+    if call.state.schedule_count(cluster) >= SCHEDULES_MAX:
+        raise too_many(f"{SCHEDULES_MAX} schedules in a cluster")
+    return offers.together(offers.put_schedule(cluster, name, schedule, Revision(0)), group.put())
+
+
+def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
+    """Return the cluster and the record that the call asks for. Raises ``ApiError``."""
+    _refuse_unsupported(call)
+    (group, name), target, now = name_of(call), call.get("Target"), call.now()
+    cluster, run = run_of(call, target_of(call), f"schedule/{_stored_name(call)}")
+    expression = call.get("ScheduleExpression")
+    dates = {key: call.get(key) for key in ("StartDate", "EndDate") if call.get(key) is not None}
+    heeded = {} if expression.startswith("at(") else dates
+    asked = {"Target": target, "FlexibleTimeWindow": call.get("FlexibleTimeWindow"), **dates}
+    schedule = Schedule(
+        expression=expression,
+        timezone=call.get("ScheduleExpressionTimezone", "UTC"),
+        run=run,
+        starting_deadline=(target.get("RetryPolicy") or {}).get("MaximumEventAgeInSeconds")
+        or STARTING_DEADLINE_S,
+        start_date=heeded.get("StartDate"),
+        end_date=heeded.get("EndDate"),
+        enabled=call.get("State") != "DISABLED",
+        delete_after=call.get("ActionAfterCompletion") == "DELETE",
+        description=call.get("Description", ""),
+        created_at=now,
+        changed_at=now,
+        origin=Origin(
+            group=group, name=name, token=call.get("ClientToken", ""), asked=asked, modified_at=now
+        ),
+    ).following(before)
+    try:
+        check_due(schedule, zone_of)
+    except ExpressionInvalid as error:
+        raise invalid(f"Invalid schedule: {error}.") from None
+    return cluster, schedule
+
+
+def _refuse_unsupported(call: Call[Arns]) -> None:
+    target, window = call.get("Target"), call.get("FlexibleTimeWindow")
+    if target["Arn"].split(":")[2:3] != ["ecs"]:
+        raise invalid("Target.Arn must be a cluster's. For a queue or a webhook, use a rule with a schedule.")
+    if others := sorted(name for name, value in target.items() if value and name not in _OF_TARGET):
+        raise invalid(f"Target.{others[0]} is not supported here.")
+    if call.get("KmsKeyArn"):
+        raise invalid("KmsKeyArn is not supported here.")
+    if (window["Mode"] == "FLEXIBLE") is (window.get("MaximumWindowInMinutes") is None):
+        raise invalid("FlexibleTimeWindow has MaximumWindowInMinutes if, and only if, its Mode is FLEXIBLE.")
+
+
+def _state(view: ScheduleView) -> str:
+    return "ENABLED" if view.schedule.enabled else "DISABLED"
+
+
+def _shown(call: Call[Arns], origin: Origin, view: ScheduleView) -> Mapping[str, Any]:
+    schedule = view.schedule
+    return {
+        **origin.asked,
+        "Arn": arn_of(call, origin.group, origin.name),
+        "GroupName": origin.group,
+        "Name": origin.name,
+        "ScheduleExpression": schedule.expression,
+        "ScheduleExpressionTimezone": schedule.timezone,
+        "Description": schedule.description or None,
+        "State": _state(view),
+        "ActionAfterCompletion": "DELETE" if schedule.delete_after else "NONE",
+        "CreationDate": schedule.created_at,
+        "LastModificationDate": origin.modified_at,
+    }
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "CreateSchedule": create_schedule,
+    "DeleteSchedule": delete_schedule,
+    "GetSchedule": get_schedule,
+    "ListSchedules": list_schedules,
+    "UpdateSchedule": update_schedule,
+}

@@ -1,0 +1,169 @@
+"""EventBridge Scheduler's calls, with the schedulers and an agent behind them, on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import trio
+
+from cluster.feed import follow
+from cluster.records import RunState
+from journal.program.logs import get_logger
+from schedulers.queue.loop import QueueScheduler
+from schedulers.schedule.loop import ScheduleScheduler
+from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.api.virtual import Client, Failed, api_process
+
+ECS = "arn:aws:ecs:us-east-1:123456789012"
+COMMAND = ["<aws.scheduler.schedule-arn>", "<aws.scheduler.scheduled-time>"]
+
+
+def wanted(name="s", expression="rate(1 minute)", cluster=CLUSTER, **target):
+    return {
+        "Name": name,
+        "ScheduleExpression": expression,
+        "FlexibleTimeWindow": {"Mode": "OFF"},
+        "Target": {
+            "Arn": f"{ECS}:cluster/{cluster}",
+            "RoleArn": "arn:aws:iam::123456789012:role/any",
+            "EcsParameters": {"TaskDefinitionArn": f"{ECS}:task-definition/f", "Tags": [{"team": "a"}]},
+            "Input": json.dumps({"containerOverrides": [{"name": "main", "command": COMMAND}]}),
+            **target,
+        },
+    }
+
+
+@asynccontextmanager
+async def serving(path):
+    async with world(path) as here, api_process(here) as app:
+        for cluster in (CLUSTER, "other"):
+            await Client(app, "ecs")("CreateCluster", clusterName=cluster)
+        await here.define(cpu=1, memory=1)
+        yield here, Client(app, "scheduler")
+
+
+async def scheduler(here, kind, wall=trio.current_time):
+    async with here.client() as journal, follow(journal) as feed:
+        await kind(journal, feed, rng=random.Random(here.clients), wall=wall, log=get_logger()).run()
+
+
+async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment_it_is_due(
+    tmp_path, autojump_clock
+):
+    """A run is due every two seconds. Each time, all die a few more turns of the event loop after that."""
+    async with serving(tmp_path) as (here, call):
+        await here.start_agent(memory_runtime())
+        dues = range(3, 35, 2)
+        for due in dues:
+            await call("CreateSchedule", **wanted(f"s{due}"), StartDate=due, EndDate=dues[-1])
+        stages = set()
+        for turns, due in enumerate(dues):
+            async with trio.open_nursery() as schedulers:
+                for kind in (ScheduleScheduler, QueueScheduler) * 2:
+                    schedulers.start_soon(scheduler, here, kind)
+                await trio.sleep_until(due if turns else due - 0.1)
+                for _ in range(turns**2 // 2):
+                    await trio.lowlevel.checkpoint()
+                schedulers.cancel_scope.cancel()
+            await trio.sleep(0.5)
+            state = await here.now()
+            stages.add(
+                "queued"
+                if state.queue(CLUSTER)
+                else "placed"
+                if state.counts(CLUSTER).live > turns
+                else "due"
+            )
+        for kind in (ScheduleScheduler, QueueScheduler):
+            here.nursery.start_soon(scheduler, here, kind)
+        await trio.sleep(5)
+        commands = [
+            it.task.overrides.container_overrides[0].command for it in (await here.now()).tasks(CLUSTER)
+        ]
+        assert sorted(when for _, when in commands) == [f"1970-01-01T00:00:{due:02}Z" for due in dues]
+        assert stages == {"due", "queued", "placed"}
+
+
+async def test_a_run_waits_for_room_and_its_end_is_noticed(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (here, call):
+        for kind in (ScheduleScheduler, QueueScheduler):
+            here.nursery.start_soon(scheduler, here, kind)
+        once = wanted(expression="at(1970-01-01T01:00:10)")
+        made = await call("CreateSchedule", **once, ScheduleExpressionTimezone="Europe/Berlin")
+        await here.until(lambda state: any(at.record.reason for at in state.queue(CLUSTER).values()))
+        await here.start_agent(memory_runtime())
+        (task,) = (await here.until(lambda state: state.counts(CLUSTER).live)).tasks(CLUSTER)
+        assert task.task.overrides.container_overrides[0].command == (
+            made["ScheduleArn"],
+            "1970-01-01T00:00:10Z",
+        )
+        assert [(tag.key, tag.value) for tag in task.task.tags] == [("team", "a")]
+        await here.until_status(task.id, "RUNNING")
+        await Client(call.app, "ecs")("StopTask", task=task.id)
+        await here.until(
+            lambda it: it.schedule(CLUSTER, "s").runs.values()[0].record.state is not RunState.STARTED
+        )
+
+
+async def test_schedules_are_shown_as_sent_and_go_with_their_group(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (here, call):
+        group = await call("CreateScheduleGroup", Name="g.1", Tags=[{"Key": "a", "Value": "b"}])
+        named = {"ResourceArn": group["ScheduleGroupArn"]}
+        await call("TagResource", **named, Tags=[{"Key": "c", "Value": "d"}])
+        await call("UntagResource", **named, TagKeys=["a"])
+        for name in ("default", "g.1", "g.1"):
+            await call("CreateSchedule", **wanted(), GroupName=name, ClientToken="same")
+        assert (await call("ListTagsForResource", **named))["Tags"] == [{"Key": "c", "Value": "d"}]
+        moved = {**wanted(cluster="other"), "GroupName": "g.1", "State": "DISABLED"}
+        await call("UpdateSchedule", **moved)
+        assert (await call("GetSchedule", Name="s", GroupName="g.1")).items() >= moved.items()
+        first = await call("ListSchedules", MaxResults=1)
+        rest = await call("ListSchedules", NextToken=first["NextToken"])
+        assert [it["GroupName"] for it in first["Schedules"] + rest["Schedules"]] == ["default", "g.1"]
+        await call("DeleteScheduleGroup", Name="g.1")
+        await call("DeleteSchedule", Name="s")
+        assert [it["Name"] for it in (await call("ListScheduleGroups"))["ScheduleGroups"]] == ["default"]
+        state = await here.now()
+        assert not state.schedules(CLUSTER) and not state.schedules("other")
+
+
+async def test_a_name_is_taken_once_whatever_the_cluster(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (_, call):
+        made = []
+
+        async def create(cluster):
+            with suppress(Failed):
+                made.append(await call("CreateSchedule", **wanted(cluster=cluster)))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(create, CLUSTER)
+            nursery.start_soon(create, "other")
+        assert len(made) == 1
+
+
+async def test_what_cannot_run_is_refused_with_the_place(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (_, call):
+        for params, said in (
+            (wanted(expression="cron(0 25 * * ? *)"), "ValidationException.*hours: '25'"),
+            (wanted(expression="cron(0 0 30 2 ? *)"), "never due"),
+            (
+                {
+                    **wanted(expression="@daily"),
+                    "StartDate": 253_402_300_000,
+                    "ScheduleExpressionTimezone": "Asia/Tokyo",
+                },
+                "never due",
+            ),
+            ({**wanted(), "ScheduleExpressionTimezone": "Mars"}, "no time zone"),
+            ({**wanted(), "GroupName": "none"}, "ResourceNotFoundException"),
+            (wanted(cluster="none"), "Cluster not found"),
+            (wanted(Arn="arn:aws:lambda:us-east-1:123456789012:function:f"), "must be a cluster's"),
+            (wanted(EcsParameters={"TaskDefinitionArn": "none"}), "TaskDefinition not found"),
+            (wanted(Input="{"), "Input must be RunTask's overrides"),
+            (wanted(Input='{"containerOverrides": [1]}'), r"containerOverrides\[0\]"),
+        ):
+            with pytest.raises(Failed, match=said):
+                await call("CreateSchedule", **params)
