@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import random
+import resource
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -16,12 +17,16 @@ import trio
 from api.app import App, refusal
 from api.audit import ApiAudit
 from api.calls import Api
+from api.ecs.arns import EcsArns
 from api.ecs.sweep import sweep
+from api.events.dispatcher import Dispatcher
 from api.gate import OPEN, Auth, Gate
 from api.limits import Shares
 from api.live import LiveState
 from api.services import SERVICES, routes
 from api.settings import ApiSettings
+from api.stream.hub import Hub
+from api.stream.route import Stream
 from api.users import follow_users
 from cluster.feed import share
 from journal.client import Journal, connect
@@ -142,22 +147,37 @@ async def _serve(
     )
 
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
-    app = App(api, SERVICES, gate, ApiAudit(audit_log, time.time), routes(api))
+    hub = Hub(journal, EcsArns(api.settings.region, api.settings.account), log)
+    stream, dispatcher = Stream(hub), Dispatcher(api)
+    app = App(api, SERVICES, gate, ApiAudit(audit_log, time.time), [*routes(api), stream.route])
     door = Door(access, gate.is_revoked)
     watched.replica = lambda: live.state.revision
     if options.http_listen:
-        from api.metrics import metrics_of
+        from api.metrics import metrics_of, metrics_of_events
 
         watched.metrics.append(partial(metrics_of, app))
-    server = HttpServer(app.respond, log, _limits(options.settings), refusal, door)
+        watched.metrics.append(partial(metrics_of_events, stream, dispatcher))
+    server = HttpServer(app.respond, log, _limits(options.settings), refusal, door, lambda: stream.readers)
+    _allow_open_files(options.settings)
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:
         background.start_soon(live.run)
         background.start_soon(api.queues.run, journal, api.wall, log)
+        background.start_soon(hub.run)
+        background.start_soon(dispatcher.run)
         background.start_soon(sweep, api, watched.rounds_of("sweep"))
         await server.serve(sockets, stop)
         background.cancel_scope.cancel()
+
+
+def _allow_open_files(settings: ApiSettings) -> None:
+    """Raise the soft limit of open files, often 1,024, to what the connections need."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = settings.event_readers_max + 2 * settings.connections_max
+    if 0 <= soft < wanted:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted if hard < 0 else min(wanted, hard), hard))
 
 
 def _limits(settings: ApiSettings) -> Limits:

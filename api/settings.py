@@ -42,6 +42,8 @@ class ApiSettings:
     body_bytes_max: int = 1024 * 1024
     connections_max: int = 1_024
     """Open at once; past it a new one is closed."""
+    event_readers_max: int = 10_000
+    """Readers of the event stream. Their connections come on top of ``connections_max``."""
     requests_inflight_max: int = 256
     """Requests that are served at once; past it comes ThrottlingException, which clients retry."""
     request_timeout_s: float = 20.0

@@ -39,6 +39,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("loggroup/**", "put change delete"),
         Write("names/**", "put change delete"),
         Write("schedulegroup/**", "put change delete"),
+        Write("events/**", "put change delete"),
         Write("sqs/**", "put change delete"),
         Write("secret/**", "put change delete"),
         Write("balancer/**", "put change delete"),

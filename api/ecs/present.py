@@ -1,4 +1,4 @@
-"""Records as ECS shows them: each function returns the members of one shape of ECS's model.
+"""Records as ECS shows them: each function returns the members of one shape of ECS's model. PURE.
 
 ``api.aws.shapes.answer`` then leaves out what is None, and what the shape does not have.
 """
@@ -6,22 +6,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Protocol
 
+from api.ecs.arns import EcsArns
 from api.ecs.asked import as_asked
-from api.ecs.calls import Call
 from api.ecs.network import FARGATE, attachment_id, attachments, compatibilities, platform_version
 from cluster import records
 from cluster.codec import Record
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, LastStatus, NetworkMode, Resource, Tag
-from cluster.state import At, InstanceView, TaskView
+from cluster.state import At, ClusterState, InstanceView, TaskView
 
 ZONE = "ecs.availability-zone"
 ASKED = "asked"
 """Beside a task definition's own fields: how what was sent differs from them (``api.ecs.asked``)."""
 CONTAINER_LISTS = ("portMappings", "environment", "mountPoints", "volumesFrom", "systemControls")
 """Members of a container definition that ECS shows even if they are empty."""
+
+
+class Call(Protocol):
+    """What this module needs of a call. Events are made by the same functions, without a request."""
+
+    @property
+    def state(self) -> ClusterState: ...
+    @property
+    def arns(self) -> EcsArns: ...
+    def includes(self, what: str) -> bool: ...
 
 
 def maps(items: Iterable[Record]) -> list[dict[str, Any]]:
@@ -35,6 +45,17 @@ def tags(items: Iterable[Tag]) -> list[dict[str, str]]:
 def version(*parts: At[Any] | None) -> int:
     """Return a number that grows with every change of any of these records."""
     return max((part.revision for part in parts if part is not None), default=0)
+
+
+def instance_version(view: InstanceView) -> int:
+    """An expired lease leaves no record, so a disconnect counts once a scheduler has noted it."""
+    return version(view.registration, view.settings, view.capacity, view.alive, view.away)
+
+
+def task_version(view: TaskView, on: InstanceView | None) -> int:
+    """Until a task has stopped, it also changes with the connectivity of its instance."""
+    connection = (on.alive, on.away) if on and not view.stopped else ()
+    return version(view.desired, view.observed, *connection)
 
 
 # -- clusters -----------------------------------------------------------------------
@@ -84,7 +105,7 @@ def instance(call: Call, view: InstanceView, *, with_tags: bool = False) -> dict
     return {
         "containerInstanceArn": call.arns.instance(view.cluster, view.id),
         "ec2InstanceId": record.ec2_instance_id or None,
-        "version": version(view.registration, view.settings, view.capacity, view.alive),
+        "version": instance_version(view),
         "versionInfo": record.version_info.to_map() if record.version_info else {},
         "remainingResources": _remaining(view),
         "registeredResources": [_resource(resource) for resource in record.registered_resources],
@@ -218,7 +239,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "tags": tags(wanted.tags) if with_tags else [],
         "taskArn": call.arns.task(view.cluster, view.id),
         "taskDefinitionArn": call.arns.definition(wanted.task_definition),
-        "version": version(view.desired, view.observed),
+        "version": task_version(view, on),
     }
 
 

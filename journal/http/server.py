@@ -74,6 +74,7 @@ class HttpServer:
     """Serves ``respond`` to any number of clients. What it raises is a bug: logged, and answered with 500.
 
     ``refusal`` makes the reply to a request that could not be read, from its status and what is wrong.
+    ``uncounted`` says how many open connections have a limit of their own in place of ``connections_max``.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class HttpServer:
         limits: Limits = Limits(),  # it is frozen
         refusal: Callable[[int, str], Reply] = lambda status, why: text(why, status),
         door: Door | None = None,
+        uncounted: Callable[[], int] = lambda: 0,
     ) -> None:
         self._respond = respond
         self._log = log
@@ -90,6 +92,7 @@ class HttpServer:
         self._refusal = refusal
         self._door = door or Door()
         self._connections: set[_Connection] = set()
+        self._uncounted = uncounted
         self._stopping = False
 
     async def serve(self, sockets: list[trio.SocketListener], stop: trio.Event | None = None) -> None:
@@ -112,7 +115,7 @@ class HttpServer:
             connections.cancel_scope.deadline = trio.current_time() + self._limits.graceful_s
 
     async def _connection(self, stream: trio.SocketStream) -> None:
-        if self._stopping or len(self._connections) >= self._limits.connections_max:
+        if self._stopping or len(self._connections) - self._uncounted() >= self._limits.connections_max:
             await trio.aclose_forcefully(stream)
             return
         connection = _Connection(stream, self._limits)

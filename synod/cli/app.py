@@ -52,6 +52,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "secret": "secret",
         "sql": "sql",
     },
+    "Events": {"events": "events", "webhook": "webhook", "undelivered": "undelivered"},
     "Who gets in": {
         "init": "identities",
         "ca": "identities",

@@ -1,0 +1,31 @@
+"""EventBridge: rules that send the events of ``api.stream`` to tasks, queues and webhooks.
+
+==============  =================================================================
+``rules``       the calls about rules and their tags; ``store``: their records
+``targets``     the calls about targets
+``bus``         PutEvents, TestEventPattern, and the list of webhooks
+``patterns``    event patterns; ``inputs``: what a target gets; ``documents``. PURE
+``routing``     from events to deliveries in the outbox. PURE
+``timing``      rules with a schedule. PURE
+``retries``     what becomes of a delivery that failed. PURE
+``dispatcher``  the loop around these three
+``outbox``      a worker for each target; ``deliver``: one attempt
+``webhooks``    the signed request; ``addresses``: where it may go. PURE
+==============  =================================================================
+"""
+
+from __future__ import annotations
+
+from api.aws import errors
+from api.calls import Service
+from api.ecs.arns import EcsArns
+from api.events import bus, rights, rules, targets
+
+SERVICE = Service(
+    name="events",
+    version="2015-10-07",
+    handlers={**rules.HANDLERS, **targets.HANDLERS, **bus.HANDLERS},
+    arns=EcsArns,
+    rights=rights.RIGHTS,
+    errors={errors.SERVER: "InternalException"},
+)

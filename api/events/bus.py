@@ -1,0 +1,131 @@
+"""The calls that are about no rule: events of one's own, the one bus, and webhooks as API destinations."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from api.aws.errors import ApiError, invalid, unsupported
+from api.ecs.calls import Call, Handler
+from api.events import documents, store
+from api.events.arns import bus_arn, webhook_arn
+from api.events.patterns import Fields
+from api.events.rules import pattern_of
+from cluster.keys import uuid_of
+from cluster.records.events import PUBLISHED, WEBHOOKS, Entry, Published, Webhook
+
+EVENT_BYTES_MAX = 32 * 1024
+"""Of an event of one's own. It is matched against every rule, and copied into the journal for each target."""
+DETAIL_DEPTH_MAX = 30
+DETAIL_VALUES_MAX = 1_000
+"""Each may meet every test of a pattern."""
+
+
+async def put_events(call: Call) -> Mapping[str, Any]:
+    entries, results = [], []
+    for given in call.get("Entries"):
+        try:
+            entries.append(_entry(call, given))
+            results.append({"EventId": entries[-1].id})
+        except ApiError as error:
+            results.append({"ErrorCode": error.code, "ErrorMessage": error.message})
+    if entries:
+        await call.api.journal.put(PUBLISHED, Published(entries=tuple(entries)).pack(), label="PutEvents")
+    return {"FailedEntryCount": len(results) - len(entries), "Entries": results}
+
+
+def _entry(call: Call, given: Mapping[str, Any]) -> Entry:
+    store.check_bus(given.get("EventBusName"))
+    for name in ("Source", "DetailType", "Detail"):
+        if not given.get(name):
+            raise ApiError(
+                "InvalidArgument", f"Parameter {name} is not valid. Reason: {name} is a required argument."
+            )
+    if given["Source"].startswith("aws."):
+        raise ApiError("NotAuthorizedForSourceException", "Not authorized for the source.")
+    resources = tuple(given.get("Resources") or ())
+    if len(resources) > DETAIL_VALUES_MAX:
+        raise invalid(f"Resources can have at most {DETAIL_VALUES_MAX} items.")
+    detail = documents.dump(_object(_check_size(given["Detail"]), "Detail", "MalformedDetail"))
+    _check_size(documents.dump([given["Source"], given["DetailType"], *resources]) + detail)
+    return Entry(
+        id=uuid_of(call.new_id()),
+        source=given["Source"],
+        detail_type=given["DetailType"],
+        time=float(call.now() if given.get("Time") is None else given["Time"]),
+        resources=resources,
+        detail=detail,
+    )
+
+
+def _check_size(text: str) -> str:
+    if len(text.encode()) > EVENT_BYTES_MAX:
+        raise invalid(f"An event can have at most {EVENT_BYTES_MAX} bytes.")
+    return text
+
+
+def _object(text: str, name: str, code: str) -> dict[str, Any]:
+    try:
+        document = documents.load(text, DETAIL_DEPTH_MAX, DETAIL_VALUES_MAX)
+    except ValueError as error:
+        raise ApiError(code, f"{name} is malformed: {error}") from None
+    if not isinstance(document, dict):
+        raise ApiError(code, f"{name} is malformed: expected a JSON object.")
+    return document
+
+
+async def try_pattern(call: Call) -> Mapping[str, Any]:
+    event = _object(_check_size(call.get("Event")), "Event", "ValidationException")
+    return {"Result": pattern_of(call).matches(Fields(event))}
+
+
+async def describe_bus(call: Call) -> Mapping[str, Any]:
+    store.check_bus(call.get("Name"))
+    return {"Name": store.BUS, "Arn": bus_arn(call.arns)}
+
+
+async def list_buses(call: Call) -> Mapping[str, Any]:
+    return {
+        "EventBuses": [await describe_bus(call)] if store.BUS.startswith(call.get("NamePrefix", "")) else []
+    }
+
+
+async def _destinations(call: Call) -> dict[str, dict[str, Any]]:
+    return {
+        name: {
+            "Name": name,
+            "ApiDestinationArn": webhook_arn(call.arns, name),
+            "ApiDestinationState": "ACTIVE",
+            "InvocationEndpoint": webhook.origin,
+            "HttpMethod": "POST",
+            "CreationTime": webhook.created_at,
+        }
+        for name, webhook in (await store.every(call, Webhook, WEBHOOKS)).items()
+    }
+
+
+async def list_destinations(call: Call) -> Mapping[str, Any]:
+    return store.paged(call, "ApiDestinations", await _destinations(call))
+
+
+async def describe_destination(call: Call) -> Mapping[str, Any]:
+    found = (await _destinations(call)).get(call.get("Name"))
+    if found is None:
+        raise store.not_found(f"An api-destination '{call.get('Name')}' does not exist.")
+    return found
+
+
+async def for_operators(call: Call) -> Mapping[str, Any]:
+    raise unsupported("Only an operator can add an address that events go to: `synod webhook add NAME URL`.")
+
+
+HANDLERS: Mapping[str, Handler] = {
+    "CreateApiDestination": for_operators,
+    "CreateConnection": for_operators,
+    "DescribeApiDestination": describe_destination,
+    "DescribeEventBus": describe_bus,
+    "ListApiDestinations": list_destinations,
+    "ListEventBuses": list_buses,
+    "PutEvents": put_events,
+    "TestEventPattern": try_pattern,
+}

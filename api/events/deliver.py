@@ -1,0 +1,168 @@
+"""One attempt at the first deliveries of a target."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from api.aws.errors import ApiError
+from api.calls import Api
+from api.ecs.arns import EcsArns
+from api.ecs.as_target import run_of
+from api.ecs.calls import Call
+from api.events import documents, inputs, retries, webhooks
+from api.events.arns import Sink, rule_arn, sink_of
+from api.events.retries import Undelivered
+from api.events.targets import dead_letter_arn
+from api.events.timing import started_by
+from cluster import keys, offers
+from cluster.messages.offers import is_full, send
+from cluster.messages.records import MESSAGE_BYTES_MAX, Attribute, Message, Queue, queue_key
+from cluster.records.events import Delivery, Endpoint, Webhook, readable, webhook_key
+from cluster.state import At
+from cluster.targets import address_of
+from journal.client import OfferRejected
+from journal.endpoints import host_port
+from journal.errors import InvalidRequest, VaultClosed
+from journal.offers import Offer
+
+RUNS_WAITING_MAX = 100
+"""Of one rule in a cluster's queue: a rule that matches its own tasks' events must not fill it."""
+FROM_EVENTS = frozenset({"containerOverrides", "cpu", "memory"})
+"""The overrides that an event may decide. Nobody was asked whether it may pass a role."""
+
+
+@dataclass(frozen=True, slots=True)
+class Courier:
+    """Delivers to one target. Its methods raise ``OfferRejected`` where somebody else was faster."""
+
+    api: Api
+    arns: EcsArns
+    target: Mapping[str, Any]
+
+    async def deliver(self, batch: Sequence[At[Delivery]]) -> int:
+        """Deliver the first of these, or more; return how many. Raises ``Undelivered`` about the first."""
+        sink, name = sink_of(self.target["Arn"])
+        if sink is Sink.QUEUE:
+            return await self._to_queue(name, batch)
+        await (self._run_task(batch[0]) if sink is Sink.TASK else self._to_webhook(name, batch[0]))
+        return 1
+
+    async def give_up(self, at: At[Delivery]) -> None:
+        """Move a delivery to the target's dead-letter queue; if none takes it, to the dead letters."""
+        dead, (_, name) = at.record, sink_of(dead_letter_arn(self.target))
+        if name:
+            said = {
+                "RULE_ARN": rule_arn(self.arns, dead.rule),
+                "TARGET_ARN": self.target["Arn"],
+                "ERROR_MESSAGE": dead.error,
+                "RETRY_ATTEMPTS": str(max(dead.attempts - 1, 0)),
+            }
+            attributes = {key: Attribute(data_type="String", value=it.encode()) for key, it in said.items()}
+            message = Message(id=_id(dead), body=dead.event, attributes=attributes)
+            try:
+                queue = await self._queue(name)
+                await self._send(queue, [_fitting(message, queue)], retries.done([at], "give up"))
+                return
+            except Undelivered as error:
+                at = At(replace(dead, error=f"{dead.error}; dead-letter {error}"), at.revision)
+        await self.api.journal.offer(retries.bury(at))
+
+    def _read(self, delivery: Delivery) -> tuple[dict[str, Any], str | None]:
+        """Return the event, and what the target gets in its place, if anything."""
+        try:
+            event = documents.load(delivery.event)
+            return event, inputs.payload(self.target, event, rule_arn(self.arns, delivery.rule))
+        except ValueError as error:
+            raise Undelivered(str(error), is_final=True) from None
+
+    async def _to_queue(self, name: str, batch: Sequence[At[Delivery]]) -> int:
+        queue = await self._queue(name)
+        messages = [self._message(batch[0].record, queue)]
+        with suppress(Undelivered):  # it fails again when it is the first
+            for at in batch[1:]:
+                if sum(message.size for message in messages) < MESSAGE_BYTES_MAX:
+                    messages.append(self._message(at.record, queue))
+        await self._send(queue, messages, retries.done(batch[: len(messages)]))
+        return len(messages)
+
+    def _message(self, delivery: Delivery, queue: Queue) -> Message:
+        event, payload = self._read(delivery)
+        group = self.target.get("SqsParameters", {}).get("MessageGroupId") or "".join(event["resources"][:1])
+        return _fitting(Message(id=_id(delivery), body=payload or delivery.event, group=group), queue)
+
+    async def _queue(self, name: str) -> Queue:
+        at = await self.api.journal.get(queue_key(name))
+        queue = readable(Queue, at.value) if at else None
+        if queue is None:
+            raise Undelivered(f"queue {name} does not exist", is_final=True)
+        return queue
+
+    async def _send(self, queue: Queue, messages: Sequence[Message], done: Offer) -> None:
+        try:
+            await self.api.journal.offer(offers.together(done, send(queue, messages, self.api.wall())))
+        except OfferRejected as rejected:
+            if is_full(queue, rejected.receipt):
+                raise Undelivered(f"queue {queue.name} is full") from None
+            raise
+
+    async def _run_task(self, at: At[Delivery]) -> None:
+        delivery, now = at.record, self.api.wall()
+        payload = self._read(delivery)[1] or "{}"
+        call = Call(api=self.api, operation="RunTask", params={}, arns=self.arns, here="")
+        try:
+            state = await self.api.live.latest()
+            cluster, run = run_of(call, {**self.target, "Input": payload}, started_by(delivery.rule))
+        except ApiError as error:
+            raise Undelivered(error.message, is_final=error.status < 500) from None
+        if inputs.depends_on_event(self.target) and (others := documents.load(payload).keys() - FROM_EVENTS):
+            raise Undelivered(f"{min(others)} can only be overridden by a constant Input", is_final=True)
+        if (
+            sum(it.record.started_by == run.started_by for it in state.queue(cluster).values())
+            >= RUNS_WAITING_MAX
+        ):
+            raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are waiting for room already")
+        definition = state.definition(run.task_definition)
+        assert definition is not None, "run_of has found it"
+        run = replace(run, task_definition=definition.record.name, submitted_at=now)
+        queued = offers.enqueue(cluster, keys.run_name(run.priority, now, _id(delivery)[:8]), run)
+        await self.api.journal.offer(offers.together(retries.done([at]), queued))
+
+    async def _to_webhook(self, name: str, at: At[Delivery]) -> None:
+        webhook, endpoint = await self._webhook(name)
+        event, payload = self._read(at.record)
+        body = (payload or webhooks.cloud_event(event)).encode()
+        headers = webhooks.signed(endpoint.signing_key, _id(at.record), self.api.wall(), body)
+        headers["content-type"] = "application/json" if payload else "application/cloudevents+json"
+        await webhooks.post(endpoint, headers, body, webhook.networks, self._own_addresses())
+        await self.api.journal.offer(retries.done([at]))
+
+    async def _webhook(self, name: str) -> tuple[Webhook, Endpoint]:
+        journal, key = self.api.journal, webhook_key(name)
+        at = await journal.get(key)
+        webhook = readable(Webhook, at.value) if at else None
+        if webhook is None:
+            raise Undelivered(f"webhook {name} does not exist", is_final=True)
+        try:
+            packed = await journal.open_sealed(key, webhook.endpoint) if webhook.sealed else webhook.endpoint
+        except (VaultClosed, InvalidRequest) as error:
+            raise Undelivered(f"the URL of webhook {name} cannot be unsealed: {error}") from None
+        return webhook, Endpoint.unpack(packed)
+
+    def _own_addresses(self) -> set[str]:
+        state = self.api.live.state
+        instances = {address_of(view) for name in state.cluster_names() for view in state.instances(name)}
+        return instances | {host_port(endpoint)[0] for endpoint in self.api.journal.endpoints}
+
+
+def _id(delivery: Delivery) -> str:
+    """The same on every attempt, and different for each target."""
+    return keys.uuid_of(f"{delivery.rule}/{delivery.target}/{delivery.event}")
+
+
+def _fitting(message: Message, queue: Queue) -> Message:
+    if message.size > queue.maximum_message_size:
+        raise Undelivered(f"queue {queue.name} takes no message of {message.size} bytes", is_final=True)
+    return message

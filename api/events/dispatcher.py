@@ -1,0 +1,146 @@
+"""Applies rules to events, and delivers what they match. Every API process has a dispatcher.
+
+One of them works at a time, under a lock, so that a webhook is not called once by each. Nothing else rests
+on the lock: every offer stands on what it replaces. Until there is a rule, it does nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import trio
+
+from api.calls import Api
+from api.ecs.arns import EcsArns
+from api.events import routing, timing
+from api.events.outbox import Outbox
+from api.stream.reading import Reading, earliest, read_after
+from cluster.records.events import (
+    DISPATCHER,
+    FIRED,
+    ROUTED,
+    RULES,
+    Delivery,
+    Fired,
+    Routed,
+    Rule,
+    fired_key,
+    readable,
+)
+from journal.client.reach import delayed
+from journal.errors import JournalError
+from journal.offers import prefix_range
+from journal.recipes import lock
+
+LOCK_TTL_S = 10.0
+RETRY_S = 1.0
+BUG_RETRY_S = 30.0
+CURSOR_REVISIONS = 1_000
+"""Where nothing matches, the cursor is still written after so many: a successor reads no more than that."""
+CLOCK_LOOK_S = 10.0
+"""How soon it notices a new schedule, or that the wall clock was set."""
+
+
+class Dispatcher:
+    def __init__(self, api: Api) -> None:
+        self.attempts: Counter[str] = Counter(delivered=0, retried=0, dead=0)
+        self._outbox: Outbox | None = None
+        self._api = api
+        self._arns = EcsArns(api.settings.region, api.settings.account)
+
+    @property
+    def backlog(self) -> int:
+        return sum(map(len, self._outbox.lanes.values())) if self._outbox else 0
+
+    async def run(self) -> None:
+        """Work, or stand by, until cancelled."""
+        api = self._api
+        while True:
+            try:
+                async with api.journal.replica(RULES) as rules:
+                    while not len(rules):
+                        await rules.changed(rules.revision)
+                async with lock(api.journal, DISPATCHER, ttl_s=LOCK_TTL_S):
+                    api.log.info("events.dispatching")
+                    await self.work()
+            except* JournalError as errors:
+                delayed(api.log, api.journal, "events.delayed", errors.exceptions[0])
+            except* Exception as errors:
+                api.log.error("api.bug", exc_info=errors)
+                await trio.sleep(BUG_RETRY_S)
+            await trio.sleep(RETRY_S)
+
+    async def work(self) -> None:
+        """Raises a group of ``JournalError``; it can begin again at any time."""
+        self._outbox = Outbox(self._api, self._arns, self.attempts)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._outbox.run)
+                nursery.start_soon(self._keep_time)
+                await self._route(self._outbox)
+        finally:
+            self._outbox = None
+
+    async def _cursor(self) -> tuple[Routed, int]:
+        """Return where to go on, and the revision of the cursor's record."""
+        journal = self._api.journal
+        at = await journal.get(ROUTED)
+        cursor = (readable(Routed, at.value) if at else None) or Routed(revision=0)
+        rules = await journal.scan(*prefix_range(RULES))
+        needed = max(cursor.revision, min((rule.create for _, rule in rules.items), default=rules.revision))
+        start = await earliest(journal, needed)
+        if start > needed:
+            why = "these revisions are compacted; if they had events that were not routed, those are lost"
+            self._api.log.warning("events.skipped", after=needed, through=start, reason=why)
+        return cursor if start == cursor.revision else Routed(revision=start), at.mod if at else 0
+
+    async def _route(self, outbox: Outbox) -> None:
+        journal = self._api.journal
+        cursor, written = await self._cursor()
+        then = await journal.scan(*prefix_range(RULES), at=cursor.revision)
+        rules = {key: rule for key, at in then.items if (rule := readable(Rule, at.value))}
+        saved = cursor.revision
+        async with read_after(journal, cursor.revision, self._arns, also=[RULES]) as reading:
+            while True:
+                for batch in routing.batches(await self._matched(reading, rules, cursor)):
+                    written = await journal.offer(routing.enqueue(batch, written, outbox.backlog))
+                    saved = reading.revision
+                if reading.revision - saved >= CURSOR_REVISIONS:
+                    saved = reading.revision
+                    written = await journal.offer(routing.move(Routed(revision=saved), written))
+
+    async def _matched(self, reading: Reading, rules: dict[bytes, Rule], cursor: Routed) -> list[Delivery]:
+        """Read on, keep ``rules`` as they were at each commit, and return the deliveries."""
+        due = []
+        for commit, events in await reading.step():
+            for key, value, _ in commit.changes:
+                if key.startswith(RULES) and (rule := readable(Rule, value)):
+                    rules[key] = rule
+                else:
+                    rules.pop(key, None)
+            for event in events:
+                due += routing.deliveries(event, rules.values(), cursor, self._api.wall())
+                await trio.lowlevel.checkpoint()
+        return due
+
+    async def _keep_time(self) -> None:
+        """Publish the scheduled events of rules when they are due."""
+        journal = self._api.journal
+        async with journal.replica(RULES, FIRED) as replica:
+            while True:
+                now, pause_s, due = self._api.wall(), CLOCK_LOOK_S, []
+                for _, at in replica.scan(*prefix_range(RULES)):
+                    if (rule := readable(Rule, at.value)) is None:
+                        continue
+                    last = replica.get(fired_key(rule.name))
+                    due_at = timing.next_due(rule, readable(Fired, last.value) if last else None, now)
+                    if due_at is not None and due_at <= now:
+                        revisions = {"rule_revision": at.mod, "fired_revision": last.mod if last else 0}
+                        due.append(timing.fire(rule, due_at, self._arns, **revisions))
+                    elif due_at is not None:
+                        pause_s = min(pause_s, due_at - now)
+                if due:
+                    await journal.offer_many(due)
+                    await replica.wait_for(await journal.revision())
+                else:
+                    await trio.sleep(pause_s)

@@ -1,0 +1,142 @@
+"""Empties the outbox. Each target has a *lane* with a worker of its own, so none waits for another.
+
+A lane is delivered in order. Only keys are held in memory; the events stay in the journal.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import trio
+from sortedcontainers import SortedSet
+
+from api.calls import Api
+from api.ecs.arns import EcsArns
+from api.events import retries
+from api.events.deliver import Courier
+from api.events.retries import Undelivered
+from cluster.records.events import DEAD, OUTBOX, Delivery, Rule, readable, rule_key
+from cluster.state import At
+from journal.client import OfferRejected, SnapshotPage
+from journal.errors import JournalError, OfferInvalid
+from journal.offers import Delete, Offer
+
+BATCH_MAX = 32
+CONFLICT_S = 0.1
+DEAD_LETTERS_MAX = 10_000
+"""The newest are kept."""
+LOOK_AGAIN_S = 10.0
+"""How soon a worker that waits for a retry notices that its target was removed."""
+
+
+class Outbox:
+    """``attempts`` counts by result. ``run`` ends only by cancellation, or with a ``JournalError``."""
+
+    def __init__(self, api: Api, arns: EcsArns, attempts: Counter[str]) -> None:
+        self.lanes: dict[bytes, SortedSet] = {}
+        self._dead = SortedSet()
+        self._api = api
+        self._arns = arns
+        self._attempts = attempts
+
+    def backlog(self, lane: bytes) -> int:
+        return len(self.lanes.get(lane, ()))
+
+    async def run(self) -> None:
+        journal = self._api.journal
+        async with journal.tail(None, (OUTBOX, DEAD), snapshot=True) as tail, trio.open_nursery() as workers:
+            async for message in tail:
+                if isinstance(message, SnapshotPage):
+                    if message.first:
+                        self._dead.clear()
+                    changes = [(key, True) for key, _ in message.items]
+                else:
+                    changes = [
+                        (it.key, it.value is not None) for one in message.commits for it in one.changes
+                    ]
+                for key, is_there in changes:
+                    self._note(key, is_there, workers)
+                while (over := len(self._dead) - DEAD_LETTERS_MAX) > 0:
+                    oldest = tuple(Delete(self._dead.pop(0)) for _ in range(min(over, BATCH_MAX)))
+                    await journal.offer(Offer(oldest, label="drop old dead letters"))
+
+    def _note(self, key: bytes, is_there: bool, workers: trio.Nursery) -> None:
+        if key.startswith(DEAD):
+            (self._dead.add if is_there else self._dead.discard)(key)
+        elif is_there:
+            lane = key[: key.rindex(b"/") + 1]
+            if lane not in self.lanes:
+                self.lanes[lane] = SortedSet()
+                workers.start_soon(self._work, lane)
+            self.lanes[lane].add(key)
+
+    async def _work(self, lane: bytes) -> None:
+        waiting, most = self.lanes[lane], 1
+        while waiting:
+            # Keys are taken out while they are worked on, so that one that is put again meanwhile stays.
+            taken = [waiting.pop(0) for _ in range(min(len(waiting), most))]
+            batch, settled = await self._read(taken), 0
+            if batch:
+                try:
+                    settled = await self._step(batch)
+                except OfferRejected:  # another dispatcher was faster, or the queue was purged
+                    await trio.sleep(CONFLICT_S)
+            waiting.update(at.record.key for at in batch[settled:])
+            most = min(2 * settled, BATCH_MAX) or 1
+        del self.lanes[lane]
+
+    async def _read(self, keys: Sequence[bytes]) -> list[At[Delivery]]:
+        records = (await self._api.journal.get_many(keys)).records
+        return [
+            At(delivery, at.mod)
+            for key, at in zip(keys, records, strict=True)
+            if at and (delivery := readable(Delivery, at.value)) and delivery.key == key
+        ]
+
+    async def _target(self, delivery: Delivery) -> Mapping[str, Any] | None:
+        """A rule that is newer than the event only has the name of the one that matched."""
+        at = await self._api.journal.get(rule_key(delivery.rule))
+        rule = readable(Rule, at.value) if at and at.create <= delivery.revision else None
+        return rule.targets.get(delivery.target) if rule else None
+
+    async def _step(self, batch: Sequence[At[Delivery]]) -> int:
+        """Do what is next for a lane; return how many of its first deliveries have left the outbox."""
+        api, first = self._api, batch[0].record
+        target = await self._target(first)
+        if target is None:
+            await api.journal.offer(retries.done(batch[:1], "drop"))
+            return 1
+        now, courier = api.wall(), Courier(api, self._arns, target)
+        if now < first.retry_at:
+            await trio.sleep(min(first.retry_at - now, LOOK_AGAIN_S))
+            return 0
+        if now >= retries.expires_at(first, target):
+            failed = replace(
+                first, retry_at=0.0, error=f"too old: {first.error or 'it waited for earlier events'}"
+            )
+        else:
+            try:
+                return await self._attempt(courier, batch)
+            except Undelivered as error:
+                failed = retries.failed(first, target, error, api.wall())
+        at, result = At(failed, batch[0].revision), "retried" if failed.retry_at else "dead"
+        await (api.journal.offer(retries.later(at)) if failed.retry_at else courier.give_up(at))
+        self._attempts[result] += 1
+        api.log.warning(f"events.{result}", rule=failed.rule, target=failed.target, reason=failed.error)
+        return 0 if failed.retry_at else 1
+
+    async def _attempt(self, courier: Courier, batch: Sequence[At[Delivery]]) -> int:
+        try:
+            delivered = await courier.deliver(batch)
+        except OfferInvalid as error:
+            raise Undelivered(str(error), is_final=True) from None
+        except (Undelivered, JournalError):
+            raise
+        except Exception as error:  # a bug that one event shows must not stop all others
+            self._api.log.error("api.bug", exc_info=error)
+            raise Undelivered("an unexpected fault; the API's log has the details", is_final=True) from None
+        self._attempts["delivered"] += delivered
+        return delivered

@@ -1,0 +1,92 @@
+"""From events to deliveries in the outbox. PURE.
+
+An event meets the rules as they were at its revision, so every dispatcher comes to the same deliveries in
+the same order. The offer that writes some of them moves a cursor past them, and stands on that cursor: each
+is written once, however many dispatchers run and wherever they are killed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+
+from api.events import documents, patterns
+from api.events.timing import has_schedule
+from api.stream.event import Event, Position, Type
+from cluster.records.events import ROUTED, Delivery, Routed, Rule
+from journal.offers import Offer, Put
+
+BACKLOG_MAX = 100_000
+"""Deliveries that wait for one target. Further ones are dead letters at once."""
+EVENT_BYTES_MAX = 256 * 1024
+OFFER_DELIVERIES_MAX = 200
+
+
+def _order(position: Position) -> str:
+    return f"{position.revision:018d}.{position.number:010d}"
+
+
+def _behind(delivery: Delivery) -> Routed:
+    return Routed(revision=delivery.revision - 1, last=(delivery.order, delivery.rule, delivery.target))
+
+
+def deliveries(event: Event, rules: Iterable[Rule], cursor: Routed, now: float) -> list[Delivery]:
+    """Return those deliveries of an event that the cursor has not passed, in order."""
+    order, text = _order(event.position), event.json.decode()
+    return [
+        Delivery(rule=rule, target=target, order=order, event=text, queued_at=now)
+        for rule, target in sorted(_targets(event, [rule for rule in rules if rule.enabled and rule.targets]))
+        if (order, rule, target) > cursor.last
+    ]
+
+
+def _targets(event: Event, rules: Sequence[Rule]) -> Iterator[tuple[str, str]]:
+    fields = None
+    for rule in rules:
+        if event.type is Type.SCHEDULED:
+            if event.resource.endswith(f":rule/{rule.name}"):
+                yield from ((rule.name, name) for name, it in rule.targets.items() if not has_schedule(it))
+        elif rule.pattern and (rule.clusters is None or event.cluster in rule.clusters):
+            try:
+                fields = fields or patterns.Fields(documents.load(event.json))
+                pattern = patterns.read(rule.pattern)
+            except ValueError:
+                continue  # it was written past the API's checks, and must not stop the other rules
+            if pattern.matches(fields):
+                yield from ((rule.name, name) for name in rule.targets)
+
+
+def batches(due: Iterable[Delivery]) -> Iterator[list[Delivery]]:
+    """Split deliveries into what fits one offer."""
+    batch: list[Delivery] = []
+    size = 0
+    for delivery in due:
+        batch.append(delivery)
+        size += len(delivery.event)
+        if size >= EVENT_BYTES_MAX or len(batch) == OFFER_DELIVERIES_MAX:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def enqueue(batch: Sequence[Delivery], cursor_revision: int, backlog: Callable[[bytes], int]) -> Offer:
+    """Return the offer that puts deliveries into the outbox, and moves the cursor past them."""
+    moved = move(_behind(batch[-1]), cursor_revision)
+    puts = (_put(delivery, backlog(delivery.lane)) for delivery in batch)
+    return moved._replace(mutations=(*moved.mutations, *puts), label=f"route {len(batch)} events")
+
+
+def _put(delivery: Delivery, backlog: int) -> Put:
+    if len(delivery.event) > EVENT_BYTES_MAX:
+        dead = replace(delivery, event="", error=f"the event is larger than {EVENT_BYTES_MAX} bytes")
+    elif backlog >= BACKLOG_MAX:
+        dead = replace(delivery, error=f"{BACKLOG_MAX} events were waiting for this target already")
+    else:
+        return Put(delivery.key, delivery.pack())
+    return Put(dead.dead_key, dead.pack())
+
+
+def move(cursor: Routed, revision: int) -> Offer:
+    """Return the offer that replaces the cursor which was written at ``revision``."""
+    return Offer((Put(ROUTED, cursor.pack()),), expect=((ROUTED, revision),), label="events are routed")

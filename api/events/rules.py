@@ -1,0 +1,125 @@
+"""The calls about rules and their tags."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+
+from api.aws.errors import ApiError, invalid
+from api.ecs.calls import Call, Handler
+from api.events import patterns, store
+from api.events.arns import rule_arn
+from cluster.records.events import RULES, Rule
+from schedulers.schedule.expression import times
+from schedulers.schedule.fields import ExpressionInvalid
+
+TAGS_MAX = 50
+
+
+def pattern_of(call: Call) -> patterns.Pattern:
+    try:
+        return patterns.read(call.get("EventPattern"))
+    except patterns.PatternInvalid as error:
+        raise ApiError(
+            "InvalidEventPatternException", f"Event pattern is not valid. Reason: {error}"
+        ) from None
+
+
+async def put_rule(call: Call) -> Mapping[str, Any]:
+    name, is_enabled = call.get("Name"), call.get("State") != "DISABLED"
+    pattern, schedule = call.get("EventPattern", ""), call.get("ScheduleExpression", "")
+    if not pattern and not schedule:
+        raise invalid("Parameter(s) EventPattern or ScheduleExpression must be specified.")
+    if pattern:
+        pattern_of(call)
+    if schedule:
+        try:
+            if not times(schedule).after(datetime.fromtimestamp(call.now(), UTC)) and is_enabled:
+                raise ExpressionInvalid(f"{schedule!r} is never due from now on")
+        except ExpressionInvalid as error:
+            raise invalid(f"Parameter ScheduleExpression is not valid: {error}") from None
+
+    def put(old: Rule | None) -> Rule:
+        new = replace(
+            old or _tagged(call, Rule(name=name, created_at=call.now())),
+            pattern=pattern,
+            schedule=schedule,
+            enabled=is_enabled,
+            description=call.get("Description", ""),
+            role_arn=call.get("RoleArn", ""),
+            clusters=None,
+        )
+        return store.confined(call, new)
+
+    await store.change(call, put)
+    return {"RuleArn": rule_arn(call.arns, name)}
+
+
+async def delete_rule(call: Call) -> Mapping[str, Any]:
+    def delete(old: Rule | None) -> None:
+        if old and old.targets:
+            raise invalid("Rule can't be deleted since it has targets.")
+
+    await store.change(call, delete)
+    return {}
+
+
+async def switch_rule(call: Call) -> Mapping[str, Any]:
+    enabled = call.operation == "EnableRule"
+    await store.change(call, lambda old: replace(store.existing(call, old), enabled=enabled))
+    return {}
+
+
+async def describe_rule(call: Call) -> Mapping[str, Any]:
+    return _shown(call, await store.find(call))
+
+
+async def list_rules(call: Call) -> Mapping[str, Any]:
+    rules = (await store.every(call, Rule, RULES)).values()
+    return store.paged(call, "Rules", {rule.name: _shown(call, rule) for rule in rules})
+
+
+def _shown(call: Call, rule: Rule) -> dict[str, Any]:
+    return {
+        "Name": rule.name,
+        "Arn": rule_arn(call.arns, rule.name),
+        "EventPattern": rule.pattern or None,
+        "ScheduleExpression": rule.schedule or None,
+        "State": "ENABLED" if rule.enabled else "DISABLED",
+        "Description": rule.description or None,
+        "RoleArn": rule.role_arn or None,
+        "EventBusName": store.BUS,
+        "CreatedBy": call.arns.account,
+    }
+
+
+async def change_tags(call: Call) -> Mapping[str, Any]:
+    await store.change(call, lambda old: _tagged(call, store.existing(call, old)))
+    return {}
+
+
+def _tagged(call: Call, rule: Rule) -> Rule:
+    tags = {key: value for key, value in rule.tags.items() if key not in call.get("TagKeys", ())}
+    tags.update((tag["Key"], tag["Value"]) for tag in call.get("Tags", ()))
+    if len(tags) > TAGS_MAX:
+        raise invalid(f"Tags: a rule can have at most {TAGS_MAX}.")
+    return replace(rule, tags=tags)
+
+
+async def list_tags(call: Call) -> Mapping[str, Any]:
+    return {"Tags": [{"Key": key, "Value": value} for key, value in (await store.find(call)).tags.items()]}
+
+
+HANDLERS: Mapping[str, Handler] = {
+    "DeleteRule": delete_rule,
+    "DescribeRule": describe_rule,
+    "DisableRule": switch_rule,
+    "EnableRule": switch_rule,
+    "ListRules": list_rules,
+    "ListTagsForResource": list_tags,
+    "PutRule": put_rule,
+    "TagResource": change_tags,
+    "UntagResource": change_tags,
+}

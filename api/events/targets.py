@@ -1,0 +1,115 @@
+"""The calls about a rule's targets. A target that could never work is refused when it is put."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from api.aws.errors import ApiError, invalid
+from api.aws.model import load
+from api.aws.shapes import answer
+from api.ecs.as_target import run_of
+from api.ecs.calls import Call, Handler
+from api.events import inputs, store
+from api.events.arns import NAME, Sink, sink_of
+from cluster.messages.records import queue_key
+from cluster.records.events import RULES, Rule, webhook_key
+
+TARGETS_MAX = 5
+TARGETS_A_CALL_MAX = 10
+
+_COMMON = {"Id", "Arn", "RoleArn", "RetryPolicy", "DeadLetterConfig", *inputs.INPUTS}
+_OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
+
+
+async def put_targets(call: Call) -> Mapping[str, Any]:
+    shape = load("events", "2015-10-07").operations["PutTargets"].input.members["Targets"]
+    given = answer(shape, call.limited("Targets", TARGETS_A_CALL_MAX))  # without nulls
+    if len({target["Id"] for target in given}) < len(given):
+        raise invalid("Targets: two have the same Id.")
+    good, failed = {}, []
+    for index, target in enumerate(given):
+        try:
+            _check(call, target)
+        except (ValueError, ApiError) as error:
+            why = error.message.removeprefix("Target: ") if isinstance(error, ApiError) else error
+            raise invalid(f"Targets[{index}]: {why}") from None
+        if why := await _missing(call, target):
+            failed.append(
+                {"TargetId": target["Id"], "ErrorCode": "ResourceNotFoundException", "ErrorMessage": why}
+            )
+        else:
+            good[target["Id"]] = target
+
+    def put(old: Rule | None) -> Rule:
+        rule = store.existing(call, old)
+        if len(targets := {**rule.targets, **good}) > TARGETS_MAX:
+            raise store.too_many(f"A rule can have at most {TARGETS_MAX} targets.")
+        return store.confined(call, replace(rule, targets=targets)) if good else rule
+
+    await store.change(call, put)
+    return {"FailedEntryCount": len(failed), "FailedEntries": failed}
+
+
+def dead_letter_arn(target: Mapping[str, Any]) -> str:
+    return (target.get("DeadLetterConfig") or {}).get("Arn") or ""
+
+
+def _check(call: Call, target: Mapping[str, Any]) -> None:
+    """Raises ``ValueError`` or ``ApiError``."""
+    sink, _ = sink_of(target["Arn"])
+    if not re.fullmatch(NAME, target["Id"]):
+        raise ValueError("Id must consist of letters, digits, dots, hyphens and underscores.")
+    if sink is None:
+        raise ValueError("Arn must name an ECS cluster, an SQS queue or a webhook (`synod webhook list`).")
+    for name in target:
+        if name not in _COMMON and name != _OWN.get(sink):
+            raise ValueError(f"{name} is not supported for this target.")
+    if dead_letter_arn(target) and sink_of(dead_letter_arn(target))[0] is not Sink.QUEUE:
+        raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
+    inputs.check(target)
+    if sink is Sink.TASK:
+        run_of(call, target, "")
+
+
+async def _missing(call: Call, target: Mapping[str, Any]) -> str:
+    for sink, name in map(sink_of, (target["Arn"], dead_letter_arn(target))):
+        if sink is Sink.QUEUE and not await call.api.journal.get(queue_key(name)):
+            return f"Queue {name} does not exist."
+        if sink is Sink.WEBHOOK and not await call.api.journal.get(webhook_key(name)):
+            return f"Webhook {name} does not exist: an operator adds it with `synod webhook add`."
+    return ""
+
+
+async def remove_targets(call: Call) -> Mapping[str, Any]:
+    def remove(old: Rule | None) -> Rule:
+        rule = store.existing(call, old)
+        return replace(
+            rule, targets={key: it for key, it in rule.targets.items() if key not in call.get("Ids")}
+        )
+
+    await store.change(call, remove)
+    return {"FailedEntryCount": 0, "FailedEntries": []}
+
+
+async def list_targets(call: Call) -> Mapping[str, Any]:
+    return store.paged(call, "Targets", (await store.find(call)).targets)
+
+
+async def list_rule_names(call: Call) -> Mapping[str, Any]:
+    names = {
+        name: name
+        for name, rule in (await store.every(call, Rule, RULES)).items()
+        if any(target["Arn"] == call.get("TargetArn") for target in rule.targets.values())
+    }
+    return store.paged(call, "RuleNames", names)
+
+
+HANDLERS: Mapping[str, Handler] = {
+    "ListRuleNamesByTarget": list_rule_names,
+    "ListTargetsByRule": list_targets,
+    "PutTargets": put_targets,
+    "RemoveTargets": remove_targets,
+}

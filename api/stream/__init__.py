@@ -1,0 +1,13 @@
+"""The cluster's events. They are stored nowhere: whoever wants them derives them from the journal's commits.
+
+===========  ===================================================================
+``event``    an event, its position in the history, and filters. PURE
+``derive``   from a state and a commit to events. PURE
+``actions``  the names and reasons of service actions. PURE
+``reading``  the events after any revision, from one tail
+``hub``      a few readings, shared by all readers of a process
+``route``    ``GET /_synod/events``
+===========  ===================================================================
+
+``api.events`` routes the same events to targets.
+"""

@@ -1,0 +1,190 @@
+"""From a commit to its events: ``fold(state, commit, arns)``. PURE.
+
+The events depend on nothing but the commit and the state before it, so a reader that starts at any revision
+gets what a reader gets that was always there. A task or an instance has an event exactly when a commit
+becomes its ``version``, and the detail comes from the function that answers DescribeTasks.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, NamedTuple
+
+from api.aws.model import load
+from api.aws.shapes import answer
+from api.ecs import present
+from api.ecs.arns import EcsArns
+from api.stream.actions import action
+from api.stream.event import LAST, Event, Position, Type, iso
+from cluster import keys
+from cluster.keys import Kind, NameInvalid, Parsed
+from cluster.records import DeploymentRollout, Rollout, RolloutState
+from cluster.records.events import PUBLISHED, Published, readable
+from cluster.state import ClusterState, ServiceView
+from journal.commits import Commit
+from schedulers.service.rollout import STARTED
+
+SCHEDULED_SOURCE = "aws.events"
+DETAIL_TYPES = {
+    Type.TASK: "ECS Task State Change",
+    Type.INSTANCE: "ECS Container Instance State Change",
+    Type.SERVICE: "ECS Service Action",
+    Type.DEPLOYMENT: "ECS Deployment State Change",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Describing:
+    """Takes the place of a call in ``api.ecs.present``."""
+
+    state: ClusterState
+    arns: EcsArns
+
+    def includes(self, what: str) -> bool:
+        return True
+
+
+class _Draft(NamedTuple):
+    """An event before it has a position."""
+
+    type: Type
+    resources: Sequence[str]
+    detail: str
+    cluster: str = ""
+    service: str = ""
+    own: dict[str, str] | None = None
+    """Members of the envelope that its publisher chose."""
+
+
+def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
+    """Apply a commit to the state, and return its events in order."""
+    changed = [parsed for change in commit.changes if (parsed := keys.parse(change.key))]
+    services = sorted({(one.cluster, one.service) for one in changed if one.kind is Kind.ROLLOUT})
+    before = [state.service(*name) for name in services]
+    state.apply(commit)
+    call = Describing(state, arns)
+    updated_at = iso(commit.time_ms / 1000)
+    drafts = [*_tasks(call, changed, updated_at), *_instances(call, changed, updated_at)]
+    for name, old in zip(services, before, strict=True):
+        if view := state.service(*name):
+            drafts += _of_service(arns, view, old.rollout if old else Rollout())
+    drafts += _published(commit)
+    return [
+        _event(draft, Position(commit.revision, LAST if number == len(drafts) else number), commit, arns)
+        for number, draft in enumerate(drafts, 1)
+    ]
+
+
+def _event(draft: _Draft, position: Position, commit: Commit, arns: EcsArns) -> Event:
+    envelope = {
+        "version": "0",
+        "id": keys.uuid_of(f"{commit.client.hex()} {commit.time_ms} {position}"),
+        "detail-type": DETAIL_TYPES.get(draft.type),
+        "source": "aws.ecs",
+        "account": arns.account,
+        "time": iso(commit.time_ms / 1000, "seconds"),
+        "region": arns.region,
+        "resources": draft.resources,
+        "position": str(position),
+        **(draft.own or {}),
+    }
+    return Event(
+        position=position,
+        type=draft.type,
+        time_ms=commit.time_ms,
+        cluster=draft.cluster,
+        service=draft.service,
+        resource=draft.resources[0] if draft.resources else "",
+        json=f'{_json(envelope)[:-1]},"detail":{draft.detail}}}'.encode(),
+    )
+
+
+def _tasks(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iterator[_Draft]:
+    state = call.state
+    names = {(one.cluster, one.task) for one in changed if one.kind in (Kind.TASK, Kind.STATUS)}
+    for one in changed:
+        if one.kind in (Kind.ALIVE, Kind.AWAY):
+            names.update((one.cluster, view.id) for view in state.tasks(one.cluster, instance=one.instance))
+    for cluster, task in sorted(names):
+        view = state.task(cluster, task)
+        if view and present.task_version(view, state.instance(cluster, view.instance)) == state.revision:
+            try:
+                shown = present.task(call, view, with_tags=True)
+            except NameInvalid:
+                continue  # it names no definition: like any broken record, it must not stop every reader
+            detail = _detail(_shape("DescribeTasks", "tasks"), shown, updatedAt=updated_at)
+            yield _Draft(Type.TASK, [shown["taskArn"]], detail, cluster, view.task.service)
+
+
+def _instances(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iterator[_Draft]:
+    for cluster, instance in sorted({(one.cluster, one.instance) for one in changed if one.instance}):
+        view = call.state.instance(cluster, instance)
+        if view and present.instance_version(view) == call.state.revision:
+            shown = present.instance(call, view, with_tags=True)
+            shape = _shape("DescribeContainerInstances", "containerInstances")
+            detail = _detail(shape, shown, clusterArn=call.arns.cluster(cluster), updatedAt=updated_at)
+            yield _Draft(Type.INSTANCE, [shown["containerInstanceArn"]], detail, cluster)
+
+
+def _of_service(arns: EcsArns, view: ServiceView, before: Rollout) -> Iterator[_Draft]:
+    def draft(kind: Type, detail: dict[str, str]) -> _Draft:
+        whole = _json({**detail, "clusterArn": arns.cluster(view.cluster)})
+        return _Draft(kind, [arns.service(view.cluster, view.name)], whole, view.cluster, view.name)
+
+    for now in reversed(view.rollout.deployments):  # the primary last: a failure comes before its rollback
+        was = before.deployment(now.id)
+        if was is None:
+            begun = _deployment(now, RolloutState.IN_PROGRESS, STARTED.format(id=now.id))
+            yield draft(Type.DEPLOYMENT, begun)
+        if now.rollout_state is not (was.rollout_state if was else RolloutState.IN_PROGRESS):
+            yield draft(Type.DEPLOYMENT, _deployment(now, now.rollout_state, now.rollout_state_reason))
+    known = {told.id for told in before.events}
+    for told in reversed(view.rollout.events):
+        if told.id not in known and (detail := action(told.message)):
+            yield draft(Type.SERVICE, {**detail, "createdAt": iso(told.created_at)})
+
+
+def _deployment(rollout: DeploymentRollout, state: RolloutState, reason: str) -> dict[str, str]:
+    return {
+        "eventType": "ERROR" if state is RolloutState.FAILED else "INFO",
+        "eventName": f"SERVICE_DEPLOYMENT_{state}",
+        "deploymentId": rollout.id,
+        "updatedAt": iso(rollout.updated_at),
+        "reason": reason,
+    }
+
+
+def _published(commit: Commit) -> Iterator[_Draft]:
+    value = next((change.value for change in commit.changes if change.key == PUBLISHED), None)
+    published = readable(Published, value)
+    for one in published.entries if published else ():
+        own = {"id": one.id, "source": one.source, "detail-type": one.detail_type}
+        kind = Type.SCHEDULED if one.source == SCHEDULED_SOURCE else Type.CUSTOM
+        yield _Draft(kind, one.resources, one.detail, own={**own, "time": iso(one.time, "seconds")})
+
+
+@cache
+def _shape(operation: str, member: str) -> Any:
+    return load("ecs", "2014-11-13").operations[operation].output.members[member].member
+
+
+def _detail(shape: Any, shown: dict[str, Any], **more: str) -> str:
+    return _json({**_with_iso_times(shape, answer(shape, shown)), **more})
+
+
+def _with_iso_times(shape: Any, value: Any) -> Any:
+    match shape.type_name:
+        case "timestamp":
+            return iso(value)
+        case "structure":
+            return {name: _with_iso_times(shape.members[name], item) for name, item in value.items()}
+        case "list":
+            return [_with_iso_times(shape.member, item) for item in value]
+    return value
+
+
+def _json(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"))

@@ -1,0 +1,125 @@
+"""``GET /_synod/events``: the stream as server-sent events, or as one JSON object a line."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import cache
+from urllib.parse import parse_qsl
+
+import trio
+
+from api.aws.errors import THROTTLED, ApiError, invalid
+from api.ecs.arns import EcsArns
+from api.iam.needs import Need
+from api.routes import Route, Visit
+from api.stream.event import Event, Filter, Position, Type
+from api.stream.hub import HEARTBEAT_S, Hub
+from api.stream.reading import earliest
+from journal.errors import JournalError
+from journal.http import Reply, Request
+
+PATH = "/_synod/events"
+SSE, LINES = "text/event-stream", "application/x-ndjson"
+PARAMETERS = ("after", "follow", "type", "cluster", "service")
+
+
+def to_read(arns: EcsArns, cluster: str) -> Need:
+    """Return what it takes to see the events of a cluster; without a name, those that belong to none."""
+    if not cluster:
+        return Need("events:DescribeEventBus", arns.arn("events", "event-bus/default"))
+    return Need("ecs:DescribeTasks", arns.task(cluster, "*"), {"ecs:cluster": arns.cluster(cluster)})
+
+
+class Stream:
+    """Serves the readers of one process."""
+
+    def __init__(self, hub: Hub) -> None:
+        self.readers = 0
+        self.route = Route(PATH, self._respond)
+        self._hub = hub
+
+    async def _respond(self, visit: Visit) -> Reply:
+        if visit.request.method not in ("GET", "HEAD"):
+            raise ApiError("MethodNotAllowed", "Events are read with GET.", status=405)
+        wanted, after, follows = _asked(visit.request)
+        if wanted.cluster:
+            visit.require(to_read(self._hub.arns, wanted.cluster))
+        present = Position((await visit.api.live.latest()).revision)
+        if after is not None:
+            await self._check(visit, after, present)
+        most = visit.api.settings.event_readers_max
+        if self.readers >= most:
+            raise ApiError(THROTTLED, f"This process serves {most} readers already (event_readers_max).")
+        start, is_sse = after or present, SSE in visit.request.headers.get("accept", "")
+        may_read = cache(lambda cluster: visit.may(to_read(self._hub.arns, cluster)))
+        pieces = self._pieces(
+            start,
+            None if follows else present,
+            lambda event: wanted.passes(event) and may_read(event.cluster),
+            is_sse,
+        )
+        headers = {"cache-control": "no-store", "x-accel-buffering": "no", "x-synod-revision": str(present)}
+        return Reply(_as_sse((), start) if is_sse else b"", 200, SSE if is_sse else LINES, headers, pieces)
+
+    async def _check(self, visit: Visit, after: Position, present: Position) -> None:
+        if after > present:
+            raise invalid(f"after: revision {after} is in the future: the journal is at {present}.")
+        if not self._hub.holds(after):
+            first = await earliest(visit.api.journal, after.complete)
+            if first > after.complete:
+                why = f"The events after {after} are compacted: the history starts after {first}."
+                raise ApiError("RevisionCompacted", why, status=410)
+
+    async def _pieces(
+        self, position: Position, end: Position | None, passes: Callable[[Event], bool], is_sse: bool
+    ) -> AsyncIterator[bytes]:
+        self.readers += 1
+        sent_at = trio.current_time()
+        try:
+            while end is None or position < end:
+                events, position = await self._hub.after(position, follows=end is None)
+                position = min(position, end or position)
+                shown = [event for event in events if event.position <= position and passes(event)]
+                if shown or trio.current_time() - sent_at >= HEARTBEAT_S / 2:
+                    sent_at = trio.current_time()
+                    yield _as_sse(shown, position) if is_sse else _as_lines(shown)
+        except JournalError as error:
+            said = json.dumps({"error": str(error), "position": str(position)}).encode()
+            yield b"event: error\ndata: %b\n\n" % said if is_sse else said + b"\n"
+        finally:
+            self.readers -= 1
+
+
+def _as_sse(events: Sequence[Event], position: Position) -> bytes:
+    """The heartbeat is an id without data: a reader that filters much does not fall behind compaction."""
+    sent = b"".join(b"id: %b\ndata: %b\n\n" % (str(one.position).encode(), one.json) for one in events)
+    return sent or f"id: {position}\n\n".encode()
+
+
+def _as_lines(events: Sequence[Event]) -> bytes:
+    """The heartbeat is a space before the next object, so that every line is JSON."""
+    return b"".join(event.json + b"\n" for event in events) or b" "
+
+
+def _asked(request: Request) -> tuple[Filter, Position | None, bool]:
+    """Return which events, after which position, and whether to follow. Raises ``ApiError``."""
+    query = request.query
+    for name in query:
+        if name not in PARAMETERS and not name.lower().startswith("x-amz-"):
+            raise invalid(f"{name[:40]!r}: no such parameter; there are {', '.join(PARAMETERS)}.")
+    if query.get("follow", "true") not in ("true", "false"):
+        raise invalid("follow: expected true or false.")
+    named = [value for name, value in parse_qsl(request.query_string) if name == "type"]
+    try:
+        types = frozenset(Type(one) for value in named for one in value.split(","))
+    except ValueError:
+        raise invalid(f"type: expected some of {', '.join(Type)}.") from None
+    resumed = request.headers.get("last-event-id")  # it wins: a browser reconnects with its first URL
+    after = resumed or query.get("after")
+    try:
+        position = None if after is None else Position.read(after)
+    except ValueError as error:
+        raise invalid(f"{'Last-Event-ID' if resumed else 'after'}: {error}.") from None
+    wanted = Filter(types=types, cluster=query.get("cluster", ""), service=query.get("service", ""))
+    return wanted, position, query.get("follow") != "false"

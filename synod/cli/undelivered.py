@@ -1,0 +1,97 @@
+"""``synod undelivered``: events that rules matched, and that have not reached their targets."""
+
+from __future__ import annotations
+
+import datetime
+import time
+from typing import TYPE_CHECKING
+
+import click
+
+from journal.text import printable
+from synod.cli.common import Target, examples, print_from, target_options
+from synod.cli.failures import misuse
+from synod.cli.output import emit_json, table
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from cluster.records.events import Delivery
+    from cluster.state import At
+    from journal.client import Journal
+
+
+@click.command(
+    epilog=examples(
+        "synod undelivered                        what is being retried, and the dead letters",
+        "synod undelivered --rule alarm --retry   send that rule's dead letters again",
+    )
+)
+@target_options
+@click.option("--rule", default="", metavar="NAME", help="Only this rule's.")
+@click.option("--retry", is_flag=True, help="Send the dead letters again.")
+@click.option("--drop", is_flag=True, help="Delete the dead letters.")
+def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
+    """List events that could not be delivered to a rule's target, and why."""
+    from api.events.retries import revive
+    from cluster.records.events import DEAD, OUTBOX
+    from journal.offers import Delete, Offer
+
+    if retry and drop:
+        raise misuse("--retry and --drop exclude each other")
+
+    async def act(journal: Journal) -> None:
+        dead = await _failed(journal, DEAD, rule)
+        if not retry and not drop:
+            _show([at.record for at in (*dead, *await _failed(journal, OUTBOX, rule))], target.as_json)
+            return
+        offers = [
+            revive(at, time.time())
+            if retry
+            else Offer((Delete(at.record.dead_key),), label="drop a dead letter")
+            for at in dead
+        ]
+        count = sum(isinstance(verdict, int) for verdict in await journal.offer_many(offers))
+        what = "retried" if retry else "dropped"
+        if target.as_json:
+            emit_json({what: count})
+        else:
+            click.echo(f"dead letters {what}: {count}")
+
+    print_from(target, act)
+
+
+async def _failed(journal: Journal, prefix: bytes, rule: str) -> list[At[Delivery]]:
+    from cluster.records.events import Delivery, readable
+    from cluster.state import At
+    from journal.offers import prefix_range
+
+    return [
+        At(delivery, at.mod)
+        async for page in journal.scan_pages(*prefix_range(prefix))
+        for _, at in page.items
+        if (delivery := readable(Delivery, at.value)) and delivery.error and rule in ("", delivery.rule)
+    ]
+
+
+def _show(failed: Sequence[Delivery], as_json: bool) -> None:
+    def when(seconds: float) -> str:
+        return datetime.datetime.fromtimestamp(seconds).strftime("%Y-%m-%d %H:%M:%S")
+
+    if as_json:
+        emit_json({"undelivered": [{**one.to_map(), "dead": not one.retry_at} for one in failed]})
+    elif not failed:
+        click.echo("No delivery has failed.")
+    else:
+        rows = [
+            (
+                when(it.queued_at),
+                it.rule,
+                it.target,
+                it.attempts,
+                when(it.retry_at) if it.retry_at else "dead",
+                printable(it.error),
+            )
+            for it in failed
+        ]
+        table(("matched", "rule", "target", "attempts", "next", "error"), rows, right=("attempts",))

@@ -1,0 +1,119 @@
+"""A journal and an API in one thread, on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from api.aws.model import load
+from api.aws.shapes import answer, check
+from api.calls import Api, Call
+from api.ecs.arns import EcsArns
+from api.iam.users import ROOT
+from api.live import LiveState
+from api.services import SERVICES
+from api.settings import ApiSettings
+from api.stream.reading import read_after
+from cluster.feed import follow, share
+from cluster.messages.offers import put_queue
+from cluster.messages.records import Envelope, Message, Queue, body_key
+from cluster.records.events import OUTBOX, Delivery
+from journal.offers import prefix_range
+from journal.program.logs import get_logger
+from tests.agent.world import World, world
+
+ARNS = EcsArns("us-east-1", "123456789012")
+OURS = {"source": ["test"]}
+
+
+class Site:
+    def __init__(self, inner: World, live: LiveState) -> None:
+        self.world = inner
+        self.journal = inner.journal
+        self.skipped_s = 0.0
+        """How far the wall clock was put forward."""
+        self.api = Api(
+            settings=ApiSettings(),
+            journal=inner.journal,
+            live=live,
+            wall=lambda: trio.current_time() + self.skipped_s,
+            rng=random.Random(1),
+            log=get_logger(),
+        )
+        self.start = self.world.nursery.start_soon
+
+    async def call(self, action: str, who=ROOT, **params: Any) -> Any:
+        prefix, _, name = action.rpartition(":")
+        service = next(one for one in SERVICES if one.name == (prefix or "events"))
+        operation = load(service.name, service.version).operations[name]
+        check(operation.input, params)
+        await self.api.live.latest()
+        call = Call(api=self.api, operation=name, params=params, arns=ARNS, here="", who=who)
+        who.require(service.rights[name](call), ARNS.account)
+        said = await service.handlers[name](call)
+        return operation.output and answer(operation.output, said)
+
+    async def schedule(self, kind, **options) -> None:
+        async with follow(self.journal) as feed:
+            api = self.api
+            await kind(self.journal, feed, rng=api.rng, wall=api.wall, log=api.log, **options).run()
+
+    async def publish(self, *details: Any) -> None:
+        entries = [
+            {"Source": "test", "DetailType": "t", "Resources": ["r"], "Detail": json.dumps({"n": one})}
+            for one in details
+        ]
+        assert (await self.call("PutEvents", Entries=entries))["FailedEntryCount"] == 0
+
+    async def rule(self, name: str, *targets: Any, pattern: Any = OURS, who=ROOT, **params: Any) -> None:
+        await self.call("PutRule", who, Name=name, **(params or {"EventPattern": json.dumps(pattern)}))
+        named = [{"Id": f"t{number}", **target} for number, target in enumerate(targets)]
+        assert (await self.call("PutTargets", who, Rule=name, Targets=named))["FailedEntries"] == []
+
+    async def queue(self, name: str) -> dict[str, Any]:
+        await self.journal.offer(put_queue(Queue(name=name, store=name)))
+        return {"Arn": ARNS.arn("sqs", name)}
+
+    async def task_target(self) -> dict[str, Any]:
+        await self.call("ecs:CreateCluster", clusterName="default")
+        await self.world.define()
+        return {"Arn": ARNS.cluster("default"), "EcsParameters": {"TaskDefinitionArn": ARNS.definition("f")}}
+
+    async def messages(self, queue: str) -> list[Message]:
+        found = (await self.journal.scan(*prefix_range(f"sqs/envelope/{queue}/".encode()))).items
+        order = sorted((at.create, Envelope.unpack(at.value or b"").position, key) for key, at in found)
+        bodies = [await self.journal.get(body_key(queue, key.decode().split("/")[-1])) for *_, key in order]
+        return [Message.unpack(at.value) for at in bodies if at and at.value]
+
+    async def numbers(self, queue: str) -> list[Any]:
+        return [json.loads(message.body)["detail"]["n"] for message in await self.messages(queue)]
+
+    async def runs(self) -> list[Any]:
+        return [at.record for at in (await self.api.live.latest()).queue("default").values()]
+
+    async def deliveries(self, prefix: bytes = OUTBOX) -> list[Delivery]:
+        found = await self.journal.scan(*prefix_range(prefix))
+        return [Delivery.unpack(at.value or b"") for _, at in found.items]
+
+    async def events(self, after: int = 0) -> list[Any]:
+        end, found = await self.journal.revision(), []
+        async with read_after(self.journal, after, ARNS) as reading:
+            while reading.revision < end:
+                found += [event for _, events in await reading.step() for event in events]
+        return found
+
+
+@asynccontextmanager
+async def site(path: Path) -> AsyncIterator[Site]:
+    async with world(path) as inner, share(inner.journal) as feed, trio.open_nursery() as nursery:
+        made = Site(inner, LiveState(inner.journal, feed))
+        made.start = nursery.start_soon
+        made.start(made.api.live.run)
+        yield made
+        nursery.cancel_scope.cancel()
