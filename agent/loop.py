@@ -41,6 +41,7 @@ from agent.decide.reconcile import (
     reconcile,
 )
 from agent.decide.resolvers import Resolvers
+from agent.decide.traffic import Traffic
 from agent.folder import AgentFolder, FolderError
 from agent.given import Giver
 from agent.machine import MACHINE_RETRY_S, Machine
@@ -51,7 +52,15 @@ from agent.succession import take_in
 from cluster import keys, offers
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind
-from cluster.records import Alive, ContainerInstance, Task, TaskDefinition, TaskStatus
+from cluster.records import (
+    Alive,
+    ContainerInstance,
+    DesiredStatus,
+    SeenTargets,
+    Task,
+    TaskDefinition,
+    TaskStatus,
+)
 from cluster.state import At
 from journal.client import Journal, OfferRejected, SnapshotPage, at_least
 from journal.client.reach import delayed
@@ -114,6 +123,7 @@ class Agent:
         self._log = log
         self._keep_stopped_s = keep_stopped_s
         # What is known.
+        self.traffic = Traffic()
         self._desired: dict[str, At[Task]] | None = None
         self._unreadable: set[str] = set()
         self._definitions: dict[str, TaskDefinition | None] = {}
@@ -178,7 +188,7 @@ class Agent:
     async def _follow(self) -> None:
         """Tail everything of this instance. Raises ``StaleState`` or ``TakenOver``."""
         own = (keys.instance(self.cluster, self.instance), keys.alive(self.cluster, self.instance))
-        tasks = (keys.tasks_of(self.cluster, self.instance), keys.statuses_of(self.cluster, self.instance))
+        tasks = [of(self.cluster, self.instance) for of in (keys.tasks_of, keys.statuses_of, keys.targets_on)]
         items: list[tuple[bytes, bytes | None, Revision]] = []
         try:
             async with self._journal.tail(None, tasks, keys=own, snapshot=True) as tail:
@@ -226,6 +236,7 @@ class Agent:
             )
         self._desired, self._unreadable = {}, set()
         self._reported = {}
+        self.traffic.clear()
         self._settled.clear()
         self._hear(items, revision)
         self._log.info("journal.heard", revision=revision, tasks=len(self._desired))
@@ -243,6 +254,9 @@ class Agent:
                 self._hear_task(parsed.task, value, modified)
             elif parsed.kind is Kind.STATUS:
                 self._hear_status(parsed.task, value, modified)
+            elif parsed.kind is Kind.SEEN_TARGETS:
+                hold = self._decode(SeenTargets, value, f"hold on task {parsed.task}") if value else None
+                self.traffic.hear_hold(parsed.task, parsed.name, hold)
             else:
                 self._hear_instance(parsed.kind, value, modified)
         self._revision = max(self._revision, revision)
@@ -267,6 +281,7 @@ class Agent:
         if known is not None and known.revision > revision:
             return  # our own report was answered before the tail brought its predecessor
         record = self._decode(TaskStatus, value, f"status of task {task}") if value is not None else None
+        self.traffic.hear_status(task, record)
         if record is None:
             self._reported.pop(task, None)
         else:
@@ -322,7 +337,8 @@ class Agent:
         cpu, memory = self.presence.room
         busy = busy_ports(waiting_ports(pending, self.machine.containers))
         return View(
-            room=Room(cpu, memory, busy),
+            room=Room(cpu, memory, busy, self.traffic.held_ports()),
+            draining=self.traffic.draining(self._is_to_stop, trio.current_time()),
             desired=self._desired,
             unreadable=frozenset(self._unreadable),
             definitions=self._definitions,
@@ -338,6 +354,10 @@ class Agent:
             wall=self._wall(),
             keep_stopped_s=self._keep_stopped_s,
         )
+
+    def _is_to_stop(self, task: str) -> bool:
+        at = (self._desired or {}).get(task)
+        return self._deregistered or (at is not None and at.record.desired_status is DesiredStatus.STOPPED)
 
     def _perform(self, action: Action) -> bool:
         """Do it, or begin to. True: something is known now that was not before, so decide again."""
@@ -357,7 +377,9 @@ class Agent:
                 case Start(local, container, attempt):
                     given = self._given.get(local.id, NOTHING_GIVEN)
                     self.machine.start(
-                        replace(self.resolvers.given_to(local), given=given), container, attempt
+                        replace(self.resolvers.given_to(local), given=given, reserved=self.traffic.ports),
+                        container,
+                        attempt,
                     )
                 case Report(task):
                     self._under_way("report", task, lambda: self._report(action))
@@ -422,6 +444,7 @@ class Agent:
 
     async def _report(self, action: Report) -> None:
         before = action.before
+        self.traffic.publish(action.task, action.status)
         offer = offers.report(
             self.cluster,
             self.instance,

@@ -300,6 +300,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         if isinstance(runtime, DockerRuntime):
             runtime.is_over = partial(_is_over, agent)
         if network is not None:
+            network.reserved = agent.traffic.addresses
             stack.push_async_callback(leave_network, agent, log)
         log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
         nursery = await stack.enter_async_context(trio.open_nursery())

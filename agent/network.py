@@ -14,7 +14,7 @@ import random
 import socket
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -75,6 +75,8 @@ class TaskNetwork:
         """``last``: after which number of an address the next is looked for."""
         self.told: Mapping[str, str] = {}
         """What the environment of containers in it has besides."""
+        self.reserved: Callable[[], frozenset[str]] = frozenset
+        """Returns the addresses to which a balancer may still send."""
         self._network = network
         self._log = log
         self._last = last
@@ -146,7 +148,7 @@ class TaskNetwork:
         note = folder / NOTE
         known = address_of(folder)
         number = number_of(self._network, known.private_ipv4_address if known else "")
-        picked = pick(self._network, found, task, number, self._last)
+        picked = pick(self._network, found, task, number, self._last, self.reserved())
         if picked is None:
             raise OSError(errno.EADDRNOTAVAIL, f"no address of {self._network.subnet} is free")
         if picked != number:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import random
 import socket
+from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -14,6 +15,9 @@ from cluster.records import Protocol
 PICK_TRIES = 20
 EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 EPHEMERAL_DEFAULT = 32_768, 60_999
+
+_picked: deque[int] = deque(maxlen=512)
+"""The latest ports that were given away: their tasks may not have bound them yet."""
 
 
 def busy_ports(ports: Iterable[Port]) -> frozenset[Port]:
@@ -36,12 +40,13 @@ def is_free(port: Port) -> bool:
 
 def pick_port(protocol: Protocol, taken: Iterable[int] = ()) -> int:
     """Return a port that nobody holds at present, other than ``taken``. Raises ``OSError``."""
-    avoided = set(taken)
+    avoided = {*taken, *_picked}
     for _ in range(PICK_TRIES):
         with _socket(socket.AF_INET, protocol) as probe:
             probe.bind(("0.0.0.0", 0))
             number = int(probe.getsockname()[1])
         if number not in avoided and is_free((protocol, number)):
+            _picked.append(number)
             return number
     raise OSError(errno.EADDRINUSE, f"no free {protocol} port was found in {PICK_TRIES} tries")
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from api import ec2, ecs, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
+from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.calls import Api, Service
 from api.routes import Route
 
 SERVICES: tuple[Service[Any], ...] = (
     ec2.SERVICE,
     ecs.SERVICE,
+    elbv2.SERVICE,
     events.SERVICE,
     logs.SERVICE,
     scheduler.SERVICE,

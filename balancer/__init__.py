@@ -3,12 +3,15 @@
 It learns by tailing what should be, and offers what it sees of the targets. It keeps nothing: when it is
 killed HAProxy goes on with what it has, and the next balancer on the folder takes it over.
 
-=============  ==============================================================================================
-``wanted``     from the cluster's state: listeners, rules, and the groups of targets behind them. PURE
-``config``     HAProxy's configuration of that. PURE
-``slots``      which target is in which of the places that the configuration has for them. PURE
-``seen``       how targets are, from what HAProxy says. PURE
-``haproxy``    the program: started, reloaded without losing a connection, and told by its sockets
-``loop``       follows the state, and makes what HAProxy does what is wanted
-=============  ==============================================================================================
+================  ===========================================================================================
+``wanted``        from the cluster's state: listeners, rules, and the groups of targets behind them. PURE
+``holds``         what the journal must say before a target gets requests, and until it has drained. PURE
+``config``        HAProxy's configuration; ``routing`` has the listeners' rules. PURE
+``slots``         which target is in which of the places that the configuration has for them. PURE
+``seen``          the health of targets, from what HAProxy and the probes say. PURE
+``probes``        checks targets that get no requests, so that they get some as soon as they can
+``certificates``  from the secrets' store to HAProxy
+``haproxy``       the program: started, reloaded without losing a connection, and told by its sockets
+``loop``          follows the state, and makes what HAProxy does what is wanted
+================  ===========================================================================================
 """

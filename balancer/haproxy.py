@@ -3,23 +3,32 @@
 from __future__ import annotations
 
 import csv
+import fcntl
 import os
+import re
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
-from structlog.typing import FilteringBoundLogger
 
-from balancer.config import backend_of
-from balancer.slots import Address, Change, Slot
+from balancer.config import FRONTEND, Config
+from balancer.routing import BACKEND
+from balancer.slots import Address, Slot
 
+COMMANDS_MAX = 40
+"""In one line, which has to fit HAProxy's buffer."""
 START_S = 10.0
 ASK_S = 5.0
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
+_NO_SERVERS = "1\n"
+"""A state file with nothing but its version."""
 _BINARIES = ("/usr/sbin/haproxy", "/usr/local/sbin/haproxy")
 
 
@@ -35,174 +44,201 @@ def find_haproxy() -> str:
     return found
 
 
+@dataclass(slots=True)
+class Running:
+    """What HAProxy says of itself. All is empty where none runs."""
+
+    structure: str = ""
+    ports: set[int] = field(default_factory=set)
+    slots: dict[str, list[Slot]] = field(default_factory=dict)
+    """By group, as what follows."""
+    requests: dict[str, int] = field(default_factory=dict)
+    errors: dict[str, int] = field(default_factory=dict)
+
+
+class Lingering(NamedTuple):
+    """A request or connection that a worker from before a reload is still serving."""
+
+    worker: str
+    session: str
+    group: str
+    slot: str
+
+
 class Haproxy:
-    """The HAProxy of one folder, whoever started it. It outlives this program."""
+    """The HAProxy of one folder, whoever started it. It outlives this program. Raises ``HaproxyError``."""
 
-    def __init__(self, folder: Path, log: FilteringBoundLogger) -> None:
+    def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._log = log
-        self._config = folder / "haproxy.cfg"
-        self._master = folder / "master.sock"
-        self._admin = folder / "admin.sock"
-        self._pid = folder / "haproxy.pid"
+        self._written = ""
 
-    async def runs(self) -> bool:
-        return bool(await self._worker())
-
-    def config(self) -> str:
-        """Return the configuration on the disk, which is the running one's but for what slots hold."""
+    def runs(self) -> bool:
+        """Say whether any of its processes is left: they inherit a lock. A silent one may still serve."""
         try:
-            return self._config.read_text("utf-8")
-        except OSError:
-            return ""
-
-    async def write(self, text: str) -> None:
-        """Keep a configuration for the next start."""
-        fresh = self._config.with_suffix(".new")
-        await trio.Path(fresh).write_text(text, "utf-8")
-        await trio.Path(fresh).replace(self._config)
-
-    async def serve(self, text: str) -> None:
-        """Have it serve this configuration: started, or reloaded while old connections go on.
-
-        Raises ``HaproxyError`` where it does not take it; then it goes on as it was.
-        """
-        fresh = self._config.with_suffix(".check")
-        await trio.Path(fresh).write_text(text, "utf-8")
-        checked = await trio.run_process(
-            [find_haproxy(), "-c", "-q", "-f", str(fresh)],
-            capture_stdout=True,
-            capture_stderr=True,
-            check=False,
-        )
-        if checked.returncode:
-            said = (checked.stderr or checked.stdout).decode("utf-8", "replace").splitlines()
-            raise HaproxyError(next((line.strip() for line in said if "ALERT" in line), "it is not valid"))
-        if not await self.runs():
-            await self.write(text)
-            await self._start()
-            return
-        servers = await self.ask("show servers state")
-        await trio.Path(self._folder / "servers").write_text(servers)
-        await self.write(text)
-        before = await self._worker()
-        await self._tell_master("reload")
-        with trio.move_on_after(START_S) as scope:
-            while await self._worker() in ("", before):  # noqa: ASYNC110  # another program's state
-                await trio.sleep(0.05)
-        if scope.cancelled_caught:
-            raise HaproxyError(f"it did not take its new configuration within {START_S:g} s")
-        self._log.info("haproxy.reloaded")
-
-    async def _start(self) -> None:
-        words = [find_haproxy(), "-W", "-S", f"{self._master},mode,600", "-f", str(self._config)]
-        log = (self._folder / "haproxy.log").open("ab")  # once
-        with log:
-            start = partial(
-                subprocess.Popen,
-                [*words, "-p", str(self._pid)],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-            process = await trio.to_thread.run_sync(start)
-        with trio.move_on_after(START_S):
-            while not await self._worker():
-                if process.poll() is not None:
-                    break
-                await trio.sleep(0.05)
-            else:
-                self._log.info("haproxy.started", pid=process.pid)
-                return
-        last = (self._folder / "haproxy.log").read_text("utf-8", "replace").splitlines()[-1:]
-        raise HaproxyError(f"it did not start: {' '.join(last) or 'it says nothing'}")
-
-    async def _worker(self) -> str:
-        """Return the pid of who serves now, as text; empty where nobody does."""
-        try:
-            told = await self.ask("show info")
-        except HaproxyError:
-            return ""
-        return next((line.partition(": ")[2] for line in told.splitlines() if line.startswith("Pid:")), "")
-
-    async def stop(self) -> None:
-        """End it, at once."""
-        try:
-            os.kill(int(await trio.Path(self._pid).read_text()), signal.SIGTERM)
-        except (OSError, ValueError):
-            return
-        with trio.move_on_after(START_S):
-            while await self.runs():  # noqa: ASYNC110
-                await trio.sleep(0.05)
-
-    # -- slots ------------------------------------------------------------------------------------
-
-    async def slots(self, groups: Iterable[str]) -> Mapping[str, Sequence[Slot]]:
-        """Return the slots of each group, in order."""
-        told = await self.ask("show stat -1 4 -1")
-        rows = csv.DictReader(told.removeprefix("# ").splitlines())
-        found: dict[str, list[Slot]] = {backend_of(group): [] for group in groups}
-        for row in rows:
-            if row["pxname"] in found:
-                found[row["pxname"]].append(_slot(row))
-        return {group: found[backend_of(group)] for group in groups}
-
-    async def change(self, group: str, changes: Sequence[Change]) -> None:
-        """Fill, open and close slots, at once."""
-        commands: list[str] = []
-        for change in changes:
-            server = f"set server {backend_of(group)}/{change.name}"
-            if change.address is not None:
-                # Not before its first checks have passed does it get requests.
-                commands.append(f"{server} addr {change.address[0]} port {change.address[1]}")
-                commands += [f"{server} state drain", f"{server} health down"]
-            commands.append(f"{server} state {'ready' if change.is_open else 'maint'}")
-        if commands:
-            await self.ask("; ".join(commands))
-
-    async def close(self, group: str, slots: Sequence[Slot]) -> None:
-        """End what is still under way to slots."""
-        if slots:
-            await self.ask("; ".join(f"shutdown sessions server {backend_of(group)}/{s.name}" for s in slots))
-
-    async def _tell_master(self, command: str) -> None:
-        """Tell the process that keeps the others. It begins anew with that, and answers or not."""
-        try:
-            with trio.move_on_after(ASK_S):
-                async with await trio.open_unix_socket(str(self._master)) as stream:
-                    await stream.send_all(command.encode() + b"\n")
-                    await stream.send_eof()
-                    async for _answer in stream:
-                        pass
-        except trio.BrokenResourceError:
+            with (self._folder / "haproxy.lock").open() as lock:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        except FileNotFoundError:
             pass
-        except OSError as error:
-            raise HaproxyError(f"it does not answer at {self._master}: {error}") from None
+        return False
 
-    async def ask(self, command: str) -> str:
-        """Return what it answers. Raises ``HaproxyError``."""
+    async def look(self) -> Running:
+        if not self.runs():
+            return Running()
+        info, _, stats = (await self._ask("show info; show stat")).partition("\n# ")
+        structure = re.search(r"(?mi)^description: (\w+)", info)
+        if structure is None or not stats.endswith("\n\n"):
+            raise HaproxyError("HAProxy's answer was cut off")
+        found = Running(structure[1])
+        for row in csv.DictReader(stats.splitlines()):
+            proxy = row["pxname"]
+            group = proxy.removeprefix(BACKEND)
+            if proxy.startswith(FRONTEND):
+                found.ports.add(int(proxy.removeprefix(FRONTEND)))
+            elif proxy.startswith(BACKEND) and row["svname"] == "BACKEND":
+                found.requests[group], found.errors[group] = int(row["stot"]), int(row["hrsp_5xx"] or 0)
+            elif proxy.startswith(BACKEND):
+                found.slots.setdefault(group, []).append(_slot(row))
+        return found
+
+    async def lingering(self) -> list[Lingering]:
+        if not self.runs():
+            return []
+        processes = await self._ask("show proc", "master.sock")
+        if "# workers" not in processes:
+            raise HaproxyError("HAProxy's master does not list its workers")
+        found = []
+        for worker in re.findall(r"(?m)^(\d+) +worker", processes.partition("# old workers")[2]):
+            told = await self._ask(f"@!{worker} show sess", "master.sock")
+            sessions = re.findall(rf"(?m)^(0x\w+): .*? be={BACKEND}(\S+) srv=(\S+)", told)
+            found += [Lingering(worker, *session) for session in sessions]
+        return found
+
+    # -- the configuration --------------------------------------------------------------------------
+
+    def write(self, config: Config) -> None:
+        """Keep the file up to date, for whoever reloads HAProxy by hand."""
+        if config.text != self._written:
+            fresh = self._folder / "haproxy.new"
+            fresh.write_text(config.text, "utf-8")
+            fresh.replace(self._folder / "haproxy.cfg")
+            self._written = config.text
+
+    async def serve(self, config: Config) -> None:
+        """Start it, or reload it while old connections go on. Where it refuses, it goes on as it was."""
+        servers = self._folder / "servers"
+        servers.write_text(_NO_SERVERS)
+        (self._folder / "haproxy.check").write_text(config.text, "utf-8")
+        await self._run("-c", "-f", "haproxy.check")
+        self.write(config)
+        if self.runs():
+            servers.write_text(await self._ask("show servers state"))
+            with suppress(HaproxyError):  # the master begins anew, and answers or not
+                await self._ask("reload", "master.sock")
+        else:
+            with (self._folder / "haproxy.lock").open("w") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                master = ("-W", "-S", "unix@master.sock,mode,600")
+                await self._run(*master, "-D", "-f", "haproxy.cfg", "-p", "haproxy.pid", keep=[lock.fileno()])
+        with trio.move_on_after(START_S):
+            while not await self._has(config):
+                if not self.runs():
+                    raise HaproxyError("HAProxy has ended")
+                await trio.sleep(0.02)
+            servers.write_text(_NO_SERVERS)
+            return
+        raise HaproxyError(f"HAProxy did not take its new configuration within {START_S:g} s")
+
+    async def _has(self, config: Config) -> bool:
+        """Say whether the new worker serves, and the master is back, having told the old one to stop."""
+        try:
+            is_back = "# workers" in await self._ask("show proc", "master.sock")
+            return is_back and config.structure in await self._ask("show info")
+        except HaproxyError:
+            return False
+
+    async def _run(self, *words: str, keep: Sequence[int] = ()) -> None:
+        log = self._folder / "haproxy.log"
+        with log.open("wb") as output:
+            done = await trio.run_process(
+                [find_haproxy(), *words],
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                cwd=self._folder,
+                env={},
+                pass_fds=keep,
+                start_new_session=True,
+                check=False,
+            )
+        if done.returncode:
+            said = re.findall(r"\[ALERT\].*? : (.*)", log.read_text("utf-8", "replace"))
+            raise HaproxyError(f"HAProxy refuses: {said[0] if said else f'exit code {done.returncode}'}")
+
+    def stop(self) -> None:
+        """End it, at once."""
+        deadline = time.monotonic() + START_S
+        while self.runs():
+            if time.monotonic() > deadline:
+                raise HaproxyError(f"HAProxy did not end within {START_S:g} s")
+            with suppress(FileNotFoundError, ProcessLookupError, ValueError):
+                os.kill(int((self._folder / "haproxy.pid").read_text()), signal.SIGTERM)
+            time.sleep(0.05)
+
+    # -- while it runs ------------------------------------------------------------------------------
+
+    async def change(self, group: str, slots: Sequence[Slot]) -> None:
+        """Have these slots closed, or open and up at their addresses. None is closed before all are open."""
+        commands: list[str] = []
+        for slot in sorted(slots, key=lambda slot: not slot.is_open):
+            opening = (f"addr {slot.address[0]} port {slot.address[1]}", "state ready", "health up")
+            steps = opening if slot.is_open else ("state maint",)
+            commands += [f"set server {BACKEND}{group}/{slot.name} {step}" for step in steps]
+        for start in range(0, len(commands), COMMANDS_MAX):
+            await self._ask("; ".join(commands[start : start + COMMANDS_MAX]))
+
+    async def cut(self, group: str, slot: Slot | None, lingering: Sequence[Lingering]) -> None:
+        """End what is still under way to a target."""
+        if slot is not None:
+            await self._ask(f"shutdown sessions server {BACKEND}{group}/{slot.name}")
+        for each in lingering:
+            await self._ask(f"@!{each.worker} shutdown session {each.session}", "master.sock")
+
+    async def renew(self, file: str, pem: str) -> str:
+        """Exchange a certificate, if it is being served; return why that is refused, or ""."""
+        if not self.runs() or file not in (known := await self._ask("show ssl cert")):
+            return ""
+        for unfinished in re.findall(r"(?m)^\*(\S+)", known):
+            await self._ask(f"abort ssl cert {unfinished}")
+        said = await self._ask(f"set ssl cert {file} <<\n{pem}") + await self._ask(f"commit ssl cert {file}")
+        return "" if "Success!" in said else " ".join(said.split())
+
+    async def _ask(self, command: str, socket: str = "admin.sock") -> str:
+        folder = os.open(self._folder, os.O_PATH)  # its own path may be too long for a socket
         try:
             with trio.fail_after(ASK_S):
-                async with await trio.open_unix_socket(str(self._admin)) as stream:
-                    await stream.send_all(command.encode() + b"\n")  # it closes when it has answered
+                async with await trio.open_unix_socket(f"/proc/self/fd/{folder}/{socket}") as stream:
+                    await stream.send_all(command.encode() + b"\n")
+                    if socket == "master.sock":  # a worker closes by itself when it has answered
+                        await stream.send_eof()
                     answer = bytearray()
                     async for data in stream:
                         answer += data
                         if len(answer) > ANSWER_BYTES_MAX:
-                            raise HaproxyError("its answer has no end")
+                            raise HaproxyError(f"HAProxy's answer is over {ANSWER_BYTES_MAX} bytes")
                     return answer.decode("utf-8", "replace")
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
-            raise HaproxyError(
-                f"it does not answer at {self._admin}: {error or type(error).__name__}"
-            ) from None
+            why = str(error) or "timed out"
+            raise HaproxyError(f"HAProxy does not answer at {self._folder / socket}: {why}") from None
+        finally:
+            os.close(folder)
 
 
 def _slot(row: Mapping[str, str]) -> Slot:
     host, _, port = row["addr"].rpartition(":")
     address: Address = (host.strip("[]"), int(port or 0))
     status = row["status"]
-    is_open = not status.startswith(("MAINT", "DRAIN"))
+    is_open = not status.startswith("MAINT")
     check = row["check_status"].removeprefix("* ")
     code = row.get("check_code") or ""
     return Slot(

@@ -1,39 +1,51 @@
-"""Follows the state, makes what HAProxy does what is wanted, and says how targets are.
+"""Follows the state, makes what HAProxy does what is wanted, and reports the health of targets.
 
-What it sees of a task is written down before HAProxy sends anything to it, and says ``unused`` only when
-nothing is under way any more. So an agent that waits for that word stops no task that is still talked to.
+Each round begins with what HAProxy and the journal say, so a kill at any point leaves nothing that the next
+balancer does not see. HAProxy is served first and the journal last: it may be away.
 """
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Mapping, Sequence
+import os
+import socket
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from balancer.config import config_of, free_slots, structure_of
-from balancer.haproxy import Haproxy, HaproxyError
-from balancer.seen import overdue, see
-from balancer.slots import Address, Plan, Slot, arrange, room_for
-from balancer.wanted import Wanted, wanted_of
+from balancer.certificates import Certificates
+from balancer.config import config_of
+from balancer.haproxy import Haproxy, HaproxyError, Running
+from balancer.holds import Holds, place_of
+from balancer.probes import Probes
+from balancer.seen import see
+from balancer.slots import Address, Place, Slot, arrange, grown
+from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
-from cluster.feed import ClusterFeed
-from cluster.records import BalancerProcess, SeenTarget, SeenTargets
-from journal.client import Journal, OfferRejected
+from cluster.feed import SharedFeed
+from cluster.records import BalancerProcess, SeenTarget
+from cluster.records.balancing import TLS_PROTOCOLS
+from cluster.targets import Target
+from journal.client import Journal, LeaseLost, OfferRejected
 from journal.client.reach import delayed
-from journal.errors import JournalError
-from journal.offers import Delete, Mutation, Offer, Put
+from journal.errors import JournalError, PermissionDenied
+from journal.offers import Offer, Put
 
-LOOK_S = 0.25
-"""HAProxy says nothing by itself: it is asked so often how its targets are."""
-RETRY_S = 1.0
-OFFER_TASKS_MAX = 200
-
-TaskKey = tuple[str, str, str]
-"""Cluster, instance, task."""
+LOOK_S = 1.0
+"""HAProxy says nothing by itself: it is asked so often how its targets are..."""
+DRAINING_LOOK_S = 0.1
+"""...and so often while one drains."""
+RETRY_S = 2.0
+JOURNAL_S = 5.0
+"""How long a round waits for the journal."""
+FIRST_CHECKS_S = 3.0
+"""How long a reload waits at most for the first checks of a new group's targets."""
+TTL_S = 10.0
+TROUBLES_MAX = 20
 
 
 class Balancing:
@@ -42,136 +54,278 @@ class Balancing:
     def __init__(
         self,
         journal: Journal,
-        feed: ClusterFeed,
-        haproxy: Haproxy,
+        feed: SharedFeed,
         folder: Path,
         *,
         name: str,
-        about: BalancerProcess,
-        lease: int,
-        certificates: Callable[[Sequence[str]], Mapping[str, str]],
-        wall: Callable[[], float],
-        rng: random.Random,
+        bind: str,
         log: FilteringBoundLogger,
-        came_round: Callable[[], None] = lambda: None,
     ) -> None:
-        """``certificates``: returns the files of the certificates of these names that there are."""
+        self.running = Running()
+        self.troubles: tuple[str, ...] = ()
+        self.reloads = 0
         self._journal = journal
         self._feed = feed
-        self._haproxy = haproxy
-        self._folder = folder
         self._name = name
-        self._about = about
-        self._lease = lease
-        self._certificates = certificates
-        self._wall = wall
-        self._rng = rng
+        self._bind = bind
         self._log = log
-        self._came_round = came_round
-        self._told: dict[TaskKey, SeenTargets] = {}
-        self._room: dict[str, int] = {}
-        self._trouble = ""
+        self._haproxy = Haproxy(folder)
+        self._certificates = Certificates(journal, self._haproxy, folder)
+        self._changed = trio.Event()
+        self._lease = 0
+        self._told: tuple[int, BalancerProcess] | None = None
+        self._leaving_since: dict[Place, float] = {}
+        self._refused = ("", 0.0)
+        """Why HAProxy did not take the last configuration, and when to try again."""
+        self._checked_by: float | None = None
+        self._is_warm = False
+        """Whether every target was tried since HAProxy started."""
+        self._learn()
 
-    async def run(self) -> None:
-        key = keys.balancer_process(self._name)
-        await self._journal.offer(
-            Offer((Put(key, self._about.pack(), self._lease),), label="balancer starts")
-        )
+    def not_ready(self) -> str:
+        """Return why no traffic should be sent here; "" where it may."""
+        if not self.running.structure:
+            return self.troubles[0] if self.troubles else "HAProxy does not run yet"
+        return "" if self._is_warm else "its targets are being checked"
+
+    async def run(self, came_round: Callable[[], None]) -> None:
+        async with trio.open_nursery() as nursery:
+            self._probes = Probes(nursery, self._wake)
+            nursery.start_soon(self._certificates.follow, self._wake)
+            nursery.start_soon(self._follow)
+            nursery.start_soon(self._stay_alive)
+            while True:
+                self._changed, began = trio.Event(), time.process_time()
+                if await self._round():
+                    came_round()
+                await trio.sleep(time.process_time() - began)  # however busy the cluster: half a core at most
+                with trio.move_on_after(DRAINING_LOOK_S if self._holds.leaving else LOOK_S):
+                    await self._changed.wait()
+
+    def _wake(self) -> None:
+        self._changed.set()
+
+    def _learn(self) -> None:
+        self._wanted = reachable(wanted_of(self._feed.state))
+        self._holds = Holds(self._feed.state, self._wanted, self._name)
+
+    async def _follow(self) -> None:
         while True:
-            wanted = wanted_of(self._feed.state)
+            await self._feed.reached(self._feed.revision + 1)
+            self._wake()
+
+    async def _stay_alive(self) -> None:
+        while True:
             try:
-                await self._serve(wanted)
-            except HaproxyError as error:
-                await self._say_trouble((*wanted.troubles, str(error)))
+                # Not revoked at the end: deployments wait for a balancer that is only being restarted.
+                async with self._journal.lease(TTL_S, revoke=False) as lease:
+                    self._lease = lease.id
+                    self._wake()
+                    await trio.sleep_forever()
+            except PermissionDenied:
+                raise
+            except (LeaseLost, JournalError) as error:
+                self._lease = 0
+                self._log.warning("balancer.lease_lost", reason=str(error))
                 await trio.sleep(RETRY_S)
-            except (JournalError, OfferRejected) as error:
-                if isinstance(error, JournalError):
-                    delayed(self._log, self._journal, "targets.delayed", error)
-                await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))
-            else:
-                await self._say_trouble(wanted.troubles)
-                self._came_round()
-            revision, deadline = self._feed.state.revision, trio.current_time() + LOOK_S
-            with trio.move_on_at(deadline):
-                while self._feed.state.revision == revision:
-                    await self._feed.step()
 
-    async def _serve(self, wanted: Wanted) -> None:
-        """Bring HAProxy one step nearer to what is wanted; once nothing changes, nothing is done."""
-        runs = await self._haproxy.runs()
-        slots = await self._haproxy.slots(wanted.groups) if runs else dict.fromkeys(wanted.groups, ())
-        plans = {name: arrange(slots[name], wanted.targets[name]) for name in wanted.groups}
-        await self._tell(wanted, slots, plans)
-        after: dict[str, Sequence[Slot]] = {}
-        for name, plan in plans.items():
-            after[name] = _changed(slots[name], plan)
-            count = len(wanted.targets[name])
-            if plan.missing or not slots[name]:
-                room = room_for(max(count, len(slots[name]) // 2 + plan.missing))
-                after[name] = [*after[name], *free_slots(len(slots[name]) + 1, room - len(slots[name]))]
-        text = config_of(wanted, after, str(self._folder), self._certificates(_names(wanted)))
-        before = self._haproxy.config()
-        if not runs or structure_of(text) != structure_of(before):
-            await self._haproxy.serve(text)
-            return  # the slots that there are now are filled in the next round, which comes at once
-        for name, plan in plans.items():
-            await self._haproxy.change(name, plan.changes)
-            late = overdue(wanted.groups[name], wanted.targets[name], self._wall())
-            await self._haproxy.close(
-                name, [slot for slot in slots[name] if slot.address in late and slot.sessions]
-            )
-        if text != before:
-            await self._haproxy.write(text)
-
-    async def _tell(
-        self, wanted: Wanted, slots: Mapping[str, Sequence[Slot]], plans: Mapping[str, Plan]
-    ) -> None:
-        """Write down how the targets are that are tasks, where that is news."""
-        now = self._wall()
-        seen: dict[TaskKey, list[SeenTarget]] = {}
-        for name, targets in wanted.targets.items():
-            by_address: dict[Address, Slot] = {slot.address: slot for slot in slots[name]}
-            for target in targets:
-                if target.task:
-                    key = (target.cluster, target.instance, target.task)
-                    seen.setdefault(key, []).append(see(wanted.groups[name], target, by_address, now))
-        mutations: list[Mutation] = []
-        told = {key: SeenTargets(targets=tuple(of_task)) for key, of_task in seen.items()}
-        for key, record in told.items():
-            if self._told.get(key) != record:
-                mutations.append(Put(keys.seen_targets(*key, self._name), record.pack(), self._lease))
-        mutations += [Delete(keys.seen_targets(*key, self._name)) for key in self._told.keys() - told.keys()]
-        for start in range(0, len(mutations), OFFER_TASKS_MAX):
-            part = tuple(mutations[start : start + OFFER_TASKS_MAX])
-            await self._journal.offer(Offer(part, label=f"balancer: {len(part)} targets"))
-        self._told = told
-
-    async def _say_trouble(self, troubles: Sequence[str]) -> None:
-        """Say once what is not served, in the log and in the record of this process."""
-        text = "; ".join(troubles)
-        if text == self._trouble:
-            return
-        if text:
-            self._log.error("balancer.troubled", reason=text)
-        about = replace(self._about, troubles=tuple(trouble[:500] for trouble in troubles[:20]))
+    async def _round(self) -> bool:
+        """Come one step nearer to what is wanted; return whether that went without a fault."""
+        if self._holds.revision != self._feed.revision:
+            self._learn()
+        troubles = list(self._wanted.troubles)
+        offers: list[Offer] | None = None
         try:
-            put = Put(keys.balancer_process(self._name), about.pack(), self._lease)
-            await self._journal.offer(Offer((put,), label="balancer: troubles"))
-        except (JournalError, OfferRejected):
+            self.running = await self._haproxy.look()
+            await self._arrange()
+            await self._configure(troubles)
+            offers = self._news(await self._drain())
+        except (HaproxyError, OSError) as error:
+            self.running = Running()
+            troubles.insert(0, str(error))
+        said = tuple(trouble[:500] for trouble in troubles[:TROUBLES_MAX])
+        for trouble in sorted(set(said) - set(self.troubles)):
+            self._log.error("balancer.troubled", reason=trouble)
+        self.troubles = said
+        return await self._tell(offers or []) and offers is not None
+
+    # -- towards HAProxy ----------------------------------------------------------------------------
+
+    def _open(self) -> dict[Place, Slot]:
+        slots = self.running.slots
+        return {(group, slot.address): slot for group in slots for slot in slots[group] if slot.is_open}
+
+    async def _arrange(self) -> None:
+        """Open the slots of targets that have passed their checks, and close those of targets that leave."""
+        holds, groups, opened = self._holds, self._wanted.groups, self._open()
+        ready = _by_group(
+            place
+            for place, probed in self._probes.found.items()
+            if place in holds.admitted
+            and probed.passes >= (groups[place[0]].healthy_threshold_count if place in opened else 1)
+        )
+        wanted, held = _by_group(holds.wanted), _by_group(holds.held)
+        is_changed = False
+        for group, slots in self.running.slots.items():
+            if group not in groups and not self._refused[0]:
+                continue  # listeners send to it until the reload that takes it away
+            after = arrange(slots, wanted[group], ready[group], held[group])
+            changes = [
+                new
+                for old, new in zip(slots, after, strict=True)
+                if new != old or (new.is_open and not new.is_up and new.address in ready[group])
+            ]
+            await self._haproxy.change(group, changes)
+            is_changed |= bool(changes)
+        if is_changed:
+            self.running = await self._haproxy.look()
+        up = {place for place, slot in self._open().items() if slot.is_up}
+        self._probes.watch({place: groups[place[0]] for place in holds.admitted - up})
+        failing = {place for place, probed in self._probes.found.items() if not probed.passes}
+        self._is_warm = bool(self.running.structure) and (self._is_warm or holds.wanted <= up | failing)
+
+    async def _configure(self, troubles: list[str]) -> None:
+        """Start or reload HAProxy where listeners, groups or the number of slots have changed."""
+        try:
+            with trio.move_on_after(JOURNAL_S):
+                await self._certificates.refresh(self._wanted.listeners)
+        except JournalError as error:
+            delayed(self._log, self._journal, "certificates.delayed", error)
+        troubles += self._certificates.troubles.values()
+        wanted = self._servable(troubles)
+        slots = self._slots()
+        if slots is None:
             return
-        self._trouble = text
+        config = config_of(wanted, slots, self._bind)
+        if config.structure == self.running.structure:
+            self._haproxy.write(config)
+            self._refused = ("", 0.0)
+        elif trio.current_time() >= self._refused[1]:
+            try:
+                await self._haproxy.serve(config)
+            except HaproxyError as error:
+                self._refused = (str(error), trio.current_time() + RETRY_S)
+            else:
+                self._log.info("haproxy.reloaded" if self.running.structure else "haproxy.started")
+                self._refused = ("", 0.0)
+                self.reloads += 1
+                self._wake()
+            self.running = await self._haproxy.look()
+        if self._refused[0]:
+            troubles.insert(0, self._refused[0])
+
+    def _slots(self) -> dict[str, list[Slot]] | None:
+        """Return the slots for the configuration; None while the targets of a new group are first checked.
+
+        A new group begins with those that passed, so a listener that is switched over to it loses nothing.
+        """
+        holds, found, now = self._holds, self._probes.found, trio.current_time()
+        new = self._wanted.groups.keys() - self.running.slots.keys()
+        if not any(place[0] in new and place not in found for place in holds.wanted):
+            self._checked_by = None
+        elif self._checked_by is None or now < self._checked_by:
+            self._checked_by = self._checked_by or now + FIRST_CHECKS_S
+            return None
+        needed = _by_group(holds.wanted | holds.held)
+        ready = _by_group(place for place in holds.admitted if place in found and found[place].passes)
+        slots = {
+            name: grown(self.running.slots.get(name, ()), len(needed[name])) for name in self._wanted.groups
+        }
+        return slots | {name: arrange(slots[name], ready[name], ready[name], set()) for name in new}
+
+    def _servable(self, troubles: list[str]) -> Wanted:
+        """Leave out the listeners that cannot be served here: HAProxy would refuse all for one of them."""
+        listeners = []
+        for listener in self._wanted.listeners:
+            certificates = tuple(filter(self._certificates.has, listener.certificates))
+            why = "" if listener.port in self.running.ports else why_not_free(self._bind, listener.port)
+            if listener.protocol in TLS_PROTOCOLS and not certificates:
+                why = "it has no certificate"
+            if why:
+                troubles.append(f"port {listener.port} is not served: {why}")
+            else:
+                listeners.append(replace(listener, certificates=certificates))
+        return self._wanted._replace(listeners=tuple(listeners))
+
+    async def _drain(self) -> set[Place]:
+        """Return the leaving targets that are still talked to, and cut off those whose delay is over."""
+        leaving, now = self._holds.leaving, trio.current_time()
+        self._leaving_since = {place: self._leaving_since.get(place, now) for place in leaving}
+        if not leaving:
+            return set()
+        slots = {(group, slot.address): slot for group, of in self.running.slots.items() for slot in of}
+        lingering = defaultdict(list)
+        for each in await self._haproxy.lingering():
+            # Of a group that is gone nobody knows any more which slot was whose.
+            lingering[each.group, each.slot if each.group in self.running.slots else ""].append(each)
+        busy = set()
+        for place, delay_s in leaving.items():
+            slot = slots.get(place)
+            old = lingering[place[0], slot.name if slot else ""]
+            if old or (slot is not None and (slot.is_open or slot.sessions)):
+                busy.add(place)
+                if now >= self._leaving_since[place] + delay_s:
+                    await self._haproxy.cut(place[0], slot, old)
+        return busy
+
+    # -- towards the journal ------------------------------------------------------------------------
+
+    def _news(self, busy: set[Place]) -> list[Offer]:
+        opened = self._open()
+
+        def health(target: Target) -> SeenTarget:
+            place = place_of(target)
+            return see(
+                self._wanted.groups[target.group], target, opened.get(place), self._probes.found.get(place)
+            )
+
+        return list(self._holds.offers(health, busy))
+
+    async def _tell(self, offers: list[Offer]) -> bool:
+        """Offer the news, and this process's own record; return whether the journal answered in time."""
+        about = BalancerProcess(
+            host=socket.gethostname(),
+            address="" if self._bind in ("::", "0.0.0.0") else self._bind,
+            serves=self._haproxy.runs(),
+            ports=tuple(sorted(self.running.ports)),
+            troubles=self.troubles,
+        )
+        try:
+            with trio.move_on_after(JOURNAL_S):
+                for offer in offers:
+                    await self._offer(offer)
+                if (lease := self._lease) and self._told != (lease, about):
+                    put = Put(keys.balancer_process(self._name), about.pack(), lease)
+                    await self._offer(Offer((put,), label=f"balancer {self._name}"))
+                    self._told = (lease, about)
+                return True
+        except PermissionDenied:
+            raise
+        except JournalError as error:
+            delayed(self._log, self._journal, "targets.delayed", error)
+        return False
+
+    async def _offer(self, offer: Offer) -> None:
+        try:
+            await self._feed.reached(await self._journal.offer(offer))
+        except OfferRejected as rejected:  # the tail brings what was newer, and with it the next round
+            self._log.debug("targets.rejected", reason=str(rejected))
 
 
-def _names(wanted: Wanted) -> list[str]:
-    return [name for listener in wanted.listeners for name in listener.certificates]
+def why_not_free(address: str, port: int) -> str:
+    """Return why this process could not listen there; "" where it could."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        with socket.socket(family) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind((address, port))
+    except OSError as error:
+        return os.strerror(error.errno or 0)
+    return ""
 
 
-def _changed(slots: Sequence[Slot], plan: Plan) -> Sequence[Slot]:
-    """Return the slots as they are when the changes are made: for the configuration on the disk."""
-    changes = {change.name: change for change in plan.changes}
-    return [
-        slot._replace(address=change.address or slot.address, is_open=change.is_open)
-        if (change := changes.get(slot.name))
-        else slot
-        for slot in slots
-    ]
+def _by_group(places: Iterable[Place]) -> defaultdict[str, set[Address]]:
+    found = defaultdict(set)
+    for group, address in places:
+        found[group].add(address)
+    return found

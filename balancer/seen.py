@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
-from balancer.slots import Address, Slot
+from balancer.slots import Slot
 from cluster.records import SeenTarget, TargetGroup, TargetState
 from cluster.targets import Target
 
@@ -16,41 +16,46 @@ _REASONS = {
 }
 _FAILED = ("Target.FailedHealthChecks", "Health checks failed")
 _INITIAL = ("Elb.InitialHealthChecking", "Initial health checks in progress")
-_REGISTERING = ("Elb.RegistrationInProgress", "Target registration is in progress")
-_DRAINING = ("Target.DeregistrationInProgress", "Target deregistration is in progress")
 
 
-def see(group: TargetGroup, target: Target, slots: Mapping[Address, Slot], now: float) -> SeenTarget:
-    """Return how a target is.
+class Probed(NamedTuple):
+    """What the balancer's own checks found of a target that gets no requests."""
 
-    One that leaves is ``unused`` when nothing is under way to it any more, or when it has had the time that
-    its group gives it: then its agent may stop it.
+    passes: int = 0
+    """In a row."""
+    failure: str = ""
+    """The latest, as HAProxy would name it."""
+    for_s: float = 0.0
+    """How long it has been checked."""
+
+
+def see(group: TargetGroup, target: Target, slot: Slot | None, probed: Probed | None) -> SeenTarget:
+    """Return the health of a target. ``slot``: the open one that it has.
+
+    A new one has as long to pass its first check as one that runs may fail before it is unhealthy.
     """
-    slot = slots.get((target.address, target.port))
-    if target.leaving_since is not None:
-        is_over = now >= target.leaving_since + group.deregistration_delay_s
-        if slot is None or is_over or not (slot.is_open or slot.sessions):
-            return SeenTarget(group=group.name, state=TargetState.UNUSED, reason="Target.NotInUse")
-        return _seen(group, TargetState.DRAINING, _DRAINING)
-    if slot is None or not slot.is_open:
-        return _seen(group, TargetState.INITIAL, _REGISTERING)
-    if slot.status.startswith("UP") or slot.status == "no check":
-        return SeenTarget(group=group.name, state=TargetState.HEALTHY)
-    kind, _, code = slot.check.partition("/")
-    if kind in ("", "INI", "L4OK", "L6OK", "L7OK"):
-        return _seen(group, TargetState.INITIAL, _INITIAL)
+    patience_s = group.health_check_interval_seconds * group.unhealthy_threshold_count
+    if slot is not None and slot.is_up:
+        state, why = TargetState.HEALTHY, ("", "")
+    elif slot is not None:
+        state, why = TargetState.UNHEALTHY, _why(slot.check)
+    elif probed is not None and not probed.passes and probed.for_s >= patience_s:
+        state, why = TargetState.UNHEALTHY, _why(probed.failure)
+    else:
+        state, why = TargetState.INITIAL, _INITIAL
+    return SeenTarget(
+        group=group.name,
+        id=target.id,
+        address=target.address,
+        port=target.port,
+        drain_s=group.deregistration_delay_s,
+        state=state,
+        reason=why[0],
+        description=why[1],
+    )
+
+
+def _why(check: str) -> tuple[str, str]:
+    kind, _, code = check.partition("/")
     reason, description = _REASONS.get(kind, _FAILED)
-    return _seen(group, TargetState.UNHEALTHY, (reason, description.format(code=code)))
-
-
-def overdue(group: TargetGroup, targets: Sequence[Target], now: float) -> set[Address]:
-    """Return the targets whose connections are to be closed: they had their time, and more a little."""
-    return {
-        (target.address, target.port)
-        for target in targets
-        if target.leaving_since is not None and now >= target.leaving_since + group.deregistration_delay_s
-    }
-
-
-def _seen(group: TargetGroup, state: TargetState, why: tuple[str, str]) -> SeenTarget:
-    return SeenTarget(group=group.name, state=state, reason=why[0], description=why[1])
+    return reason, description.format(code=code)

@@ -6,16 +6,16 @@ reload. Who reads HAProxy knows what is in each slot, so nothing of it is kept a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence, Set
 from typing import NamedTuple
 
-from cluster.targets import Target
-
-SLOTS_MIN = 16
+SLOTS_MIN = 32
 IDLE = ("127.0.0.1", 1)
 """The address of a slot that nobody has."""
 
 Address = tuple[str, int]
+Place = tuple[str, Address]
+"""A target group, and an address in it."""
 
 
 class Slot(NamedTuple):
@@ -29,54 +29,36 @@ class Slot(NamedTuple):
     status: str = ""
     check: str = ""
 
-
-class Change(NamedTuple):
-    """What is to become of a slot."""
-
-    name: str
-    address: Address | None = None
-    """To give it to; None: it stays as it is."""
-    is_open: bool = False
+    @property
+    def is_up(self) -> bool:
+        return self.status.startswith(("UP", "no check"))
 
 
-class Plan(NamedTuple):
-    changes: tuple[Change, ...]
-    missing: int
-    """Targets that found no slot: there must be more of them."""
+def arrange(
+    slots: Sequence[Slot], wanted: Set[Address], ready: Set[Address], held: Set[Address]
+) -> list[Slot]:
+    """Return what the slots of a group are to become.
 
-
-def arrange(slots: Sequence[Slot], targets: Sequence[Target]) -> Plan:
-    """Return how to bring the targets of a group into its slots.
-
-    A slot is free for another target when nothing is under way any more to the one before.
+    What is not ``wanted`` is closed. What is ``ready`` is opened, as far as there are slots. The slot of what
+    is ``held`` goes to nobody else: its sessions show when that target has drained.
     """
-    wanted: Mapping[Address, Target] = {
-        (target.address, target.port): target
-        for target in sorted(targets, key=lambda target: target.leaving_since is None)
-    }
-    changes: list[Change] = []
-    there: set[Address] = set()
-    free: list[Slot] = []
+    missing = set(ready) - {slot.address for slot in slots if slot.is_open}
+    homeless = sorted(missing - {slot.address for slot in slots}, reverse=True)
+    after = []
     for slot in slots:
-        target = wanted.get(slot.address)
-        if target is not None and slot.address not in there:
-            there.add(slot.address)
-            if slot.is_open is not (target.leaving_since is None):
-                changes.append(Change(slot.name, is_open=not slot.is_open))
-        elif slot.is_open:
-            changes.append(Change(slot.name))
-        elif not slot.sessions:
-            free.append(slot)
-    new = [
-        address for address, target in wanted.items() if address not in there and target.leaving_since is None
-    ]
-    filled = [Change(slot.name, address, is_open=True) for slot, address in zip(free, new, strict=False)]
-    return Plan((*changes, *filled), max(0, len(new) - len(free)))
+        if slot.is_open:
+            after.append(slot._replace(is_open=slot.address in wanted))
+        elif slot.address in missing:
+            missing.remove(slot.address)
+            after.append(slot._replace(is_open=True))
+        elif homeless and slot.address not in held and not slot.sessions:
+            after.append(Slot(slot.name, homeless.pop(), is_open=True))
+        else:
+            after.append(slot)
+    return after
 
 
-def room_for(targets: int) -> int:
-    """Return how many slots a group gets: twice what it needs, as an update has both versions at once."""
-    room = SLOTS_MIN
-    while room < 2 * targets:
-        room *= 2
-    return room
+def grown(slots: Sequence[Slot], targets: int) -> list[Slot]:
+    """Return the slots, with more where they have run out: then enough for both versions of an update."""
+    room = len(slots) if slots and targets <= len(slots) else max(SLOTS_MIN, 2 * targets)
+    return [*slots, *(Slot(f"s{n + 1}", IDLE, is_open=False) for n in range(len(slots), room))]

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from ipaddress import ip_address
+from types import MappingProxyType
 from typing import NamedTuple
 
 from cluster.records import Listener, TargetGroup
+from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
 from cluster.state import ClusterState
 from cluster.targets import Target, balanced_services, targets_of, used_groups
 
-TCP = ("TCP", "TLS")
+IDLE_S = 60
+TCP_IDLE_S = 350
 
 
 class Wanted(NamedTuple):
@@ -21,6 +26,14 @@ class Wanted(NamedTuple):
     """By group."""
     troubles: tuple[str, ...]
     """What cannot be served, and why, for people."""
+    attributes: Mapping[str, Mapping[str, str]] = MappingProxyType({})
+    """Of the load balancers, by name."""
+
+    def idle_s(self, listener: Listener) -> int:
+        """Return how long a connection to a listener may be silent."""
+        if is_tcp(listener):
+            return number_in(listener.attributes, TCP_IDLE_ATTRIBUTE, TCP_IDLE_S)
+        return number_in(self.attributes.get(listener.balancer, {}), IDLE_ATTRIBUTE, IDLE_S)
 
 
 def wanted_of(state: ClusterState) -> Wanted:
@@ -36,9 +49,6 @@ def wanted_of(state: ClusterState) -> Wanted:
         if taken is not listener:
             other = f"port {listener.port} is balancer {taken.balancer}'s"
             troubles.append(f"{other}: {listener.balancer} is not served there")
-        if listener.protocol in ("UDP", "TCP_UDP", "GENEVE"):
-            troubles.append(f"{listener.balancer}: {listener.protocol} is not served, only TCP and HTTP")
-            del listeners[listener.port]
     services = balanced_services(state)
     used = sorted(used_groups(state))
     groups = {name: state.target_groups[name].record for name in used if name in state.target_groups}
@@ -47,8 +57,31 @@ def wanted_of(state: ClusterState) -> Wanted:
         groups,
         {name: targets_of(state, name, services) for name in groups},
         tuple(troubles),
+        {name: at.record.attributes for name, at in state.balancers.items()},
     )
 
 
 def is_tcp(listener: Listener) -> bool:
-    return listener.protocol in TCP
+    return listener.protocol in TCP_PROTOCOLS
+
+
+def reachable(wanted: Wanted) -> Wanted:
+    """Leave out targets that have no IP address and port. Agents report them, and HAProxy is told them."""
+    kept: dict[str, list[Target]] = {name: [] for name in wanted.targets}
+    troubles = list(wanted.troubles)
+    for name, targets in wanted.targets.items():
+        for target in targets:
+            if (address := _canonical(target.address)) and 0 < target.port < 65_536:
+                kept[name].append(target._replace(address=address))
+            else:
+                troubles.append(f"group {name}: {target.address!r}, {target.port} is no IP address and port")
+    return wanted._replace(targets=kept, troubles=tuple(troubles))
+
+
+@lru_cache(maxsize=20_000)
+def _canonical(text: str) -> str:
+    try:
+        address = ip_address("127.0.0.1" if text == "localhost" else text)
+    except ValueError:
+        return ""
+    return "" if "%" in text or address.is_unspecified else str(address)

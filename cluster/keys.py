@@ -25,12 +25,12 @@ key                                       holds                         written 
 ``cluster/<c>/schedule/<s>``              what is to run when             the API
 ``cluster/<c>/schedule/<s>/progress``     how far it is                   the scheduler of schedules
 ``cluster/<c>/schedule/<s>/run/<time>``   what became of one run          the same
-``cluster/<c>/target/<i>/<t>/<p>``        what a balancer process sees  that process, with its lease
-                                          of a task
+``cluster/<c>/target/<i>/<t>/<p>``        a balancer's hold on a task   that balancer
 ``balancer/lb/<name>``                    a load balancer               the API
 ``balancer/listener/<id>``                its port, and rules           the API
 ``balancer/group/<name>``                 a target group                the API
 ``balancer/group/<name>/target/<t>``      a target of one's own         the API
+``balancer/group/<name>/seen/<p>``        a balancer's hold on those    that balancer
 ``balancer/process/<p>``                  a balancer process            that process, with its lease
 ``names/namespace/<id>``                  a namespace of Cloud Map      the API
 ``names/registry/<id>``                   a name in it                  the API
@@ -118,6 +118,7 @@ class Kind(StrEnum):
     LISTENER = "listener"
     TARGET_GROUP = "group"
     REGISTERED_TARGET = "registered target"
+    SEEN_REGISTERED = "seen target"
     BALANCER_PROCESS = "process"
     NAMESPACE = "namespace"
     REGISTRY = "registry"
@@ -293,6 +294,11 @@ def registered_target(group: str, target: str, port: int) -> bytes:
     return target_group(group) + f"/target/{_digest(f'{target} {port}')}".encode()
 
 
+def seen_registered(group: str, process: str) -> bytes:
+    """Return the key of what one balancer sees of a group's targets that were registered by hand."""
+    return target_group(group) + f"/seen/{check_name(process, 'balancer process')}".encode()
+
+
 def balancer_process(process: str) -> bytes:
     return BALANCERS + f"process/{check_name(process, 'balancer process')}".encode()
 
@@ -449,6 +455,8 @@ def parse(key: bytes) -> Parsed | None:
             return Parsed(Kind.TASK_ENDPOINT, name, task=task_id, owner=owner)
         case ["names", "aliases", name]:
             return Parsed(Kind.ALIASES, name)
+        case ["balancer", "group", group, "seen", item]:
+            return Parsed(Kind.SEEN_REGISTERED, name=item, owner=group)
         case ["account", name]:
             return Parsed(Kind.ACCOUNT, name=name)
         case ["account", name, principal]:

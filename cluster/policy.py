@@ -78,6 +78,8 @@ class Roles:
         why = f"{_any_of(OPENERS)} may"
         if who.role is Role.AGENT:
             why = access.why_not(who.name, name, reason, read)
+        if who.role is Role.BALANCER:
+            why = access.why_not_certificate(name, reason, read)
         return why and f"{caller} may not open secrets ({_shown(name)}): {why}"
 
     def may_offer(self, caller: Caller, offers: Sequence[Any], read: Read) -> str:
@@ -221,7 +223,7 @@ def _refused(
 def _who_writes(how: str, key: bytes) -> Iterator[str]:
     """Yield the roles that may, and whose instance it is where that matters."""
     parsed = keys.parse(key)
-    instance = parsed.instance if parsed else ""
+    instance = (parsed.name or parsed.instance) if parsed else ""
     for role, writes in WRITES.items():
         found = [each for each in writes if how in each.how and Keys([each.keys], instance).has(key)]
         if found:

@@ -70,6 +70,11 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("cluster/{cluster}", "create"),
         Write("taskdef/*/*", "create", "as INACTIVE"),
     ),
+    Role.BALANCER: (
+        Write("cluster/*/target/*/*/{self}", "put delete"),
+        Write("balancer/group/*/seen/{self}", "put delete"),
+        Write("balancer/process/{self}", "put delete"),
+    ),
     Role.READER: (),
 }
 
@@ -88,6 +93,7 @@ READS: Final[Mapping[Role, tuple[str, ...]]] = {
         "cluster/*/alive/{self}",
         "cluster/*/task/{self}/**",
         "cluster/*/status/{self}/**",
+        "cluster/*/target/{self}/**",
         "taskdef/**",
         "succession/*",
         "identity/user/*/role",
@@ -96,6 +102,7 @@ READS: Final[Mapping[Role, tuple[str, ...]]] = {
         "identity/revoked/**",
         "names/**",
     ),
+    Role.BALANCER: ALL_KEYS,
     Role.READER: ALL_KEYS,
 }
 
@@ -115,7 +122,7 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
     "Admin/Activity": _EVERYBODY - {Role.AGENT},
     "Identity/Rotate": OPERATORS,
     "Vault/Seal": OPENERS,
-    "Vault/Open": OPENERS | {Role.AGENT},
+    "Vault/Open": OPENERS | {Role.BALANCER, Role.AGENT},
     **dict.fromkeys(("Journal/Submit", "Journal/SubmitOnce", "Journal/LeaseGrant"), _WRITERS),
     **dict.fromkeys(("Journal/LeaseKeepAlive", "Journal/LeaseRevoke"), _WRITERS),
     "Admin/ReadSnapshot": OPERATORS | {Role.READER},

@@ -1,19 +1,21 @@
 """Where load balancers send requests: derived from services and their tasks, written down by nobody. PURE.
 
-A task is a target of its service's groups while it runs. One that is to stop drains: balancers send it
-nothing new, and its agent tells it to stop when no balancer that is alive says that something is still under
-way. So it makes no difference who stopped it, and why.
+A task is a target of its deployment's groups while it runs. A balancer writes a hold (``SeenTargets``) before
+it sends anything there, and deletes it once the target has drained. The agent stops a task when its holds are
+gone, so it makes no difference who asked for the stop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from typing import NamedTuple
 
 from cluster.records import (
+    InstanceStatus,
     LastStatus,
     LoadBalancer,
     NetworkMode,
+    Service,
     ServiceStatus,
     TargetGroup,
     TargetState,
@@ -21,8 +23,6 @@ from cluster.records import (
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from journal.endpoints import host_of
-
-SERVICE_GROUP = "service:"
 
 
 class Target(NamedTuple):
@@ -47,86 +47,95 @@ def group_of_arn(arn: str) -> str:
     return parts[1] if len(parts) == 3 and parts[0] == "targetgroup" else ""
 
 
-def balanced_services(state: ClusterState) -> Mapping[str, list[tuple[ServiceView, LoadBalancer]]]:
+def entries_of(service: Service) -> tuple[LoadBalancer, ...]:
+    """Return the ``loadBalancers`` of a service and of all its deployments."""
+    return (*service.load_balancers, *(entry for one in service.deployments for entry in one.load_balancers))
+
+
+def deployed_with(service: Service, task: TaskView) -> tuple[LoadBalancer, ...]:
+    """Return the ``loadBalancers`` that a task was started for."""
+    return next((one.load_balancers for one in service.deployments if one.id == task.task.started_by), ())
+
+
+def balanced_services(state: ClusterState) -> Mapping[str, list[ServiceView]]:
     """Return by target group the services whose tasks are its targets."""
-    found: dict[str, list[tuple[ServiceView, LoadBalancer]]] = {}
+    found: dict[str, list[ServiceView]] = {}
     for cluster in state.cluster_names():
         for view in state.services(cluster):
             if view.desired and view.service.status is not ServiceStatus.INACTIVE:
-                for entry in view.service.load_balancers:
-                    if group := group_of_arn(entry.target_group_arn):
-                        found.setdefault(group, []).append((view, entry))
+                for group in {group_of_arn(entry.target_group_arn) for entry in entries_of(view.service)}:
+                    found.setdefault(group, []).append(view)
     return found
 
 
-def targets_of(
-    state: ClusterState, group: str, services: Mapping[str, list[tuple[ServiceView, LoadBalancer]]]
-) -> list[Target]:
+def targets_of(state: ClusterState, group: str, services: Mapping[str, list[ServiceView]]) -> list[Target]:
     """Return the targets of a group, in a fixed order. ``services``: ``balanced_services``."""
     at = state.target_groups.get(group)
     if at is None:
         return []
     found = [
         target
-        for view, entry in services.get(group, ())
-        for task in state.tasks(view.cluster, group=SERVICE_GROUP + view.name)
-        for target in _of_task(state, at.record, task, entry)
+        for view in services.get(group, ())
+        for task in state.tasks(view.cluster, group=view.service.group, last=LastStatus.RUNNING)
+        # Tasks from before the service had any balancer serve at once, and need not be replaced first.
+        for entry in deployed_with(view.service, task) or view.service.load_balancers
+        if group_of_arn(entry.target_group_arn) == group
+        for target in targets_of_task(state, at.record, task, entry)
     ]
     for registered in state.registered_targets(group).values():
         target = registered.record
-        instance = next(
-            filter(None, (state.instance(name, target.id) for name in state.cluster_names())), None
-        )
-        address = address_of(instance) if instance else target.id
-        if address:
+        by_address = at.record.target_type is TargetType.IP
+        if address := target.id if by_address else address_of(instance_named(state, target.id)):
             found.append(Target(group, target.id, address, target.port))
     return sorted(found, key=lambda target: (target.task, target.address, target.port))
 
 
-def groups_of_task(state: ClusterState, task: TaskView) -> list[str]:
-    """Return the target groups that a task belongs to, by its service."""
-    view = state.service(task.cluster, task.task.group.removeprefix(SERVICE_GROUP))
-    if view is None or not task.task.group.startswith(SERVICE_GROUP):
-        return []
-    names = (group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers)
-    return [name for name in names if name in state.target_groups]
+def instance_named(state: ClusterState, name: str) -> InstanceView | None:
+    """Return the container instance of that id, in whichever cluster."""
+    return next(filter(None, (state.instance(cluster, name) for cluster in state.cluster_names())), None)
 
 
-def health_of(state: ClusterState, task: TaskView) -> TargetState | None:
-    """Return how a task is for the balancers: the worst of its groups, in the eyes of whoever sees each best.
+def verdict(state: ClusterState, seen: Mapping[str, TargetState]) -> TargetState:
+    """Return the health of a target from what each balancer says of it.
 
-    None: no balancer is asked, as it is in no group that any listener sends to, or none is alive.
+    It is initial until every serving balancer has judged it: one that lags would otherwise lose the old tasks
+    before it has the new. It is unhealthy only if all agree: one that is cut off must not get tasks killed.
+    While none is alive, what was healthy stays so and nothing else is judged.
     """
-    groups = set(groups_of_task(state, task)) & used_groups(state)
-    if not groups or not state.balancer_processes:
-        return None
-    seen = dict.fromkeys(groups, TargetState.INITIAL)
-    for at in state.seen(task.cluster, task.id).values():
-        for target in at.record.targets:
-            if target.group in seen and _GOOD.index(target.state) < _GOOD.index(seen[target.group]):
-                seen[target.group] = target.state
-    return max(seen.values(), key=_GOOD.index)
+    serving = [name for name, at in state.balancer_processes.items() if at.record.serves]
+    if not serving:
+        return TargetState.HEALTHY if TargetState.HEALTHY in seen.values() else TargetState.INITIAL
+    said = {seen.get(name) for name in serving}
+    if not said <= {TargetState.HEALTHY, TargetState.UNHEALTHY}:
+        return TargetState.INITIAL
+    return TargetState.HEALTHY if TargetState.HEALTHY in said else TargetState.UNHEALTHY
 
 
-_GOOD = (
-    TargetState.HEALTHY,
-    TargetState.UNHEALTHY,
-    TargetState.INITIAL,
-    TargetState.DRAINING,
-    TargetState.UNUSED,
-)
-"""The best first. Who says unhealthy has looked, and who says initial has not."""
+def judged_groups(state: ClusterState) -> set[str]:
+    """Return the groups in which a task has to be healthy: none where no balancer runs or has left holds."""
+    return used_groups(state) if state.balancer_processes or state.holds else set()
+
+
+def health_of(
+    state: ClusterState, service: Service, task: TaskView, judged: Set[str]
+) -> dict[str, TargetState]:
+    """Return a task's health in each of its groups, by ARN. ``judged``: ``judged_groups``."""
+    found = {}
+    for entry in deployed_with(service, task):
+        if (group := group_of_arn(entry.target_group_arn)) in judged:
+            seen = {
+                name: target.state
+                for name, at in state.seen(task.cluster, task.id).items()
+                for target in at.record.targets
+                if target.group == group and target.state is not TargetState.DRAINING
+            }
+            found[entry.target_group_arn] = verdict(state, seen)
+    return found
 
 
 def used_groups(state: ClusterState) -> set[str]:
     """Return the target groups that some listener sends to."""
-    return {
-        forward.group
-        for at in state.listeners.values()
-        for actions in (at.record.default_actions, *(rule.actions for rule in at.record.rules))
-        for action in actions
-        for forward in action.forward
-    }
+    return {group for at in state.listeners.values() for group in at.record.groups}
 
 
 def address_of(instance: InstanceView | None) -> str:
@@ -137,12 +146,15 @@ def address_of(instance: InstanceView | None) -> str:
     return record.address or (host_of(record.logs) if record.logs else "")
 
 
-def _of_task(
+def targets_of_task(
     state: ClusterState, group: TargetGroup, task: TaskView, entry: LoadBalancer
 ) -> Iterator[Target]:
+    """Yield where a running task's container and port are reached."""
     if task.last_status is not LastStatus.RUNNING or task.status is None:
         return
-    leaving = task.task.stopping_at if task.desired_status == "STOPPED" else None
+    host = state.instance(task.cluster, task.instance)
+    leaves = task.desired_status == "STOPPED" or host is None or host.status is InstanceStatus.INACTIVE
+    leaving = (task.task.stopping_at or 0.0) if leaves else None
     where = (task.cluster, task.instance, task.id, leaving)
     wanted = entry.container_port or 0
     for container in task.status.containers:
@@ -152,9 +164,15 @@ def _of_task(
             address = container.network_interfaces[0].private_ipv4_address
             yield Target(group.name, address, address, wanted, *where)
             return
-        instance = address_of(state.instance(task.cluster, task.instance))
+        instance = address_of(host)
         host_port = next(
-            (out for each in container.network_bindings for inside, out in each.pairs() if inside == wanted),
+            (
+                out
+                for each in container.network_bindings
+                if each.protocol == "tcp"
+                for inside, out in each.pairs()
+                if inside == wanted
+            ),
             wanted if _is_in_hosts_network(state, task) else None,
         )
         if instance and host_port:

@@ -7,11 +7,12 @@ waits PENDING and says for what; whatever ends here wakes it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from agent.decide.lifecycle import States, states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.traffic import Held
 from cluster.records import DesiredStatus, Protocol
 
 Port = tuple[Protocol, int]
@@ -25,6 +26,8 @@ class Room:
     memory: int | None = None
     ports_busy: frozenset[Port] = frozenset()
     """Ports that something holds that is no container of ours (or was one just now)."""
+    ports_held: Mapping[int, Sequence[Held]] = field(default_factory=dict)
+    """TCP ports to which a balancer may send."""
 
 
 @dataclass(slots=True)
@@ -58,6 +61,11 @@ class Host:
                 return f"waits for port {port[1]}/{port[0]}: task {self.ports[port]} still holds it"
             if port in room.ports_busy:
                 return f"waits for port {port[1]}/{port[0]}: another program holds it"
+        for number in local.task.ports:
+            # A task of the same service may follow: otherwise a lost balancer would keep the service down.
+            for held in room.ports_held.get(number, ()):
+                if held.service != local.task.service:
+                    return f"waits for port {number}/tcp: balancer {held.balancer} may still send there"
         return None
 
 

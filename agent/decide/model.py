@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -95,6 +95,8 @@ class LocalTask:
     definition: TaskDefinition
     given: Given = field(default=NOTHING_GIVEN, compare=False, repr=False)
     """Never written down: there when a container is started."""
+    reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)
+    """Returns the host ports that it must not be given. Asked when they are picked: a pull takes minutes."""
 
     @property
     def containers(self) -> tuple[ContainerDefinition, ...]:

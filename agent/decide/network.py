@@ -186,18 +186,20 @@ def number_of(network: Network, address: str) -> int:
     return int(IPv4Address(address)) - int(network.subnet.network_address)
 
 
-def pick(network: Network, found: Found, task: str, known: int, last: int) -> int | None:
+def pick(
+    network: Network, found: Found, task: str, known: int, last: int, reserved: frozenset[str] = frozenset()
+) -> int | None:
     """Return the number of an address for a task in the subnet; None where none is left.
 
     ``known``: the one that it had (0: none). Else it is the next after the ``last`` that was given: one that
-    was in use a moment ago may still be known to somebody.
+    was in use a moment ago may still be known to somebody. ``reserved``: addresses that a balancer holds.
     """
     if known and found.links.get(link_of(network.name, known), Link(owner=task)).owner == task:
         return known
     count = network.subnet.num_addresses - 3  # without that of the network, the gateway, all
     for step in range(count):
         number = 2 + (last - 1 + step) % count
-        if link_of(network.name, number) not in found.links:
+        if link_of(network.name, number) not in found.links and str(network.subnet[number]) not in reserved:
             return number
     return None
 

@@ -21,6 +21,8 @@ The rules, in the order in which they are applied:
 9. While the journal has not been heard (``desired`` is None) only what was written down
    counts: nothing is stopped because the journal is away.
 10. Once the instance was deregistered, every task is to stop.
+11. A task that a balancer holds drains before its stop is written down (``agent.decide.traffic``). One that
+    needs ports does not begin before the journal was heard: a balancer may hold them.
 """
 
 from __future__ import annotations
@@ -75,6 +77,8 @@ class View:
     They are many: every task of the last hours."""
     deregistered: bool = False
     """Whether the instance was deregistered, so that the agent is never connected again."""
+    draining: Mapping[str, float] = field(default_factory=dict)
+    """Tasks that are to stop and that a balancer still holds: until when to wait at most (monotonic)."""
     room: Room = field(default_factory=Room)
     now: float = 0.0
     wall: float = 0.0
@@ -336,7 +340,9 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
 def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     """A task that was written down here."""
     local, desired = here.local, here.desired
-    if (
+    if here.left and view.now < view.draining.get(local.id, view.now):
+        plan.wake(view.draining[local.id])
+    elif (
         desired is not None
         and desired.record.desired_status is DesiredStatus.STOPPED
         and not here.stop_is_written
@@ -348,6 +354,8 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     waits_for: dict[str, str] = {}
     if here.stopping:
         _stop(view, plan, here)
+    elif here.is_untouched and view.desired is None and any(c.port_mappings for c in local.containers):
+        return
     elif here.is_untouched and (lacks := host.lacks(local)):
         waits_for = {container.name: lacks for container in local.containers}
         plan.wake(view.now + PORT_LOOK_S)

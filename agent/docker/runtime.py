@@ -39,7 +39,7 @@ from agent.docker.spec import Image
 from agent.folder import container_folder
 from agent.given import login_of
 from agent.network import TaskNetwork, address_of
-from agent.ports import pick_range
+from agent.ports import pick_port, pick_range
 from agent.supervisor import write_json
 from cluster.records import ContainerDefinition
 
@@ -332,6 +332,7 @@ class DockerRuntime:
             environment={**self._environment, **told},
             file_systems=self._file_systems,
             host_ranges=await trio.to_thread.run_sync(_pick_ranges, local, container),
+            host_ports=_pick_ports(local, container),
         )
         config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
         image = Image.parse(container.image)
@@ -484,7 +485,7 @@ class DockerRuntime:
 def _pick_ranges(local: LocalTask, container: ContainerDefinition) -> dict[str, int]:
     """Return the first host port for each range of ports. Raises ``Unfit`` where there are not so many."""
     found: dict[str, int] = {}
-    taken: set[int] = set()
+    taken = set(local.reserved())
     for name, (protocol, count) in spec.port_ranges(local, container).items():
         try:
             first, last = pick_range(protocol, count, taken)
@@ -493,6 +494,19 @@ def _pick_ranges(local: LocalTask, container: ContainerDefinition) -> dict[str, 
         taken.update(range(first, last + 1))
         found[name] = first
     return found
+
+
+def _pick_ports(local: LocalTask, container: ContainerDefinition) -> dict[str, int]:
+    """Return dynamic host ports where some are reserved, which the engine cannot know. Raises ``Unfit``."""
+    reserved = local.reserved()
+    try:
+        return {
+            f"{mapping.container_port}/{mapping.protocol}": pick_port(mapping.protocol, reserved)
+            for mapping in container.port_mappings
+            if reserved and not mapping.host_port and not mapping.container_port_range
+        }
+    except OSError as error:
+        raise Unfit(f"portMappings: {error.strerror}") from error
 
 
 def _pull_times(note: Mapping[str, Any]) -> dict[str, Any]:

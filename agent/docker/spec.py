@@ -108,6 +108,7 @@ def create_config(
     environment: Mapping[str, str] | None = None,
     file_systems: Mapping[str, str] | None = None,
     host_ranges: Mapping[str, int] | None = None,
+    host_ports: Mapping[str, int] | None = None,
 ) -> dict[str, Any]:
     """Return the body of a create call. Raises ``Unfit``.
 
@@ -131,7 +132,7 @@ def create_config(
         "NetworkDisabled": bool(container.disable_networking),
         "ExposedPorts": {f"{port}/{protocol}": {} for port, protocol in _exposed(container)},
         "HostConfig": {
-            **_host_config(local, container, cgroup_parent, host_ranges or {}),
+            **_host_config(local, container, cgroup_parent, {**(host_ranges or {}), **(host_ports or {})}),
             "Mounts": shared_mounts(local, container, file_systems or {}),
         },
     }
@@ -407,10 +408,12 @@ def _port_bindings(
 ) -> dict[str, list[dict[str, str]]]:
     found: dict[str, list[dict[str, str]]] = {}
     for mapping in container.port_mappings:
-        first = host_ranges.get(f"{mapping.container_port_range}/{mapping.protocol}")
+        first = host_ranges.get(
+            f"{mapping.container_port_range or mapping.container_port}/{mapping.protocol}"
+        )
         for number, port in enumerate(_ports(mapping)):
             host = str(mapping.host_port) if mapping.host_port else ""
-            if first is not None:
+            if first is not None and not host:
                 host = str(first + number)
             found.setdefault(f"{port}/{mapping.protocol}", []).append({"HostPort": host})
     return found

@@ -112,7 +112,7 @@ def bind_ports(
     """
     is_same = has_network or local.definition.network_mode is NetworkMode.HOST
     bindings: list[NetworkBinding] = []
-    taken: set[int] = set()
+    taken = set(local.reserved())
     for mapping in container.port_mappings:
         if mapping.container_port_range:
             first, last = mapping.container_ports()

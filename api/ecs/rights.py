@@ -13,6 +13,7 @@ from typing import Any
 from api import calls
 from api.aws.arns import Arns
 from api.ecs.arns import EcsArns
+from api.ecs.balancing import registering
 from api.ecs.calls import Call
 from api.ecs.find import valid_revision
 from api.ecs.names import naming
@@ -112,10 +113,10 @@ def _given(arns: Arns, at: At[TaskDefinition] | None, overrides: Mapping[str, An
     if role:
         yield Need("iam:PassRole", f"arn:aws:iam::{arns.account}:role/{role}")
     for value_from in dict.fromkeys(need.value_from for need in references.needs(at.record)) if at else ():
-        yield from _to_read(arns, value_from)
+        yield from to_read(arns, value_from)
 
 
-def _to_read(arns: Arns, value_from: str) -> Iterator[Need]:
+def to_read(arns: Arns, value_from: str) -> Iterator[Need]:
     try:
         reference = references.parse(value_from)
     except references.SecretMissing:
@@ -200,11 +201,11 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTasks": in_its_cluster,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
-    "CreateService": naming(passing(on("service", "serviceName"))),
+    "CreateService": registering(naming(passing(on("service", "serviceName")))),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
     "ListServices": in_its_cluster,
-    "UpdateService": naming(passing(on("service", "service"))),
+    "UpdateService": registering(naming(passing(on("service", "service")))),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

@@ -8,6 +8,7 @@ from typing import Any
 
 from api.aws.pages import page
 from api.ecs import present_services as present
+from api.ecs.balancing import check_groups
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
 from api.ecs.expressions import check_constraint
@@ -132,15 +133,18 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         **{name: call.get(name) for name in KEPT if call.get(name) is not None},
     }
     _check_targets(fields, definition)
+    record = _record(fields)
+    check_groups(state, record.load_balancers, definition)
     first = Deployment(
         id=deployment,
         task_definition=definition.name,
         created_at=now,
         updated_at=now,
         launch_type=launch_type,
+        load_balancers=record.load_balancers,
         extra=_brought(fields),
     )
-    return replace(_record(fields), deployments=(first,), tags=tags_of(call.get("tags", [])))
+    return replace(record, deployments=(first,), tags=tags_of(call.get("tags", [])))
 
 
 def _record(fields: Mapping[str, Any]) -> Service:
@@ -221,6 +225,8 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
     ):
         check_launch(at.record, before.launch_type, fields.get("networkConfiguration"))
     new = _record(fields)
+    if new.load_balancers != before.load_balancers and (at := state.definition(definition)):
+        check_groups(state, new.load_balancers, at.record, before.load_balancers)
     deploys = (
         definition != before.task_definition
         or call.get("forceNewDeployment", False)
@@ -234,6 +240,7 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
             created_at=now,
             updated_at=now,
             launch_type=before.launch_type,
+            load_balancers=new.load_balancers,
             extra=_brought(fields),
         )
         return replace(new, deployments=(latest, *_kept(state, view)))

@@ -10,7 +10,7 @@ READY = (ADMIN, READ_ONLY)
 """Those that are whole without being told clusters."""
 
 _READS = (
-    *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection"),
+    *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection", "elasticloadbalancing:Describe*"),
     *(
         "ec2:DescribeInstances",
         "servicediscovery:Get*",
@@ -22,6 +22,7 @@ _READS = (
 )
 """All that changes nothing and shows no secret."""
 _SHARED = (
+    "elasticloadbalancing:Describe*",
     *("ecs:ListClusters", "ecs:ListAccountSettings", "logs:DescribeLogGroups"),
     *("ecs:DescribeTaskDefinition", "ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
     *("secretsmanager:ListSecrets", "secretsmanager:GetRandomPassword", "ssm:DescribeParameters"),
@@ -31,6 +32,14 @@ _SHARED = (
 _IN_CLUSTER = ("cluster/", "container-instance/", "task/", "service")
 _ON_FAMILIES = ("ecs:*TaskDefinition*", "ecs:TagResource", "ecs:UntagResource", "ecs:ListTagsForResource")
 _NAMED = {
+    "elasticloadbalancing:*": (
+        "targetgroup/",
+        *(
+            f"{what}/{kind}/"
+            for what in ("loadbalancer", "listener", "listener-rule")
+            for kind in ("app", "net")
+        ),
+    ),
     "iam:PassRole": ("role/",),
     "logs:*": ("log-group:", "log-group:/ecs/", "log-group:/aws/ecs/"),
     "secretsmanager:*": ("secret:",),

@@ -6,6 +6,7 @@ on.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -16,6 +17,23 @@ from cluster.records.common import Tag
 
 DEREGISTRATION_DELAY_S = 300
 DELAY_ATTRIBUTE = "deregistration_delay.timeout_seconds"
+IDLE_ATTRIBUTE = "idle_timeout.timeout_seconds"
+TCP_IDLE_ATTRIBUTE = "tcp.idle_timeout.seconds"
+REDIRECT_DEFAULTS = {
+    "Protocol": "#{protocol}",
+    "Host": "#{host}",
+    "Port": "#{port}",
+    "Path": "/#{path}",
+    "Query": "#{query}",
+}
+TCP_PROTOCOLS = ("TCP", "TLS")
+TLS_PROTOCOLS = ("HTTPS", "TLS")
+
+
+def number_in(attributes: Mapping[str, str], name: str, default: int) -> int:
+    """Return an attribute that is a number."""
+    text = attributes.get(name, "")
+    return int(text) if re.fullmatch(r"[0-9]{1,9}", text) else default
 
 
 class TargetType(StrEnum):
@@ -46,6 +64,7 @@ class TargetGroup(Record):
     protocol_version: str = "HTTP1"
     target_type: TargetType = TargetType.INSTANCE
     vpc_id: str = ""
+    ip_address_type: str = "ipv4"
     health_check_enabled: bool = True
     health_check_protocol: str = "HTTP"
     health_check_port: str = "traffic-port"
@@ -61,8 +80,13 @@ class TargetGroup(Record):
     @property
     def deregistration_delay_s(self) -> int:
         """Return how long a target that leaves may finish what it has."""
-        text = self.attributes.get(DELAY_ATTRIBUTE, "")
-        return int(text) if text.isascii() and text.isdecimal() else DEREGISTRATION_DELAY_S
+        return number_in(self.attributes, DELAY_ATTRIBUTE, DEREGISTRATION_DELAY_S)
+
+    @property
+    def healthy_statuses(self) -> list[tuple[int, int]]:
+        """Return the ranges of HTTP statuses that pass a health check: ``200,301-304``."""
+        found = re.findall(r"([1-5][0-9]{2})(?:-([1-5][0-9]{2}))?", self.matcher)
+        return [(int(first), int(last or first)) for first, last in found] or [(200, 200)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +96,6 @@ class RegisteredTarget(Record):
     id: str
     """A container instance, or an address."""
     port: int
-    availability_zone: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +110,7 @@ class Action(Record):
     """What is done with a request: ``forward`` to groups, ``redirect``, ``fixed-response``."""
 
     type: str = "forward"
+    order: int | None = None
     forward: tuple[ForwardTo, ...] = ()
     config: Mapping[str, Any] = empty_map()
     """Of a redirect or a fixed response, and what a forward has besides, under ELBv2's names."""
@@ -98,7 +122,7 @@ class Condition(Record):
     """``host-header``, ``path-pattern``, ``http-header``, ``query-string``, ``source-ip``,
     ``http-request-method``"""
     values: tuple[str, ...] = ()
-    """Of a query string: ``key=value``, or a value alone."""
+    """Of a query string: ``key=value``, or ``=value`` for any key."""
     name: str = ""
     """Of an HTTP header."""
 
@@ -129,6 +153,12 @@ class Listener(Record):
     attributes: Mapping[str, str] = empty_map()
     tags: tuple[Tag, ...] = ()
 
+    @property
+    def groups(self) -> set[str]:
+        """Return the target groups that it or one of its rules forwards to."""
+        actions = (*self.default_actions, *(action for rule in self.rules for action in rule.actions))
+        return {forward.group for action in actions for forward in action.forward}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Balancer(Record):
@@ -155,6 +185,10 @@ class BalancerProcess(Record):
     host: str = ""
     address: str = ""
     """Where it takes traffic in."""
+    serves: bool = True
+    """Whether its HAProxy runs. Deployments do not wait for a balancer that has none."""
+    ports: tuple[int, ...] = ()
+    """Of the listeners that it serves."""
     troubles: tuple[str, ...] = ()
     """Why some of what is wanted is not served there, for people."""
 
@@ -165,6 +199,12 @@ class SeenTarget(Record):
 
     group: str
     state: TargetState
+    id: str = ""
+    """As ELBv2 names the target."""
+    address: str = ""
+    port: int = 0
+    drain_s: int = DEREGISTRATION_DELAY_S
+    """The group's deregistration delay: agents do not read groups."""
     reason: str = ""
     """``Target.ResponseCodeMismatch``, ``Elb.InitialHealthChecking``, …"""
     description: str = ""
@@ -172,6 +212,10 @@ class SeenTarget(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenTargets(Record):
-    """What one balancer process sees of a task; bound to its lease."""
+    """A hold: where one balancer may send requests for a task (or for the targets of a group that were
+    registered by hand), and their health. It has no lease, because HAProxy outlives the balancer process."""
 
+    service: str = ""
+    has_own_address: bool = False
+    """Whether the task has a network of its own, so that its ports are not its machine's."""
     targets: tuple[SeenTarget, ...] = ()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from cluster.codec import Record, on_wire
+from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import NameInvalid, check_name
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
 
@@ -89,6 +90,8 @@ class Deployment(Record):
     created_at: float = 0.0
     updated_at: float = 0.0
     launch_type: str = ""
+    load_balancers: tuple[LoadBalancer, ...] = ()
+    """The service's when it was made: its tasks stay in these groups until they are replaced."""
     rolls_back: str = ""
     """The deployment whose failure made this one PRIMARY again."""
 
@@ -198,6 +201,8 @@ class Rollout(Record):
     counted_to: int = 0
     """Tasks whose end was reported up to this revision are counted where they failed: each once,
     whichever copy of the scheduler counts, and however long none ran."""
+    registered: Mapping[str, tuple[str, ...]] = empty_map()
+    """By target group's ARN, the tasks (abbreviated) whose registration was announced."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

@@ -6,11 +6,13 @@ given, and nothing of what runs elsewhere.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import Task, TaskDefinition
+from cluster.records import Listener, Task, TaskDefinition
 from cluster.secrets.references import SecretMissing, find, needs, parse
 from cluster.task_keys import role_secret_key, task_role
 from journal.security.policy import Read
@@ -39,12 +41,28 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
     role = task_role(task, defined)
     if role and name == role_secret_key(role):
         return ""
-    for value_from in {need.value_from for need in needs(defined)}:
+    wanted = {need.value_from for need in needs(defined)}
+    return "" if _is_among(name, wanted, read) else f"task {at.task} does not refer to it"
+
+
+def why_not_certificate(name: bytes, reason: bytes, read: Read) -> str:
+    """Return why a balancer may not open the value at the key ``name``. Its reason is a listener's key."""
+    at = keys.parse(reason)
+    record = read(reason) if at is not None and at.kind is Kind.LISTENER else None
+    try:
+        wanted = Listener.unpack(record).certificates if record else ()
+    except RecordInvalid:
+        wanted = ()
+    return "" if _is_among(name, wanted, read) else "its reason must be a listener whose certificate it is"
+
+
+def _is_among(name: bytes, wanted: Iterable[str], read: Read) -> bool:
+    for value_from in wanted:
         try:
             found = find(parse(value_from), read)
         except SecretMissing:
             continue
         # In any version: it may have been exchanged since the agent looked.
         if found is not None and name.startswith(keys.sealed_values(found.record)):
-            return ""
-    return f"task {at.task} does not refer to it"
+            return True
+    return False

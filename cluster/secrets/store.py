@@ -10,6 +10,7 @@ from cluster import keys
 from cluster.codec import Record
 from cluster.offers.common import label_of
 from cluster.records.secrets import StoredSecret
+from cluster.secrets.references import Found, find, parse, records_of
 from journal.client import Journal, OfferRejected
 from journal.errors import Unavailable
 from journal.offers import Delete, DeleteRange, Mutation, Offer, Put, prefix_range
@@ -67,6 +68,14 @@ async def change(journal: Journal, key: bytes, decide: Decide, label: str) -> No
             continue  # somebody else was faster
         return
     raise Unavailable(f"gave up after {CHANGES_MAX} attempts that met others' changes")
+
+
+async def locate(journal: Journal, value_from: str) -> Found | None:
+    """Return where the value is that a name or an ARN means; None: nowhere. Raises ``SecretMissing``."""
+    reference = parse(value_from)
+    places = list(records_of(reference))
+    records = (await journal.get_many(places)).records
+    return find(reference, {key: at.value for key, at in zip(places, records, strict=True) if at}.get)
 
 
 async def read(journal: Journal, key: bytes, version: str, reason: bytes = b"") -> bytes | None:

@@ -427,7 +427,7 @@ class ClusterState:
         return view if view and view.desired else None
 
     def seen(self, cluster: str, task: str) -> Mapping[str, At[SeenTargets]]:
-        """Return what each living balancer process sees of a task, by process. It goes with the state."""
+        """Return what each balancer, alive or not, last saw of a task, by process. It goes with the state."""
         return self._of(cluster).seen.get(task, {})
 
     @property
@@ -464,6 +464,11 @@ class ClusterState:
         """Return the balancers that are alive, by id."""
         found: Mapping[str, At[BalancerProcess]] = self._tables.balancing.processes
         return found
+
+    @property
+    def holds(self) -> Mapping[str, Mapping[bytes, At[SeenTargets]]]:
+        """Return where each balancer, alive or not, may send requests: by its name, and by key."""
+        return self._tables.balancing.holds
 
     # -- the queue, and other places ------------------------------------------------
 

@@ -203,6 +203,14 @@ class Balancing:
         self.processes: SortedDict = SortedDict()
         self.registered: dict[str, SortedDict] = {}
         """By group: {key's last part: At[RegisteredTarget]}."""
+        self.holds: dict[str, dict[bytes, At[SeenTargets]]] = {}
+        """By balancer process and key."""
+
+    def put_hold(self, key: bytes, process: str, record: At[Any] | None) -> None:
+        of_process = self.holds.setdefault(process, {})
+        _set(of_process, key, record)
+        if not of_process:
+            del self.holds[process]
 
     def put(self, parsed: Parsed, record: At[Any] | None) -> None:
         match parsed.kind:
@@ -258,6 +266,8 @@ class Tables:
                 self.names.put(parsed, record)
             case _ if parsed.cluster:
                 self._put_in_cluster(key, parsed, record)
+            case Kind.SEEN_REGISTERED:
+                self.balancing.put_hold(key, parsed.name, record)
             case _:
                 self.balancing.put(parsed, record)
 
@@ -281,6 +291,7 @@ class Tables:
             case Kind.SCHEDULE | Kind.SCHEDULE_PROGRESS | Kind.SCHEDULED_RUN:
                 cluster.put_schedule(parsed, record)
             case Kind.SEEN_TARGETS:
+                self.balancing.put_hold(key, parsed.name, record)
                 of_task = cluster.seen.setdefault(parsed.task, {})
                 _set(of_task, parsed.name, record)
                 if not of_task:
@@ -424,6 +435,7 @@ _RECORDS: Mapping[Kind, type[Record]] = {
     Kind.QUEUE: QueuedRun,
     Kind.SLOT: Slot,
     Kind.SEEN_TARGETS: SeenTargets,
+    Kind.SEEN_REGISTERED: SeenTargets,
     Kind.BALANCER: Balancer,
     Kind.LISTENER: Listener,
     Kind.TARGET_GROUP: TargetGroup,

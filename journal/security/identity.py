@@ -40,6 +40,7 @@ class Role(StrEnum):
     API = "api"
     SCHEDULER = "scheduler"
     AGENT = "agent"
+    BALANCER = "balancer"
     READER = "reader"
 
 

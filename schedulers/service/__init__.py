@@ -14,7 +14,8 @@ Nothing is placed twice, no end is counted twice, no event is told twice.
 **Bounds.** With D = desiredCount, never less than ``ceil(D * minimumHealthyPercent / 100)``
 healthy tasks by a decision of ours, never more than ``floor(D * maximumPercent / 100)`` tasks that
 take up room (PENDING, RUNNING or stopping). A task is healthy that is RUNNING on a connected instance,
-and HEALTHY where its definition has a health check; without one, when it has run for a while.
+and HEALTHY where its definition has a health check; without one, when it has run for a while. Behind a load
+balancer its targets have to be healthy too, and that takes the place of the while.
 
 **Order.** What leaves (an older deployment's task, one on a draining instance, one that is ill, one too
 many) is replaced first and stopped when the replacement is healthy, as far as the maximum lets it; where
@@ -35,5 +36,6 @@ longer count. The others may well run, and are wanted if they do. While no agent
 
 Modules, all PURE but the last: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
 ``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
+``registrations`` (events of targets),
 ``view`` (records to members), ``losses`` (grace), ``reconcile``, ``offer``; ``loop`` runs them.
 """

@@ -43,7 +43,7 @@ class Due:
                 continue
             if parsed.kind in _OWN:
                 self._at[parsed.cluster, parsed.service] = _NEVER
-            elif parsed.kind in (Kind.TASK, Kind.STATUS):
+            elif parsed.kind in (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS):
                 view = state.task(parsed.cluster, parsed.task)
                 if view is None:
                     continue
@@ -52,6 +52,8 @@ class Due:
                 instance = state.instance(parsed.cluster, view.instance)
                 if instance is not None and instance.status is InstanceStatus.DRAINING:
                     self.everything(state, [parsed.cluster])  # daemons leave when all others have
+            elif parsed.kind in (Kind.LISTENER, Kind.BALANCER_PROCESS):
+                self.everything(state)
             elif parsed.kind in _INSTANCE:
                 self.everything(state, [parsed.cluster])
                 instances = True

@@ -49,8 +49,25 @@ def inconsistent(service: str, reason: str) -> str:
 UNHEALTHY = "failed container health checks"
 
 
-def unhealthy(service: str, tasks: Sequence[str]) -> str:
-    return f"(service {service}) {_named(tasks)} {UNHEALTHY}."
+def illness(group_arn: str) -> str:
+    """Say which checks a task failed: those of a target group, or else its containers'."""
+    return f"failed ELB health checks in (target-group {group_arn})" if group_arn else UNHEALTHY
+
+
+def unhealthy(service: str, tasks: Sequence[str], how: str = UNHEALTHY) -> str:
+    return f"(service {service}) {_named(tasks)} {how}."
+
+
+def registered(service: str, count: int, group_arn: str) -> str:
+    return f"(service {service}) registered {count} targets in (target-group {group_arn})"
+
+
+def deregistered(service: str, count: int, group_arn: str) -> str:
+    return f"(service {service}) deregistered {count} targets in (target-group {group_arn})"
+
+
+def draining(service: str, deployment: str, count: int) -> str:
+    return f"(service {service}, taskSet {deployment}) has begun draining connections on {count} tasks."
 
 
 def lost(service: str, instance: str, tasks: Sequence[str]) -> str:

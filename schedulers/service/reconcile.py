@@ -27,6 +27,7 @@ from cluster.state import At, ClusterState, ServiceView, TaskView
 from journal.types import Revision
 from schedulers.service import events, placing
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
+from schedulers.service.registrations import announce
 from schedulers.service.rolling import (
     STOPS_MAX,
     Goal,
@@ -160,6 +161,7 @@ def reconcile(
     for task in tasks.views.values():
         making.wake(task.task.protected_until)
     making.wake(tasks.changes_at)
+    announce(progress, tasks.views.values())
     if view.service.status is ServiceStatus.DRAINING:
         _drain(making)
     else:
@@ -182,6 +184,8 @@ def _step(making: _Making) -> Step:
         progress.tell(events.started(making.name, [start.task_id for start in making.starts]))
     if making.stops:
         progress.tell(events.stopped(making.name, [stop.view.id for stop in making.stops]))
+    if leaving := {stop.view.id for stop in (*making.stops, *making.abandoned)}:
+        announce(progress, making.tasks.views.values(), leaving)
     return Step(
         at=making.state.revision,
         cluster=making.cluster,
@@ -274,9 +278,16 @@ def _look_at_health(making: _Making) -> None:
         if member.healthy:
             since = running_since(making.tasks.views[member.id])
             making.wake(making.progress.runs(member.deployment, since))
-    ill = [member.id for member in making.tasks.members if member.phase is Phase.UNHEALTHY]
-    if ill:
-        making.wake(making.progress.tell_unhealthy(ill))
+    for how, ill in _by_illness(making.tasks.members).items():
+        making.wake(making.progress.tell_unhealthy([member.id for member in ill], how))
+
+
+def _by_illness(members: Sequence[Member]) -> dict[str, list[Member]]:
+    found: dict[str, list[Member]] = {}
+    for member in members:
+        if member.phase is Phase.UNHEALTHY:
+            found.setdefault(events.illness(member.ill_in), []).append(member)
+    return found
 
 
 def _held(making: _Making) -> bool:
@@ -328,12 +339,11 @@ def _may_start_again(making: _Making) -> bool:
 
 def _stop(making: _Making, chosen: Sequence[Member]) -> None:
     """Stop these; who is ill counts as a failure of its deployment."""
-    why = "Task " + events.UNHEALTHY
-    ill = [member for member in chosen if member.phase is Phase.UNHEALTHY]
-    making.progress.tell_stopped_ill([member.id for member in ill])
-    for deployment, count in Counter(member.deployment for member in ill).items():
-        making.progress.failed_tasks(deployment, count, why)
-    making.stop(ill, why)
+    for how, ill in _by_illness(chosen).items():
+        making.progress.tell_stopped_ill([member.id for member in ill], how)
+        for deployment, count in Counter(member.deployment for member in ill).items():
+            making.progress.failed_tasks(deployment, count, f"Task {how}")
+        making.stop(ill, f"Task {how}")
     others = [member for member in chosen if member.phase is not Phase.UNHEALTHY]
     making.stop(others, _why_stop(making, others))
 

@@ -59,6 +59,8 @@ class Member:
     """It is not stopped while it is well: its own application asked for that."""
     ailing: bool = False
     """Its health check fails, which its grace period excuses still."""
+    ill_in: str = ""
+    """The ARN of a target group in which it is unhealthy."""
 
     @property
     def active(self) -> bool:

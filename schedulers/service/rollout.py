@@ -40,6 +40,7 @@ class Progress:
         self.service = service
         self.steady = rollout.steady
         self.counted_to = rollout.counted_to
+        self.registered = rollout.registered
         self.broke = False
         """Whether the circuit breaker gave a deployment up in this very step."""
         self._before = rollout
@@ -86,6 +87,7 @@ class Progress:
             events=service_events(added, self._before.events) if added else self._before.events,
             steady=self.steady,
             counted_to=self.counted_to,
+            registered=self.registered,
         )
 
     # -- events ---------------------------------------------------------------------
@@ -110,23 +112,23 @@ class Progress:
         self.tell(message)
         return None
 
-    def tell_unhealthy(self, tasks: Sequence[str]) -> float | None:
+    def tell_unhealthy(self, tasks: Sequence[str], how: str) -> float | None:
         """Tell that these tasks fail their health checks, unless the last event of that kind named them all;
         return when it may be told again."""
-        told = (event.message for event in self._before.events if events.UNHEALTHY in event.message)
+        told = (event.message for event in self._before.events if how in event.message)
         last = next(told, "")
         named = tasks[: events.TASKS_NAMED_MAX]
         if all(task in last for task in named):
             return None
-        return self.tell_again(events.unhealthy(self.service.service_name, tasks), events.UNHEALTHY)
+        return self.tell_again(events.unhealthy(self.service.service_name, tasks, how), how)
 
-    def tell_stopped_ill(self, tasks: Sequence[str]) -> None:
+    def tell_stopped_ill(self, tasks: Sequence[str], how: str) -> None:
         """Tell of those that failed their health checks and were not named yet."""
         told = [event.message for event in (*self._events, *self._before.events)]
-        told = [message for message in told if events.UNHEALTHY in message]
+        told = [message for message in told if how in message]
         untold = [task for task in tasks if not any(task in message for message in told)]
         if untold:
-            self.tell(events.unhealthy(self.service.service_name, untold))
+            self.tell(events.unhealthy(self.service.service_name, untold, how))
 
     # -- failures -------------------------------------------------------------------
 
@@ -191,7 +193,10 @@ class Progress:
         others = tuple(d for d in self.service.deployments if d.id != back.id)
         again = replace(back, rolls_back=current.id, updated_at=self._now)
         self.service = replace(
-            self.service, deployments=(again, *others), task_definition=back.task_definition
+            self.service,
+            deployments=(again, *others),
+            task_definition=back.task_definition,
+            load_balancers=back.load_balancers,
         )
         self._deployments[back.id] = replace(self._deployments[back.id], failed_tasks=0, next_attempt_at=0.0)
         self._set(back.id, RolloutState.IN_PROGRESS, BACK.format(id=back.id))

@@ -82,6 +82,7 @@ def due(state: ClusterState, read: Read, now: float, rng: random.Random) -> Iter
                 created_at=made_at,
                 updated_at=made_at,
                 launch_type=primary.launch_type,
+                load_balancers=primary.load_balancers,
                 extra=primary.extra,
             )
             new = replace(service, deployments=(latest, *service.deployments))

@@ -5,7 +5,7 @@ How long a task runs is told by the records: by the clocks of the machine it is 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from cluster.records import (
@@ -15,9 +15,11 @@ from cluster.records import (
     LastStatus,
     Service,
     StopCode,
+    TargetState,
     TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.targets import entries_of, health_of, judged_groups
 from schedulers.service.bounds import (
     HEALTHY_AFTER_S_DEFAULT,
     SHORT_RUN_S,
@@ -65,6 +67,7 @@ def tasks_of(
     gone: list[TaskView] = []
     views: dict[str, TaskView] = {}
     changes: list[float] = []
+    judged = judged_groups(state) if entries_of(service) else set()
     for view in state.service_tasks(cluster, service.service_name):
         if view.stopped:
             continue
@@ -75,9 +78,11 @@ def tasks_of(
             continue
         leaving = instance is None or instance.status is not InstanceStatus.ACTIVE
         phase = _phase(view, instance)
+        targets = health_of(state, service, view, judged) if judged else {}
+        ill_in = next((arn for arn, health in targets.items() if health is TargetState.UNHEALTHY), "")
         if phase is Phase.HEALTHY:
             outlive = (outlive_s or {}).get(view.task.started_by, 0.0)
-            phase, until = _health(state, view, service, now, healthy_after_s, outlive)
+            phase, until = _health(state, view, service, now, healthy_after_s, outlive, targets.values())
             changes += [until] if until is not None else []
         members.append(
             Member(
@@ -89,7 +94,9 @@ def tasks_of(
                 created_at=view.task.created_at,
                 leaving=leaving,
                 protected=(view.task.protected_until or 0.0) > now,
-                ailing=view.status is not None and view.status.health_status is HealthStatus.UNHEALTHY,
+                ailing=bool(ill_in)
+                or (view.status is not None and view.status.health_status is HealthStatus.UNHEALTHY),
+                ill_in=ill_in,
             )
         )
     return Tasks(members=tuple(members), lost=tuple(gone), views=views, changes_at=min(changes, default=None))
@@ -111,17 +118,20 @@ def _health(
     now: float,
     healthy_after_s: float,
     outlive_s: float,
+    targets: Collection[TargetState],
 ) -> tuple[Phase, float | None]:
     """Return what a task counts as that runs, and until when if time alone changes that."""
     since = running_since(view)
     health = view.status.health_status if view.status else None
-    if health is HealthStatus.UNHEALTHY:
+    if health is HealthStatus.UNHEALTHY or TargetState.UNHEALTHY in targets:
         grace_ends = since + (service.health_check_grace_period_seconds or 0)
         return (Phase.UNPROVEN, grace_ends) if now < grace_ends else (Phase.UNHEALTHY, None)
+    if TargetState.INITIAL in targets:
+        return Phase.UNPROVEN, None
     if health is not HealthStatus.HEALTHY:
         if is_checked(state, view):
             return Phase.UNPROVEN, None
-        if now < since + healthy_after_s:
+        if not targets and now < since + healthy_after_s:
             return Phase.UNPROVEN, since + healthy_after_s
     return (Phase.DOUBTED, since + outlive_s) if now < since + outlive_s else (Phase.HEALTHY, None)
 

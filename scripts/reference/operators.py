@@ -34,6 +34,7 @@ PROGRAMS = (
     ("scheduler, api", "cluster/metrics.py"),
     ("scheduler", "schedulers/metrics.py"),
     ("api", "api/metrics.py"),
+    ("balancer", "balancer/metrics.py"),
     ("agent", "agent/metrics.py"),
 )
 """Where metrics of processes other than nodes are made, and who serves them."""

@@ -96,7 +96,7 @@ def found(
     for _ in range(agents):
         words = ["synod", "agent", "--endpoints", endpoints, "--dir", PROGRAM_FOLDER.format("agent")]
         yield Start("agent", shlex.join(words + token(Role.AGENT, uuid.uuid4().hex)))
-    for role in (Role.SCHEDULER, Role.API):
+    for role in (Role.SCHEDULER, Role.API, Role.BALANCER):
         words = ["synod", role, "--endpoints", endpoints]
-        words += ["--identity", PROGRAM_FOLDER.format(role)]
+        words += ["--dir" if role is Role.BALANCER else "--identity", PROGRAM_FOLDER.format(role)]
         yield Start(role, shlex.join(words + token(role, f"{role}-1")))

@@ -48,6 +48,8 @@ SECTIONS: dict[str, dict[str, str]] = {
         "unqueue": "queue",
         "cron": "cron",
         "service": "service",
+        "expose": "expose",
+        "lb": "expose",
         "instance": "instance",
         "secret": "secret",
         "sql": "sql",

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from pathlib import Path
 
 import click
 
-from synod.cli.common import examples, identity_options, parse_endpoints
-from synod.cli.failures import misuse
+from synod.cli.common import (
+    DEFAULT_TIMEOUT_S,
+    Target,
+    examples,
+    identity_options,
+    parse_endpoints,
+    with_journal,
+)
+from synod.cli.failures import REJECTED, CommandFailed, misuse
+from synod.cli.joining import join, join_token_option
 from synod.cli.programs import http_listen_option, log_options
 
 
@@ -23,10 +32,16 @@ from synod.cli.programs import http_listen_option, log_options
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="HAProxy's configuration and sockets.",
+    help="HAProxy's configuration and sockets, and the balancer's identity.",
 )
 @click.option("--cluster", metavar="ID", help="Refuse nodes of another cluster than this.")
-@click.option("--stop", is_flag=True, help="End the HAProxy that an earlier balancer has left running here.")
+@click.option(
+    "--stop",
+    is_flag=True,
+    help="End the HAProxy that a balancer has left here; with --endpoints, release its holds too.",
+)
+@click.option("--bind", default="", metavar="ADDRESS", help="The IP address to serve at.  [default: all]")
+@join_token_option
 @identity_options
 @http_listen_option
 @log_options[0]
@@ -36,6 +51,8 @@ def balancer(
     folder: Path,
     cluster: str | None,
     stop: bool,
+    bind: str,
+    join_token: str | None,
     identity: Path | None,
     tls: str | None,
     http_listen: str,
@@ -48,17 +65,26 @@ def balancer(
     balancer on the same folder takes it over.
     """
     from balancer.main import BalancerOptions, run
-    from balancer.main import stop as stop_haproxy
 
+    if identity is None and (join_token or (folder / "identity").exists()):
+        identity = folder / "identity"
     if stop:
-        stop_haproxy(folder)
+        nodes = parse_endpoints(endpoints) if endpoints else ()
+        _retire(folder, Target(nodes, cluster, DEFAULT_TIMEOUT_S, False, None, identity, tls))
         return None
     if endpoints is None:
         raise misuse("--endpoints is needed: where is the journal?")
+    try:
+        bind = bind and str(ip_address(bind))
+    except ValueError:
+        raise misuse(f"--bind {bind!r} is not an IP address") from None
+    if join_token:
+        join(join_token, "balancer", identity, parse_endpoints(endpoints))
     return run(
         BalancerOptions(
             endpoints=parse_endpoints(endpoints),
             folder=folder,
+            bind=bind,
             journal=cluster,
             identity=identity,
             tls=tls,
@@ -67,3 +93,20 @@ def balancer(
             log_format=log_format,
         )
     )
+
+
+def _retire(folder: Path, target: Target) -> None:
+
+    from balancer.haproxy import HaproxyError
+    from balancer.main import Refused, release, retire
+
+    try:
+        name = retire(folder)
+    except (HaproxyError, Refused) as error:
+        raise CommandFailed(str(error), code=REJECTED) from None
+    if target.endpoints:
+        with_journal(target, lambda journal: release(journal, name))
+    else:
+        click.echo(
+            f"HAProxy has ended. If this balancer is gone for good: `synod lb forget {name}`", err=True
+        )

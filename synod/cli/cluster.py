@@ -100,6 +100,9 @@ WATCH_INTERVAL_S = 0.25
     help="local: every process has an identity and speaks TLS, and programs on this machine may still connect"
     " without one. require: they may not. off: no identities. Kept for the cluster.  [default: local]",
 )
+@click.option(
+    "--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Kept for the cluster."
+)
 @click.option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
 @timeout_option(30.0, "How long it may take until the cluster is ready.")
 @click.option(
@@ -121,6 +124,7 @@ def up(
     rejoin: str | None,
     healthy_after: float | None,
     tls: str | None,
+    balancer: bool,
     detach: bool,
     timeout_s: float,
     chaos: bool,
@@ -139,6 +143,10 @@ def up(
         raise misuse("--chaos needs the foreground: leave --detach out")
     cluster = _plan(folder, nodes, agents, base_port, schedulers, api_port)
     cluster.set_tls(tls)
+    if balancer:
+        from synod.local.balancers import balancer_plan
+
+        cluster.set_extra(*balancer_plan(cluster.folder))
     if rejoin:
         cluster.set_rejoin(rejoin)
     if healthy_after is not None:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from journal.security.credentials import Credentials
     from journal.security.tokens import JoinToken
 
-ROLES = ("node", "operator", "api", "scheduler", "agent", "reader")
+ROLES = ("node", "operator", "api", "scheduler", "agent", "balancer", "reader")
 """As ``journal.security.identity.Role`` has them; a test compares the two."""
 
 ROTATION_LOOK_S = 1.0

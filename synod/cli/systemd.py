@@ -29,7 +29,7 @@ DISK_FAILED = 3
     ),
 )
 @click.option("--user", help="Who runs it.  [default: synod; root for an agent]")
-@click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api"]))
+@click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api", "balancer"]))
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
 def systemd(program: str, options: Sequence[str], user: str | None) -> None:
     """Print a systemd unit that runs PROGRAM with OPTIONS, those of `synod PROGRAM`.
@@ -65,7 +65,9 @@ def _check(program: str, params: Mapping[str, Any], given: Mapping[str, Any]) ->
     for option, value in given.items():
         if isinstance(value, Path) and not value.is_absolute():
             raise misuse(f"{option} {value}: a unit needs an absolute path")
-    needed = {"node": ["--listen"], "agent": ["--endpoints", "--dir"]}.get(program, ["--endpoints"])
+    needed = {"node": ("--listen",), **dict.fromkeys(("agent", "balancer"), ("--endpoints", "--dir"))}.get(
+        program, ["--endpoints"]
+    )
     for option in needed:
         if not given.get(option):
             raise misuse(f"{option} is needed")
@@ -121,7 +123,7 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         "[Service]",
         f"User={user}",
     )
-    own = given.get("--dir" if program in ("node", "agent") else "--identity")
+    own = given.get("--dir" if program in ("node", "agent", "balancer") else "--identity")
     if own and user != "root":
         folder = _quoted(str(own))
         yield "# Files that root made in it, by `synod verify` say, become the user's"
@@ -148,6 +150,9 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
             "OOMPolicy=continue",
             "TasksMax=infinity",
         )
+    if program == "balancer":
+        yield from ("# HAProxy outlives its balancer", "KillMode=process")
+        yield "AmbientCapabilities=CAP_NET_BIND_SERVICE"
     yield from ("", "[Install]", "WantedBy=multi-user.target")
 
 

@@ -17,7 +17,7 @@ from synod.cli.output import emit_json
 if TYPE_CHECKING:
     from journal.client import Journal
 
-PROGRAMS = ("agent", "scheduler", "api")
+PROGRAMS = ("agent", "scheduler", "api", "balancer")
 """Whose commands need nothing but a token, and where the cluster is."""
 
 
@@ -60,7 +60,7 @@ def create(target: Target, role: str, name: str, hosts: tuple[str, ...], minutes
     endpoints = ",".join(target.endpoints)
     command = ""
     if role in PROGRAMS:
-        folder = "--dir" if role == Role.AGENT else "--identity"
+        folder = "--dir" if role in (Role.AGENT, Role.BALANCER) else "--identity"
         words = ["synod", role, "--endpoints", endpoints, folder, f"/var/lib/synod-{role}"]
         command = shlex.join([*words, "--join-token", str(made)])
     if target.as_json:

@@ -26,6 +26,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from synod.local.balancers import stop_proxies
 from synod.local.commands import agent_words, api_words, extra_words, node_words, scheduler_words
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
@@ -284,6 +285,7 @@ class LocalCluster(ClusterPlan):
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
         with self._file.changing() as state:
             stop_all(list(self._alive(state).values()), self._children, patience_s=0, force=True)
+            stop_proxies(self.folder, state.extras)
             state.running.clear()
 
     def pause_node(self, node: int) -> None:
@@ -311,6 +313,7 @@ class LocalCluster(ClusterPlan):
             for kind in KINDS:
                 killed += self._stop_kind(kind, wanted, patience_s)
             if tasks:
+                stop_proxies(self.folder, (name for name in state.extras if only is None or name in only))
                 idle = [plan for plan in state.agents if only is None or plan.name in only]
                 stop_tasks(
                     ((self.agent_folder(plan.agent), plan.docker_socket) for plan in idle), self._children

@@ -20,6 +20,7 @@ class Kind(NamedTuple):
 
 KINDS: Final = {
     "api": Kind("api", 500),
+    "balancer": Kind("balancer", 600),
     "scheduler": Kind("scheduler", 400),
     "agent": Kind("agent", 300),
 }

@@ -1,231 +1,280 @@
-"""A real balancer and HAProxy before real servers: targets come and go, and no request fails."""
+"""Real balancers and HAProxies in front of real servers and tasks."""
 
 from __future__ import annotations
 
-import http.client
-import http.server
+import os
 import signal
+import socket
+import ssl
 import subprocess
-import sys
-import threading
-import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
-from balancer.main import stop
-from cluster import keys, offers
-from cluster.records import (
-    Action,
-    ContainerDefinition,
-    ContainerInstance,
-    ContainerStatus,
-    DesiredStatus,
-    ForwardTo,
-    LastStatus,
-    Listener,
-    LoadBalancer,
-    NetworkBinding,
-    SeenTargets,
-    Service,
-    TargetGroup,
-    TargetState,
-    TaskDefinition,
-    TaskStatus,
-    resources,
-    task_of,
-)
-from journal import sync
-from journal.offers import Offer, Put, prefix_range
-from synod.local import LocalCluster
+from balancer.slots import SLOTS_MIN
+from cluster.records.balancing import DELAY_ATTRIBUTE
+from synod.chaos.control import steady
+from synod.chaos.traffic import Load, Route, web_command
 from synod.local.state import free_ports
+from tests.balancer.world import ask, ask_on, connection_to, fixed, forward, until
 
-C, HERE = "default", "i1"
-ARN = "arn:aws:elasticloadbalancing:us-east-1:000000000000:targetgroup/web/0123456789abcdef"
-JOB = TaskDefinition(family="web", revision=1, container_definitions=(ContainerDefinition(name="main"),))
-WITHIN_S = 60.0
+NASTY = "a'b\"c\\d$HOME${x}%[env(x)]#no{}(|)"
 
 
-class Server(http.server.ThreadingHTTPServer):
-    """Says its name; ``/slow`` takes as long as ``gate`` is closed."""
-
-    daemon_threads = True
-
-    def __init__(self, name):
-        self.name, self.gate = name, threading.Event()
-        super().__init__(("127.0.0.1", 0), Answer)
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-
-class Answer(http.server.BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def do_GET(self):
-        if self.path == "/slow":
-            self.server.gate.wait(WITHIN_S)
-        body = self.server.name.encode()
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_arguments):
-        pass
-
-
-class Load:
-    """Asks without a pause, and counts who answers."""
-
-    def __init__(self, port):
-        self.port, self.answers, self.over = port, Counter(), threading.Event()
-        self.threads = [threading.Thread(target=self.run) for _ in range(4)]
-        for thread in self.threads:
-            thread.start()
-
-    def run(self):
-        while not self.over.is_set():
-            self.answers[ask(self.port)] += 1
-
-    def end(self):
-        self.over.set()
-        for thread in self.threads:
-            thread.join()
-        return self.answers
-
-
-def ask(port, path="/"):
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
-    try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.read().decode() if answer.status == 200 else f"status {answer.status}"
-    except (OSError, http.client.HTTPException) as error:
-        return repr(error)
-    finally:
-        connection.close()
-
-
-@pytest.fixture
-def journal(tmp_path):
-    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1)
-    cluster.start()
-    try:
-        cluster.wait_ready(WITHIN_S)
-        with sync.connect(cluster.endpoints) as journal:
-            journal.endpoints = cluster.endpoints
-            yield journal
-    finally:
-        cluster.stop()
-
-
-def put(journal, key, record):
-    journal.offer(Offer((Put(key, record.pack()),)))
-
-
-def run(journal, server, desired=DesiredStatus.RUNNING):
-    leaving = {"stoppingAt": time.time()} if desired is DesiredStatus.STOPPED else {}
-    record = task_of(JOB, created_at=0.0, group="service:web")
-    put(
-        journal,
-        keys.task(C, HERE, server.name),
-        type(record).from_map({**record.to_map(), **leaving, "desiredStatus": str(desired)}),
-    )
-    bound = (NetworkBinding(container_port=80, host_port=server.server_address[1]),)
-    status = ContainerStatus(name="main", last_status=LastStatus.RUNNING, network_bindings=bound)
-    put(
-        journal,
-        keys.status(C, HERE, server.name),
-        TaskStatus(last_status=LastStatus.RUNNING, containers=(status,)),
-    )
-
-
-def until_seen(journal, **expected):
-    deadline = time.monotonic() + WITHIN_S
-    while True:
-        found = {}
-        for key, record in journal.scan(*prefix_range(keys.targets_on(C, HERE))).items:
-            task = keys.parse(key).task
-            found.setdefault(task, set()).update(
-                str(target.state) for target in SeenTargets.unpack(record.value).targets
-            )
-        if {task: found.get(task) for task in expected} == {
-            task: {state} for task, state in expected.items()
-        }:
-            return
-        assert time.monotonic() < deadline, found
-        time.sleep(0.05)
-
-
-def start(journal, folder):
-    command = [sys.executable, "-m", "synod", "balancer", "--endpoints", ",".join(journal.endpoints)]
-    with (folder.parent / "balancer.log").open("ab") as log:
-        return subprocess.Popen([*command, "--dir", str(folder)], stderr=log)
-
-
-def test_targets_come_and_go_and_no_request_fails(journal, tmp_path):
-    port, other = free_ports(2)
-    a, b, c = Server("a"), Server("b"), Server("c")
-    for offer in (offers.create_cluster(C), offers.register_task_definition(JOB)):
-        journal.offer(offer)
-    entry = LoadBalancer(target_group_arn=ARN, container_name="main", container_port=80)
-    put(
-        journal,
-        keys.service(C, "web"),
-        Service(service_name="web", task_definition="web:1", load_balancers=(entry,)),
-    )
-    put(
-        journal,
-        keys.instance(C, HERE),
-        ContainerInstance(registered_resources=resources(1, 1), address="127.0.0.1"),
-    )
-    put(
-        journal,
-        keys.target_group("web"),
-        TargetGroup(name="web", id="0123456789abcdef", healthy_threshold_count=2),
-    )
-    forward = (Action(forward=(ForwardTo(group="web"),)),)
-    put(journal, keys.listener("l1"), Listener(id="l1", balancer="lb", port=port, default_actions=forward))
-    run(journal, a)
-    run(journal, b)
-    folder = tmp_path / "balancer"
-    process = start(journal, folder)
-    try:
-        until_seen(journal, a=TargetState.HEALTHY, b=TargetState.HEALTHY)
-        load = Load(port)
-        slow = []
-        waiting = [threading.Thread(target=lambda: slow.append(ask(port, "/slow"))) for _ in range(8)]
-        for thread in waiting:
-            thread.start()
-        run(journal, c)
-        until_seen(journal, c=TargetState.HEALTHY)
-        run(journal, a, DesiredStatus.STOPPED)
-        until_seen(journal, a=TargetState.DRAINING)
-        for server in (a, b, c):
-            server.gate.set()
-        until_seen(journal, a=TargetState.UNUSED)
-        a.shutdown()
-        a.server_close()
-        for thread in waiting:
-            thread.join()
-        assert set(slow) <= {"a", "b", "c"} and "a" in slow, "what was under way was finished"
-
-        process.kill()
-        process.wait()
-        before = load.answers["b"]
-        run(journal, b, DesiredStatus.STOPPED)
-        put(
-            journal,
-            keys.listener("l2"),
-            Listener(id="l2", balancer="lb", port=other, default_actions=forward),
+def test_the_rule_of_the_lowest_priority_decides_and_users_text_stays_text(world):
+    group = world.group(world.server("a"))
+    listener, port = world.listener(fixed("", "404"))
+    secure = {"Protocol": "HTTPS", "Port": "8443", "StatusCode": "HTTP_301"}
+    rules = [
+        ("path-pattern", {"Values": ["/api/*/v?/*", "/headers"]}, forward(group)),
+        ("host-header", {"Values": ["*.example"]}, fixed("host")),
+        ("path-pattern", {"Values": ["/old*"]}, [{"Type": "redirect", "RedirectConfig": secure}]),
+        (
+            "path-pattern",
+            {"Values": ["/odd"]},
+            [{"Type": "redirect", "RedirectConfig": {**secure, "Path": f"/{NASTY}"}}],
+        ),
+        (
+            "http-header",
+            {"HttpHeaderConfig": {"HttpHeaderName": "X", "Values": [f"-f {NASTY}, x"]}},
+            fixed(f"{NASTY}\n é"),
+        ),
+        (
+            "query-string",
+            {"QueryStringConfig": {"Values": [{"Key": "k", "Value": "v*"}, {"Value": "any"}]}},
+            fixed("query"),
+        ),
+        ("http-request-method", {"HttpRequestMethodConfig": {"Values": ["PUT"]}}, fixed("method")),
+        ("source-ip", {"SourceIpConfig": {"Values": ["192.0.2.0/24", "2001:db8::/32"]}}, fixed("far")),
+    ]
+    for priority, (field, condition, actions) in reversed(list(enumerate(rules, 1))):
+        world.elb.create_rule(
+            ListenerArn=listener,
+            Priority=priority,
+            Conditions=[{"Field": field, **condition}],
+            Actions=actions,
         )
-        process = start(journal, folder)  # it takes HAProxy over, which went on, and reloads it
-        until_seen(journal, b=TargetState.UNUSED)
-        assert ask(other) == "c"
-        answers = load.end()
-        assert set(answers) == {"a", "b", "c"} and answers["b"] > before, answers
+    world.wait("target_in_service", TargetGroupArn=group)
+    assert ask(port, "/api/x/y/v1/z", Host="a.example") == "a"
+    assert ask(port, "/API/x/v1/z", Host="A.Example:80") == "host"
+    assert ask(port, Host="a-example") == ask(port, "/?kk=v&x=many") == 404
+    assert ask(port, "/old/x?y=1", show="Location", Host="h:1") == "https://h:8443/old/x?y=1"
+    assert ask(port, "/odd", show="Location", Host="h") == f"https://h:8443/{NASTY}"
+    assert ask(port, X=f"-f {NASTY}, x") == f"{NASTY}\n é"
+    assert ask(port, "/?a=b&K=value") == ask(port, "/?z=any") == "query"
+    assert ask(port, method="PUT") == "method"
+    told = ask(port, "/headers", **{"X-Forwarded-Proto": "lie"}).lower()
+    assert "x-forwarded-for: 127.0.0.1" in told and "x-forwarded-proto: http" in told and "lie" not in told
+
+
+def test_requests_are_shared_by_weight(world):
+    weights = {"a": 1, "b": 1, "c": 1, "never": 0}
+    groups = [{"TargetGroupArn": world.group(world.server(name)), "Weight": n} for name, n in weights.items()]
+    _, port = world.listener([{"Type": "forward", "ForwardConfig": {"TargetGroups": groups}}])
+    for group in groups:
+        world.wait("target_in_service", TargetGroupArn=group["TargetGroupArn"])
+    with connection_to(port) as connection:
+        answers = Counter(ask_on(connection) for _ in range(900))
+    assert set(answers) == {"a", "b", "c"} and min(answers.values()) > 220, answers  # 300 - 5.6 sigma
+
+
+def test_a_target_drains_across_a_reload_and_a_killed_balancer(world):
+    a, b = world.server("a"), world.server("b")
+    group = world.group(a)
+    _, port = world.listener(forward(group))
+    world.wait("target_in_service", TargetGroupArn=group)
+    with ThreadPoolExecutor() as pool, connection_to(port) as kept:
+        assert ask_on(kept) == "a"
+        slow = pool.submit(ask, port, "/slow")
+        try:
+            until(a.waits.is_set)
+            world.cluster.kill("balancer-1")
+            assert ask_on(kept) == "a"
+            world.cluster.start_extras()
+            world.reload()
+            world.elb.register_targets(TargetGroupArn=group, Targets=[b.target])
+            world.wait("target_in_service", TargetGroupArn=group)
+            world.elb.deregister_targets(TargetGroupArn=group, Targets=[a.target])
+            world.reload()
+            assert ask_on(kept) == "b", (
+                "the old worker, which knows only a, keeps the connection and passes it on"
+            )
+            world.reload()
+            assert world.health(group, a)["State"] == "draining"
+        finally:
+            a.gate.set()
+        assert slow.result() == "a"
+    world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
+
+
+def test_what_outlasts_the_delay_is_cut_off_in_old_and_new_workers(world):
+    a = world.server("a")
+    group = world.group(a, attributes={DELAY_ATTRIBUTE: "0"})
+    _, port = world.listener(forward(group))
+    world.wait("target_in_service", TargetGroupArn=group)
+    with ThreadPoolExecutor() as pool:
+        old = pool.submit(ask, port, "/slow")
+        until(a.waits.is_set)
+        world.reload()
+        a.waits.clear()
+        new = pool.submit(ask, port, "/slow")
+        until(a.waits.is_set)
+        world.elb.deregister_targets(TargetGroupArn=group, Targets=[a.target])
+        for each in (old, new):
+            assert isinstance(each.exception(), ConnectionError) or each.result() == 502
+    world.wait("target_deregistered", TargetGroupArn=group, Targets=[a.target])
+
+
+def test_switching_groups_and_running_out_of_slots_lose_nothing(world):
+    blue, green = world.group(world.server("web blue")), world.group(world.server("web green"))
+    listener, port = world.listener(forward(blue))
+    world.wait("target_in_service", TargetGroupArn=blue)
+    load = Load([Route("127.0.0.1", port, "web")], 200)
+    try:
+        world.elb.modify_listener(ListenerArn=listener, DefaultActions=forward(green))
+        until(lambda: ask(port) == "web green")
+        more = [world.server(f"web {number}").target for number in range(SLOTS_MIN)]
+        world.elb.register_targets(TargetGroupArn=green, Targets=more)
+        until(lambda: len({outcome.answer for outcome in load.outcomes} - {"web blue", ""}) == SLOTS_MIN + 1)
     finally:
-        process.send_signal(signal.SIGTERM)
-        process.wait(WITHIN_S)
-        stop(folder)
-    assert process.returncode == 0
-    assert "ConnectionRefused" in ask(port)
+        outcomes = load.stop()
+    assert not [outcome for outcome in outcomes if outcome.failure]
+    world.elb.delete_listener(ListenerArn=listener)
+
+
+def test_a_failing_target_gets_nothing_until_it_recovers(world):
+    a, b = world.server("a"), world.server("b")
+    group = world.group(
+        a, b, HealthCheckIntervalSeconds=5, HealthCheckTimeoutSeconds=4, HealthyThresholdCount=2
+    )
+    _, port = world.listener(forward(group))
+    world.wait("target_in_service", TargetGroupArn=group)
+    b.status = 500
+    until(lambda: world.health(group, b)["State"] == "unhealthy")
+    assert world.health(group, b)["Description"] == "Health checks failed with these codes: [500]"
+    world.reload()
+    assert {ask(port) for _ in range(6)} == {"a"}
+    b.status = 200
+    until(lambda: ask(port) == "b")
+
+
+def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
+    servers, sticky = [world.server(name) for name in "abc"], {"stickiness.enabled": "true"}
+    groups = (
+        world.group(*servers, attributes=sticky),
+        world.group(*servers, Protocol="TCP", attributes=sticky),
+    )
+    _, port = world.listener(forward(groups[0]))
+    _, tcp = world.listener(forward(groups[1]), "network", Protocol="TCP")
+    for group in groups:
+        world.wait("target_in_service", TargetGroupArn=group)
+    assert {ask(port) for _ in range(12)} == set("abc")
+    cookie = ask(port, show="Set-Cookie").partition(";")[0]
+    assert len({ask(port, at=f"127.0.0.{n}", Cookie=cookie) for n in (1, 2) * 4}) == 1
+    assert len({ask(tcp) for _ in range(6)}) == 1
+    assert "forwarded" not in ask(tcp, "/headers").lower()
+
+
+def certificate(host):
+    words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={host}"
+    return subprocess.run(["openssl", *words.split()], capture_output=True, text=True, check=True).stdout
+
+
+def shows(port, host, pem):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(cadata=pem[pem.index("-----BEGIN CERT") :])
+    with connection_to(port) as connection:
+        connection.connect()
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=host)
+        return ask_on(connection) == "secure"
+
+
+def page(world, path):
+    return ask(int(world.cluster.programs()["balancer-1"].rpartition(":")[2]), path, method="GET")
+
+
+def reloads(world):
+    return next(
+        line for line in page(world, "/metrics").splitlines() if line.startswith("synod_balancer_reloads")
+    )
+
+
+def troubles(world):
+    return world.synod("lb", "list")["balancers"][0]["trouble"]
+
+
+def test_certificates_come_from_secrets_and_are_renewed_without_a_reload(world):
+    first, second, other = certificate("shop.example"), certificate("shop.example"), certificate("b.example")
+    arn = world.secrets.create_secret(Name="shop", SecretString=first)["ARN"]
+    world.secrets.create_secret(Name="other", SecretString=other)
+    listener, port = world.listener(fixed("secure"), Protocol="HTTPS", Certificates=[{"CertificateArn": arn}])
+    world.elb.add_listener_certificates(ListenerArn=listener, Certificates=[{"CertificateArn": "other"}])
+    until(lambda: shows(port, "b.example", other))
+    world.secrets.put_secret_value(SecretId="shop", SecretString="no certificate")
+    until(lambda: "is not a PEM certificate" in troubles(world))
+    assert shows(port, "shop.example", first)
+    before = reloads(world)
+    world.secrets.put_secret_value(SecretId="shop", SecretString=second.replace("\n", "\r\n"))
+    until(lambda: shows(port, "shop.example", second) and not troubles(world))
+    assert reloads(world) == before
+    world.elb.delete_listener(ListenerArn=listener)
+    until(lambda: not list(world.cluster.folder.glob("balancer-*/certificates/*")))
+
+
+def test_a_port_that_is_taken_stops_no_other_and_a_dead_haproxy_is_replaced(world):
+    (port,) = free_ports(1)
+    with socket.create_server(("127.0.0.1", port)):
+        world.listener(forward(world.group(world.server("a"))), Port=port)
+        world.reload()
+        until(lambda: troubles(world) == f"port {port} is not served: Address already in use")
+    until(lambda: ask(port) == "a")
+    before = reloads(world)
+    os.kill(int((world.cluster.folder / "balancer-1" / "haproxy.pid").read_text()), signal.SIGKILL)
+    until(lambda: reloads(world) != before and ask(port) == "a" and page(world, "/readyz") != 503)
+
+
+def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):
+    ecs, (port,) = world.ecs, free_ports(1)
+
+    def define(version):
+        container = {"name": "main", "image": "none", "memory": 64, "portMappings": [{"containerPort": 80}]}
+        ecs.register_task_definition(
+            family="web", containerDefinitions=[{**container, "command": web_command("web", version)}]
+        )
+        return "web"
+
+    def service():
+        return ecs.describe_services(services=["web"])["services"][0]
+
+    def stop_one():
+        task = ecs.stop_task(task=ecs.list_tasks(serviceName="web")["taskArns"][0])["task"]["taskArn"]
+        return lambda: ecs.describe_tasks(tasks=[task])["tasks"][0]["lastStatus"] == "STOPPED"
+
+    ecs.create_service(serviceName="web", taskDefinition=define("1"), desiredCount=2)
+    exposing = ("expose", "web", "--port", port, "--host", "web")
+    world.synod(*exposing, "--drain", 300, "--wait")
+    assert ask(port) == 404
+    load = Load([Route(f"127.0.0.{n}", port, "web") for n in (1, 2)], 100)
+    try:
+        ecs.update_service(service="web", taskDefinition=define("2"))
+        until(lambda: steady(service()))
+        assert world.synod(*exposing)["routes"][0]["targets"] == {"healthy": 2}
+        assert steady(service()), "exposing again changes nothing"
+        world.cluster.kill("balancer-2")
+        has_stopped, count = stop_one(), len(load.outcomes)
+        until(lambda: len(load.outcomes) > count + 150)
+        assert not has_stopped(), "the dead balancer's HAProxy still sends to it"
+        world.cluster.start_extras()
+        until(has_stopped)
+    finally:
+        outcomes = load.stop()
+    assert not [outcome for outcome in outcomes if outcome.failure or outcome.is_astray]
+    assert outcomes[-1].answer.startswith("web 2")
+
+    assert "is running" in world.synod("lb", "forget", "balancer-1", code=2)
+    assert "serves HTTP, not TCP" in world.synod("expose", "web", "--port", port, "--tcp", code=2)
+    assert "80 (main)" in world.synod(*exposing, "--container-port", 81, code=2)
+    ecs.create_service(serviceName="rival", taskDefinition="web", desiredCount=0)
+    assert "go to default-web-" in world.synod("expose", "rival", *exposing[2:], code=2)
+    ecs.update_service(service="web", desiredCount=0)
+    assert world.synod(*exposing, "--remove")["routes"] == []
+    assert service()["loadBalancers"] == []

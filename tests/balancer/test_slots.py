@@ -1,72 +1,64 @@
-"""Which target gets which slot."""
+"""Which target gets which slot, what its health is, and what never reaches HAProxy."""
 
 from __future__ import annotations
 
+import fnmatch
 import random
+import re
 
-from balancer.config import free_slots
-from balancer.seen import see
-from balancer.slots import IDLE, Change, Slot, arrange, room_for
-from cluster.records import TargetGroup, TargetState
+from balancer.routing import glob
+from balancer.seen import Probed, see
+from balancer.slots import SLOTS_MIN, Slot, arrange, grown
+from balancer.wanted import Wanted, reachable
+from cluster.records import TargetGroup
 from cluster.targets import Target
 
-WEB = TargetGroup(name="web", id="0", attributes={"deregistration_delay.timeout_seconds": "30"})
+A, B = ("10.0.0.1", 80), ("10.0.0.1", 81)
 
 
-def target(port, leaving_since=None):
-    return Target("web", "i", "10.0.0.1", port, "c", "i", f"t{port}", leaving_since)
+def test_a_target_keeps_its_slot_and_a_new_one_gets_a_free_one_when_it_is_ready():
+    slots = grown([Slot("s1", A, True)], 2)
+    assert arrange(slots, {A, B}, set(), {A, B}) == slots
+    assert arrange(slots, {A, B}, {B}, {A, B}) == [slots[0], Slot("s2", B, True), *slots[2:]]
+    assert grown(slots, SLOTS_MIN) == slots
 
 
-def test_a_target_keeps_its_slot_and_a_new_one_gets_a_free_one():
-    slots = [Slot("s1", ("10.0.0.1", 80), True), *free_slots(2, 2)]
-    plan = arrange(slots, [target(80), target(81)])
-    assert plan.changes == (Change("s2", ("10.0.0.1", 81), is_open=True),)
-    assert plan.missing == 0
+def test_the_slot_of_what_leaves_goes_to_nobody_before_it_is_released():
+    closed = arrange([Slot("s1", A, True)], {B}, {B}, {A, B})
+    assert closed == [Slot("s1", A, False)] == arrange(closed, {B}, {B}, {A, B})
+    assert arrange(closed, {B}, {B}, {B}) == [Slot("s1", B, True)]
 
 
-def test_what_leaves_gets_nothing_new_and_its_slot_nobody_else_before_it_is_idle():
-    slots = [Slot("s1", ("10.0.0.1", 80), True, sessions=1)]
-    assert arrange(slots, [target(80, 5.0)]).changes == (Change("s1"),)
-    closed = [slots[0]._replace(is_open=False)]
-    assert arrange(closed, [target(81)]).missing == 1, "somebody still talks to the one before"
-    idle = [closed[0]._replace(sessions=0)]
-    assert arrange(idle, [target(81)]).changes == (Change("s1", ("10.0.0.1", 81), is_open=True),)
-
-
-def test_changes_lead_to_what_is_wanted_and_no_further():
-    rng = random.Random(1)
-    slots = free_slots(1, room_for(10))
+def test_slots_become_what_is_wanted_and_no_address_has_two():
+    rng, slots, before = random.Random(1), grown([], 10), set()
     for _ in range(300):
-        wanted = [target(port, rng.choice([None, None, 5.0])) for port in rng.sample(range(80, 100), 10)]
-        for _round in range(2):
-            plan = arrange(slots, wanted)
-            changes = {change.name: change for change in plan.changes}
-            slots = [
-                slot._replace(address=change.address or slot.address, is_open=change.is_open)
-                if (change := changes.get(slot.name))
-                else slot
-                for slot in slots
-            ]
-        assert arrange(slots, wanted).changes == ()
-        open_now = sorted(slot.address[1] for slot in slots if slot.is_open)
-        assert open_now == sorted(each.port for each in wanted if each.leaving_since is None)
+        wanted = {("10.0.0.1", port) for port in rng.sample(range(80, 140), 16)}
+        slots, before = arrange(slots, wanted, wanted, wanted | before), wanted
+        assert sorted(slot.address for slot in slots if slot.is_open or slot.address in wanted) == sorted(
+            wanted
+        )
 
 
-def test_how_a_target_is_comes_from_its_slot():
-    def state(wanted, now=10.0, **slot):
-        known = {("10.0.0.1", 80): Slot("s1", ("10.0.0.1", 80), **slot)} if slot else {}
-        seen = see(WEB, wanted, known, now)
+def test_a_new_target_has_time_to_start():
+    def health(slot=None, probed=None):
+        seen = see(TargetGroup(name="web", id="0"), Target("web", "i", *A), slot, probed)
         return seen.state, seen.reason
 
-    assert state(target(80)) == (TargetState.INITIAL, "Elb.RegistrationInProgress")
-    assert state(target(80), is_open=True, status="DOWN", check="INI")[0] is TargetState.INITIAL
-    assert state(target(80), is_open=True, status="UP 1/3", check="L7OK/200")[0] is TargetState.HEALTHY
-    failed = state(target(80), is_open=True, status="DOWN", check="L7STS/500")
-    assert failed == (TargetState.UNHEALTHY, "Target.ResponseCodeMismatch")
-    leaves = target(80, 5.0)
-    assert state(leaves, is_open=True, sessions=2)[0] is TargetState.DRAINING
-    assert state(leaves, is_open=False, sessions=1)[0] is TargetState.DRAINING
-    assert state(leaves, is_open=False, sessions=0)[0] is TargetState.UNUSED
-    assert state(leaves, now=35.0, is_open=False, sessions=1)[0] is TargetState.UNUSED, "it had its time"
-    assert state(leaves)[0] is TargetState.UNUSED
-    assert free_slots(1, 1)[0].address == IDLE
+    assert health() == health(probed=Probed(0, "L4CON", 59)) == ("initial", "Elb.InitialHealthChecking")
+    assert health(probed=Probed(0, "L7TOUT", 60)) == ("unhealthy", "Target.Timeout")
+    assert health(Slot("s1", A, True, status="UP 1/2")) == ("healthy", "")
+
+
+def test_what_an_agent_reports_as_an_address_is_no_command():
+    bad = [("1.1.1.1; disable frontend x", 80), ("fe80::1%a;b", 80), ("10.0.0.1", 70_000)]
+    targets = [Target("web", "i", *address) for address in (("2001:DB8:0::1", 80), *bad)]
+    kept = reachable(Wanted((), {}, {"web": targets}, ()))
+    assert [target.address for target in kept.targets["web"]] == ["2001:db8::1"]
+    assert len(kept.troubles) == len(bad)
+
+
+def test_wildcards_mean_what_they_mean_in_a_shell():
+    rng = random.Random(2)
+    for _ in range(3000):
+        pattern, text = ("".join(rng.choices(letters, k=rng.randint(0, 6))) for letters in ("ab.**?", "ab."))
+        assert bool(re.fullmatch(glob(pattern), text)) == fnmatch.fnmatchcase(text, pattern), (pattern, text)

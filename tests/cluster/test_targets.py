@@ -6,21 +6,16 @@ import pytest
 
 from cluster import keys, offers
 from cluster.records import (
-    Action,
     BalancerProcess,
     ContainerDefinition,
     ContainerInstance,
     ContainerStatus,
     DesiredStatus,
-    ForwardTo,
     LastStatus,
-    Listener,
     LoadBalancer,
     NetworkBinding,
     NetworkInterface,
     RegisteredTarget,
-    SeenTarget,
-    SeenTargets,
     Service,
     TargetGroup,
     TargetState,
@@ -29,7 +24,7 @@ from cluster.records import (
     resources,
     task_of,
 )
-from cluster.targets import balanced_services, group_of_arn, health_of, targets_of
+from cluster.targets import balanced_services, group_of_arn, targets_of, verdict
 from journal.offers import Offer, Put
 from tests.cluster.naive import NaiveJournal
 
@@ -92,27 +87,25 @@ def test_tasks_of_a_service_are_targets_while_they_run(journal):
 
 def test_targets_are_registered_by_hand_as_well(journal):
     put(journal, keys.registered_target("web", HERE, 81), RegisteredTarget(id=HERE, port=81))
-    put(journal, keys.registered_target("web", "10.9.9.9", 82), RegisteredTarget(id="10.9.9.9", port=82))
-    assert targets(journal) == [("", HERE, "10.0.0.7", 81, None), ("", "10.9.9.9", "10.9.9.9", 82, None)]
+    put(journal, keys.registered_target("web", "gone", 82), RegisteredTarget(id="gone", port=82))
+    assert targets(journal) == [("", HERE, "10.0.0.7", 81, None)]
 
 
-def test_a_task_is_as_healthy_as_the_balancer_that_sees_it_best(journal):
-    def health():
-        state = journal.state()
-        return health_of(state, state.task(C, "a"))
-
-    def see(process, state):
-        seen = SeenTargets(targets=(SeenTarget(group="web", state=state),))
-        put(journal, keys.seen_targets(C, HERE, "a", process), seen)
-
-    run(journal, "a")
-    put(journal, keys.balancer_process("p1"), BalancerProcess())
-    assert health() is None, "no listener sends to it"
-    forward = Action(forward=(ForwardTo(group="web"),))
-    put(journal, keys.listener("l1"), Listener(id="l1", balancer="lb", default_actions=(forward,)))
-    assert health() is TargetState.INITIAL
-    see("p1", TargetState.UNHEALTHY)
-    assert health() is TargetState.UNHEALTHY
-    see("p2", TargetState.HEALTHY)
-    assert health() is TargetState.HEALTHY
-    assert journal.state().cluster_names() == [C], "balancers belong to no cluster"
+@pytest.mark.parametrize(
+    ("serving", "seen", "expected"),
+    [
+        ("a b", "healthy healthy", "healthy"),
+        ("a b", "healthy", "initial"),
+        ("a b", "healthy initial", "initial"),
+        ("a b", "healthy unhealthy", "healthy"),
+        ("a b", "unhealthy unhealthy", "unhealthy"),
+        ("b", "healthy unhealthy", "unhealthy"),
+        ("", "healthy", "healthy"),
+        ("", "unhealthy", "initial"),
+    ],
+)
+def test_every_serving_balancer_has_a_say(journal, serving, seen, expected):
+    put(journal, keys.balancer_process("broken"), BalancerProcess(serves=False))
+    for name in serving.split():
+        put(journal, keys.balancer_process(name), BalancerProcess())
+    assert verdict(journal.state(), dict(zip("ab", map(TargetState, seen.split()), strict=False))) == expected

@@ -59,7 +59,7 @@ def lines() -> list[Line]:
         found.append(Line(Role(role), keys.strip("`"), frozenset(words), only))
     everything = frozenset(("put", "change", "delete"))
     found += [Line(role, "**", everything, "") for role in (Role.NODE, Role.OPERATOR)]
-    readers = (Role.NODE, Role.OPERATOR, Role.API, Role.SCHEDULER, Role.READER)
+    readers = (Role.NODE, Role.OPERATOR, Role.API, Role.SCHEDULER, Role.BALANCER, Role.READER)
     return found + [Line(role, "**", frozenset(("read",)), "") for role in readers]
 
 

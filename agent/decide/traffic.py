@@ -1,0 +1,94 @@
+"""Where balancers may send requests on this machine, and what has to wait for that. PURE.
+
+A balancer's hold is accepted only while the task runs and is not asked to stop (``balancer.holds``). Holds
+come by the same tail as stops and reports, so an agent that has heard of a stop, or of its own report of an
+end, knows every hold that the task will ever have.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from cluster.records import LastStatus, SeenTargets, TaskStatus
+
+MARGIN_S = 5.0
+"""On top of the deregistration delay: the time for a balancer to hear of the stop, and to answer."""
+
+
+class Held(NamedTuple):
+    """Who may send to a port, and for which service."""
+
+    balancer: str
+    service: str
+
+
+class Traffic:
+    """The holds on one instance's tasks. Threads may call ``ports`` and ``addresses``: they read copies."""
+
+    def __init__(self) -> None:
+        self._holds: dict[tuple[str, str], SeenTargets] = {}
+        self._published: dict[str, TaskStatus] = {}
+        """Of tasks that may have ended, but on which a balancer can still get a hold."""
+        self._stop_heard_at: dict[str, float] = {}
+
+    def clear(self) -> None:
+        """A snapshot follows."""
+        self._holds, self._published = {}, {}
+
+    def hear_hold(self, task: str, balancer: str, hold: SeenTargets | None) -> None:
+        if hold is None:
+            self._holds.pop((task, balancer), None)
+        else:
+            self._holds[task, balancer] = hold
+
+    def publish(self, task: str, status: TaskStatus) -> None:
+        """A status is about to be offered."""
+        if status.last_status is LastStatus.RUNNING:
+            self._published[task] = status
+
+    def hear_status(self, task: str, status: TaskStatus | None) -> None:
+        """The tail has brought a status."""
+        if status is None or status.last_status is LastStatus.STOPPED:
+            self._published.pop(task, None)
+        else:
+            self.publish(task, status)
+
+    def draining(self, is_to_stop: Callable[[str], bool], now: float) -> dict[str, float]:
+        """Return until when each held task that is to stop may run on. Only a dead balancer takes so long."""
+        delays: dict[str, int] = {}
+        for (task, _balancer), hold in self._holds.items():
+            if is_to_stop(task):
+                delays[task] = max([delays.get(task, 0), *(target.drain_s for target in hold.targets)])
+        self._stop_heard_at = {task: self._stop_heard_at.get(task, now) for task in delays}
+        return {task: self._stop_heard_at[task] + delay + MARGIN_S for task, delay in delays.items()}
+
+    def held_ports(self) -> dict[int, list[Held]]:
+        """Return the host ports that are held."""
+        found: dict[int, list[Held]] = {}
+        for (_task, balancer), hold in self._holds.copy().items():
+            for target in () if hold.has_own_address else hold.targets:
+                found.setdefault(target.port, []).append(Held(balancer, hold.service))
+        return found
+
+    def ports(self) -> frozenset[int]:
+        """Return what must not be given away as a dynamic port."""
+        published = [
+            port
+            for status in self._published.copy().values()
+            for container in status.containers
+            for binding in container.network_bindings
+            for _, port in binding.pairs()
+        ]
+        return frozenset((*published, *self.held_ports()))
+
+    def addresses(self) -> frozenset[str]:
+        """Return what must not be given away as a task's address."""
+        published = [
+            interface.private_ipv4_address
+            for status in self._published.copy().values()
+            for container in status.containers
+            for interface in container.network_interfaces
+        ]
+        held = (target.address for hold in self._holds.copy().values() for target in hold.targets)
+        return frozenset((*published, *held))

@@ -1,0 +1,65 @@
+"""A service's ``loadBalancers``, checked against the target groups that there are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from api.calls import Needs
+from api.ecs.arns import EcsArns
+from api.ecs.calls import Call
+from api.ecs.errors import invalid, unsupported
+from api.iam.needs import Need
+from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
+from cluster.state import ClusterState
+from cluster.targets import group_of_arn, used_groups
+
+GROUPS_MAX = 5
+
+
+def check_groups(
+    state: ClusterState,
+    entries: Sequence[LoadBalancer],
+    definition: TaskDefinition,
+    known: Sequence[LoadBalancer] = (),
+) -> None:
+    """Raise ``ApiError`` where a service's tasks would get no requests by the entries that are new.
+
+    Where there is no load balancer at all they are only kept, as in the first release: files that were
+    written for AWS name groups that exist there.
+    """
+    if not state.balancers:
+        return
+    if len(entries) > GROUPS_MAX:
+        raise invalid(f"loadBalancers can have at most {GROUPS_MAX} items.")
+    for entry in (entry for entry in entries if entry not in known):
+        arn = entry.target_group_arn
+        if bool(arn) == bool(entry.load_balancer_name):
+            raise invalid("loadBalancers: specify either targetGroupArn or loadBalancerName.")
+        if not arn:
+            raise unsupported("loadBalancerName: Classic Load Balancers are not supported here.")
+        at = state.target_groups.get(group_of_arn(arn))
+        if at is None or not arn.endswith(f"/{at.record.id}"):
+            raise invalid(f"The target group with targetGroupArn {arn} does not exist.")
+        if at.record.name not in used_groups(state):
+            raise invalid(
+                f"The target group with targetGroupArn {arn} does not have an associated load balancer."
+            )
+        if definition.network_mode is NetworkMode.AWSVPC and at.record.target_type is not TargetType.IP:
+            raise invalid(
+                f"The provided target group {arn} has target type instance, which is incompatible with the"
+                " awsvpc network mode specified in the task definition."
+            )
+
+
+def registering(needs: Needs[EcsArns]) -> Needs[EcsArns]:
+    """Need also to be allowed to register targets: a service in somebody's group gets their requests."""
+
+    def with_groups(call: Call) -> Iterator[Need]:
+        yield from needs(call)
+        for entry in call.get("loadBalancers", []):
+            arn = entry.get("targetGroupArn") or ""
+            if group_of_arn(arn):
+                resource = call.arns.arn("elasticloadbalancing", arn.rpartition(":")[2])
+                yield Need("elasticloadbalancing:RegisterTargets", resource)
+
+    return with_groups

@@ -1,0 +1,155 @@
+"""Attributes, with ELBv2's defaults. docs/load-balancers.md says which are acted on; the rest is kept."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+
+from api.aws.arns import Arns
+from api.aws.errors import invalid
+from api.calls import Handler
+from api.elbv2.actions import check_form
+from api.elbv2.found import (
+    Answer,
+    Call,
+    balancer_of,
+    change,
+    group_of,
+    listener_of,
+    put,
+)
+from cluster.records import (
+    Balancer,
+    Listener,
+    TargetGroup,
+)
+from cluster.records.balancing import (
+    DELAY_ATTRIBUTE,
+    IDLE_ATTRIBUTE,
+    TCP_IDLE_ATTRIBUTE,
+    TCP_PROTOCOLS,
+)
+from journal.offers import Put
+
+Table = Mapping[str, tuple[str, str | range]]
+"""By key: the default, and the form of a value or the numbers that it may be."""
+
+_OFF, _ON, _TEXT = ("false", "true|false"), ("true", "true|false"), ("", "[ -~]{0,1024}")
+_WEEK = range(1, 604_801)
+
+
+def _logs(*kinds: str) -> Table:
+    parts = {"enabled": _OFF, "bucket": _TEXT, "prefix": _TEXT}
+    return {f"{kind}_logs.s3.{part}": usual for kind in kinds for part, usual in parts.items()}
+
+
+_BALANCER: Table = {
+    "deletion_protection.enabled": _OFF,
+    "ipv6.deny_all_igw_traffic": _OFF,
+    "zonal_shift.config.enabled": _OFF,
+}
+_APPLICATION: Table = {
+    **_BALANCER,
+    **_logs("access", "connection", "health_check"),
+    IDLE_ATTRIBUTE: ("60", range(1, 4_001)),
+    "client_keep_alive.seconds": ("3600", range(60, 604_801)),
+    "load_balancing.cross_zone.enabled": _ON,
+    "routing.http.desync_mitigation_mode": ("defensive", "monitor|defensive|strictest"),
+    "routing.http.drop_invalid_header_fields.enabled": _OFF,
+    "routing.http.preserve_host_header.enabled": _OFF,
+    "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": _OFF,
+    "routing.http.xff_client_port.enabled": _OFF,
+    "routing.http.xff_header_processing.mode": ("append", "append"),
+    "routing.http2.enabled": _ON,
+    "waf.fail_open.enabled": _OFF,
+}
+_NETWORK: Table = {
+    **_BALANCER,
+    **_logs("access"),
+    "dns_record.client_routing_policy": ("any_availability_zone", "[a-z_]{1,60}"),
+    "load_balancing.cross_zone.enabled": _OFF,
+    "secondary_ips.auto_assigned.per_subnet": ("0", range(8)),
+}
+_GROUP: Table = {
+    DELAY_ATTRIBUTE: ("300", range(3_601)),
+    "load_balancing.cross_zone.enabled": (
+        "use_load_balancer_configuration",
+        "true|false|use_load_balancer_configuration",
+    ),
+    "stickiness.enabled": _OFF,
+    **{
+        f"target_group_health.{what}.minimum_healthy_targets.{unit}": (usual, "off|[0-9]{1,5}")
+        for what in ("dns_failover", "unhealthy_state_routing")
+        for unit, usual in (("count", "1"), ("percentage", "off"))
+    },
+}
+_HTTP_GROUP: Table = {
+    **_GROUP,
+    "load_balancing.algorithm.anomaly_mitigation": ("off", "on|off"),
+    "load_balancing.algorithm.type": (
+        "round_robin",
+        "round_robin|least_outstanding_requests|weighted_random",
+    ),
+    "slow_start.duration_seconds": ("0", range(901)),
+    "stickiness.app_cookie.cookie_name": _TEXT,
+    "stickiness.app_cookie.duration_seconds": ("86400", _WEEK),
+    "stickiness.lb_cookie.duration_seconds": ("86400", _WEEK),
+    "stickiness.type": ("lb_cookie", "lb_cookie"),
+}
+_TCP_GROUP: Table = {
+    **_GROUP,
+    "deregistration_delay.connection_termination.enabled": _OFF,
+    "preserve_client_ip.enabled": _OFF,
+    "proxy_protocol_v2.enabled": _OFF,
+    "stickiness.type": ("source_ip", "source_ip"),
+    "target_health_state.unhealthy.connection_termination.enabled": _ON,
+    "target_health_state.unhealthy.draining_interval_seconds": ("0", range(360_001)),
+}
+_HTTP_LISTENER: Table = {"routing.http.response.server.enabled": _ON}
+_TCP_LISTENER: Table = {TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
+
+
+def _named(call: Call) -> tuple[Balancer | Listener | TargetGroup, Table]:
+    if call.get("TargetGroupArn") is not None:
+        group = group_of(call, call.get("TargetGroupArn"))
+        return group, _TCP_GROUP if group.protocol in TCP_PROTOCOLS else _HTTP_GROUP
+    if call.get("ListenerArn") is not None:
+        listener = listener_of(call, call.get("ListenerArn"))
+        return listener, _TCP_LISTENER if listener.protocol in TCP_PROTOCOLS else _HTTP_LISTENER
+    balancer = balancer_of(call, call.get("LoadBalancerArn"))
+    return balancer, _NETWORK if balancer.type == "network" else _APPLICATION
+
+
+def _shown(record: Balancer | Listener | TargetGroup, table: Table) -> Answer:
+    return {"Attributes": [{"Key": key, "Value": record.attributes.get(key, table[key][0])} for key in table]}
+
+
+async def describe_attributes(call: Call) -> Answer:
+    return _shown(*_named(call))
+
+
+async def modify_attributes(call: Call) -> Answer:
+    given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
+
+    def decide() -> tuple[list[Put], Answer]:
+        record, table = _named(call)
+        for key, value in given.items():
+            if key not in table:
+                raise invalid(f"Attribute key '{key}' is not recognized")
+            form = table[key][1]
+            if isinstance(form, str):
+                check_form(value, form, key)
+            elif not re.fullmatch(r"[0-9]{1,9}", value) or int(value) not in form:
+                raise invalid(f"{key} must be between {form[0]} and {form[-1]}")
+        new = replace(record, attributes={**record.attributes, **given})
+        return [put(new)], _shown(new, table)
+
+    return await change(call, decide)
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    f"{verb}{kind}Attributes": handler
+    for verb, handler in (("Describe", describe_attributes), ("Modify", modify_attributes))
+    for kind in ("LoadBalancer", "Listener", "TargetGroup")
+}

@@ -1,0 +1,155 @@
+"""ARNs and what they name, pages, and the one way to change things. Lookups raise ``ApiError``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from api import calls
+from api.aws.errors import ApiError, invalid
+from api.aws.pages import page
+from cluster import keys
+from cluster.records import (
+    Balancer,
+    Listener,
+    Rule,
+    TargetGroup,
+)
+from cluster.state import ClusterState
+from journal.offers import Mutation, Offer, Put, prefix_range
+
+T = TypeVar("T")
+Call = calls.Call[Any]
+Answer = Mapping[str, Any]
+
+SERVICE = "elasticloadbalancing"
+PAGE_MAX = 400
+_WANTED = tuple(prefix_range(keys.BALANCERS + kind) for kind in (b"lb/", b"listener/", b"group/"))
+
+
+def resource_of(arn: str) -> str:
+    """Return an ARN without partition, region and account: nothing in the journal has them."""
+    return arn.split(":", 5)[-1]
+
+
+def arn_of(call: Call, record: Balancer | Listener | TargetGroup) -> str:
+    if isinstance(record, TargetGroup):
+        resource = f"targetgroup/{record.name}/{record.id}"
+    elif isinstance(record, Balancer):
+        resource = f"loadbalancer/{_path(record)}"
+    else:
+        at = call.state.balancers.get(record.balancer)  # it may have been deleted this very moment
+        resource = (
+            f"listener/{_path(at.record if at else Balancer(name=record.balancer, id='0'))}/{record.id}"
+        )
+    return str(call.arns.arn(SERVICE, resource))
+
+
+def rule_arn(call: Call, listener: Listener, rule: Rule) -> str:
+    return f"{arn_of(call, listener).replace(':listener/', ':listener-rule/')}/{rule.id}"
+
+
+def _path(balancer: Balancer) -> str:
+    return f"{balancer.type[:3]}/{balancer.name}/{balancer.id}"
+
+
+def _parts(arn: str, kind: str, count: int, what: str) -> list[str]:
+    parts = resource_of(arn).split("/")
+    if not arn.startswith("arn:") or parts[0] != kind or len(parts) != count:
+        raise invalid(f"'{arn[:300]}' is not a valid {what} ARN")
+    return parts
+
+
+def balancer_of(call: Call, arn: str) -> Balancer:
+    at = call.state.balancers.get(_parts(arn, "loadbalancer", 4, "load balancer")[2])
+    if at is None or resource_of(arn_of(call, at.record)) != resource_of(arn):
+        raise ApiError("LoadBalancerNotFound", f"Load balancer '{arn[:300]}' not found")
+    return at.record
+
+
+def group_of(call: Call, arn: str) -> TargetGroup:
+    _, name, group_id = _parts(arn, "targetgroup", 3, "target group")
+    at = call.state.target_groups.get(name)
+    if at is None or at.record.id != group_id:
+        raise ApiError("TargetGroupNotFound", f"Target group '{arn[:300]}' not found")
+    return at.record
+
+
+def listener_of(call: Call, arn: str) -> Listener:
+    at = call.state.listeners.get(_parts(arn, "listener", 5, "listener")[4])
+    if at is None or resource_of(arn_of(call, at.record)) != resource_of(arn):
+        raise ApiError("ListenerNotFound", f"Listener '{arn[:300]}' not found")
+    return at.record
+
+
+def rule_of(call: Call, arn: str) -> tuple[Listener, Rule]:
+    if at := call.state.listeners.get(_parts(arn, "listener-rule", 6, "listener rule")[4]):
+        for rule in (*at.record.rules, default_rule(at.record)):
+            if arn.endswith(rule.id) and resource_of(rule_arn(call, at.record, rule)) == resource_of(arn):
+                return at.record, rule
+    raise ApiError("RuleNotFound", f"Rule '{arn[:300]}' not found")
+
+
+def default_rule(listener: Listener) -> Rule:
+    """Return a listener's own actions as its last rule, which has no priority."""
+    return Rule(id=listener.id, priority=0, actions=listener.default_actions)
+
+
+def with_rule(listener: Listener, rule_id: str, rule: Rule | None) -> Listener:
+    """Return a listener with a rule added, replaced or (None) removed."""
+    if rule_id == listener.id:
+        raise ApiError("OperationNotPermitted", "The default rule is changed with its listener only")
+    rules = [each for each in listener.rules if each.id != rule_id] + ([rule] if rule else [])
+    return replace(listener, rules=tuple(sorted(rules, key=lambda each: each.priority)))
+
+
+def check_name(name: str, what: str) -> str:
+    if not re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,32}(?<!-)", name):
+        raise invalid(
+            f"{what} name '{name[:60]}' must be 1 to 32 letters, digits and hyphens, with no hyphen at an end"
+        )
+    return name
+
+
+def new_id(call: Call) -> str:
+    return call.new_id()[:16]
+
+
+def not_served(what: str) -> ApiError:
+    return ApiError("InvalidConfigurationRequest", f"{what} is not supported here")
+
+
+def put(record: Balancer | Listener | TargetGroup) -> Put:
+    if isinstance(record, Listener):
+        return Put(keys.listener(record.id), record.pack())
+    return Put(
+        (keys.balancer if isinstance(record, Balancer) else keys.target_group)(record.name), record.pack()
+    )
+
+
+async def change(call: Call, decide: Callable[[], tuple[Sequence[Mutation], T]]) -> T:
+    """Make the mutations that ``decide`` returns from ``call.state``, and return its other value.
+
+    Each change stands on all balancers, listeners and groups. They change seldom, and so no two calls can
+    together take a port twice, or delete a group that a new rule forwards to.
+    """
+
+    def offer(state: ClusterState) -> tuple[Offer | None, T]:
+        mutations, value = decide()
+        label = f"elbv2 {call.operation}".strip()
+        return Offer(
+            tuple(mutations), ranges=_WANTED, at=state.revision, label=label
+        ) if mutations else None, value
+
+    return await call.change(offer)
+
+
+def paged(call: Call, member: str, items: Mapping[str, T], show: Callable[[T], Answer]) -> Answer:
+    """Return the page that ``Marker`` and ``PageSize`` ask for, in the order of the items' keys."""
+    names = {"Marker": "nextToken", "PageSize": "maxResults"}
+    params = {names.get(name, name): value for name, value in call.params.items()}
+    wanted = page(call.operation, params, most=PAGE_MAX, usual=PAGE_MAX)
+    found, marker = wanted.cut((key for key in sorted(items) if key > wanted.after), str)
+    return {member: [show(items[key]) for key in found], "NextMarker": marker}

@@ -1,0 +1,210 @@
+"""Listeners and their certificates. A port has one listener: every balancer process serves them all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid, server
+from api.calls import Handler
+from api.elbv2.actions import actions_of, shown_action
+from api.elbv2.balancers import listeners_of
+from api.elbv2.found import (
+    Answer,
+    Call,
+    arn_of,
+    balancer_of,
+    change,
+    listener_of,
+    new_id,
+    not_served,
+    paged,
+    put,
+)
+from api.elbv2.tags import tags_of
+from cluster import keys
+from cluster.records import (
+    Listener,
+)
+from cluster.records.balancing import (
+    TCP_PROTOCOLS,
+    TLS_PROTOCOLS,
+)
+from cluster.secrets import store
+from cluster.secrets.references import SecretMissing
+from cluster.state import ClusterState
+from journal.errors import JournalError
+from journal.offers import Delete, Put
+
+LISTENERS_MAX = 50
+RULES_MAX = 100
+CERTIFICATES_MAX = 25
+SSL_POLICY = "ELBSecurityPolicy-2016-08"
+_PROTOCOLS = {"application": ("HTTP", "HTTPS"), "network": TCP_PROTOCOLS}
+
+
+def checked(state: ClusterState, listener: Listener) -> Put:
+    """Return what writes a listener. Raises ``ApiError`` where it could not be served as a whole."""
+    kind, is_tcp = state.balancers[listener.balancer].record.type, listener.protocol in TCP_PROTOCOLS
+    if listener.protocol not in _PROTOCOLS[kind]:
+        raise ApiError(
+            "UnsupportedProtocol",
+            f"Listeners of {kind} load balancers are {' or '.join(_PROTOCOLS[kind])} here",
+        )
+    for at in state.listeners.values():
+        if at.record.port == listener.port and at.record.id != listener.id:
+            why = f"Load balancer '{at.record.balancer}' already listens on port {listener.port}"
+            raise ApiError("DuplicateListener", f"{why}; all load balancers share the same machines")
+    if (listener.protocol in TLS_PROTOCOLS) != bool(listener.certificates):
+        raise invalid("HTTPS and TLS listeners need a certificate, and others cannot have one")
+    if len(listener.certificates) > CERTIFICATES_MAX:
+        raise ApiError("TooManyCertificates", f"A listener can have at most {CERTIFICATES_MAX} certificates")
+    if is_tcp and (listener.rules or any(action.type != "forward" for action in listener.default_actions)):
+        raise ApiError("InvalidLoadBalancerAction", "TCP and TLS listeners only forward, and have no rules")
+    for name in sorted(listener.groups):
+        if ((protocol := state.target_groups[name].record.protocol) in TCP_PROTOCOLS) != is_tcp:
+            raise ApiError(
+                "IncompatibleProtocols",
+                f"The listener is {listener.protocol}, target group '{name}' {protocol}",
+            )
+    if len(listener.rules) > RULES_MAX:
+        raise ApiError("TooManyRules", f"A listener can have at most {RULES_MAX} rules")
+    priorities = [rule.priority for rule in listener.rules]
+    for priority in priorities:
+        if priorities.count(priority) > 1:
+            raise ApiError("PriorityInUse", f"Priority '{priority}' is currently in use")
+    return put(listener)
+
+
+def _named(call: Call, most: int = CERTIFICATES_MAX) -> list[str]:
+    return [each.get("CertificateArn", "") for each in call.limited("Certificates", most, least=0)]
+
+
+async def check_certificates(call: Call) -> None:
+    for name in _named(call):
+        try:
+            found = await store.locate(call.api.journal, name)
+        except SecretMissing:
+            found = None
+        except JournalError as error:
+            raise server(f"The journal does not answer: {error}") from None
+        if found is None:
+            how = "name a secret that holds the certificate and its key as PEM"
+            raise ApiError("CertificateNotFound", f"Certificate '{name[:300]}' not found: {how}")
+
+
+def _changed(call: Call, old: Listener) -> Listener:
+    if call.get("MutualAuthentication", {}).get("Mode", "off") != "off":
+        raise not_served("MutualAuthentication")
+    if call.get("AlpnPolicy", []) not in ([], ["None"]):
+        raise not_served("AlpnPolicy")
+    protocol, actions = call.get("Protocol", old.protocol), call.get("DefaultActions")
+    kept = old.certificates if protocol in TLS_PROTOCOLS else ()
+    return replace(
+        old,
+        protocol=protocol,
+        port=call.get("Port", old.port),
+        certificates=tuple(dict.fromkeys((*(_named(call, 1) or kept[:1]), *kept[1:]))),
+        ssl_policy=call.get("SslPolicy", old.ssl_policy or SSL_POLICY) if protocol in TLS_PROTOCOLS else "",
+        default_actions=old.default_actions if actions is None else actions_of(call, actions),
+    )
+
+
+async def create_listener(call: Call) -> Answer:
+    if not call.get("Protocol") or not call.get("Port"):
+        raise invalid("A listener needs a Protocol and a Port")
+    await check_certificates(call)
+
+    def decide() -> tuple[list[Put], Listener]:
+        balancer = balancer_of(call, call.get("LoadBalancerArn"))
+        new = _changed(call, Listener(id=new_id(call), balancer=balancer.name, tags=tags_of(call)))
+        others = listeners_of(call.state, balancer)
+        if same := next((old for old in others if _changed(call, old) == old), None):
+            return [], same
+        if len(others) >= LISTENERS_MAX:
+            raise ApiError("TooManyListeners", f"A load balancer can have at most {LISTENERS_MAX} listeners")
+        return [checked(call.state, new)], new
+
+    return {"Listeners": [_shown(call, await change(call, decide))]}
+
+
+async def edit(call: Call, how: Callable[[Listener], Listener]) -> Listener:
+    """Change the listener that the call names."""
+
+    def decide() -> tuple[list[Put], Listener]:
+        new = how(listener_of(call, call.get("ListenerArn")))
+        return [checked(call.state, new)], new
+
+    return await change(call, decide)
+
+
+async def modify_listener(call: Call) -> Answer:
+    await check_certificates(call)
+    return {"Listeners": [_shown(call, await edit(call, lambda old: _changed(call, old)))]}
+
+
+async def delete_listener(call: Call) -> Answer:
+    return await change(
+        call, lambda: ([Delete(keys.listener(listener_of(call, call.get("ListenerArn")).id))], {})
+    )
+
+
+async def describe_listeners(call: Call) -> Answer:
+    if bool(call.get("LoadBalancerArn")) == bool(call.get("ListenerArns")):
+        raise invalid("You must specify either listener ARNs or a load balancer ARN")
+    found = [listener_of(call, arn) for arn in call.get("ListenerArns", [])]
+    found = found or listeners_of(call.state, balancer_of(call, call.get("LoadBalancerArn")))
+    return paged(call, "Listeners", {f"{one.port:05}": one for one in found}, lambda one: _shown(call, one))
+
+
+async def add_listener_certificates(call: Call) -> Answer:
+    await check_certificates(call)
+    await edit(
+        call, lambda old: replace(old, certificates=tuple(dict.fromkeys((*old.certificates, *_named(call)))))
+    )
+    return {"Certificates": [{"CertificateArn": name, "IsDefault": False} for name in _named(call)]}
+
+
+async def remove_listener_certificates(call: Call) -> Answer:
+    def without(old: Listener) -> Listener:
+        if set(old.certificates[:1]) & set(_named(call)):
+            raise ApiError("OperationNotPermitted", "The default certificate cannot be removed")
+        return replace(old, certificates=tuple(name for name in old.certificates if name not in _named(call)))
+
+    await edit(call, without)
+    return {}
+
+
+async def describe_listener_certificates(call: Call) -> Answer:
+    names = listener_of(call, call.get("ListenerArn")).certificates
+    return paged(
+        call,
+        "Certificates",
+        {name: {"CertificateArn": name, "IsDefault": name == names[0]} for name in names},
+        dict,
+    )
+
+
+def _shown(call: Call, listener: Listener) -> Answer:
+    arn = arn_of(call, listener)
+    return {
+        "ListenerArn": arn,
+        "LoadBalancerArn": arn.replace(":listener/", ":loadbalancer/").rpartition("/")[0],
+        "Port": listener.port,
+        "Protocol": listener.protocol,
+        "Certificates": [{"CertificateArn": name} for name in listener.certificates[:1]] or None,
+        "SslPolicy": listener.ssl_policy or None,
+        "DefaultActions": [shown_action(call, action) for action in listener.default_actions],
+    }
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "AddListenerCertificates": add_listener_certificates,
+    "CreateListener": create_listener,
+    "DeleteListener": delete_listener,
+    "DescribeListenerCertificates": describe_listener_certificates,
+    "DescribeListeners": describe_listeners,
+    "ModifyListener": modify_listener,
+    "RemoveListenerCertificates": remove_listener_certificates,
+}

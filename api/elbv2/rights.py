@@ -1,0 +1,38 @@
+"""What each operation of ELBv2 needs: its action on all that it names. Reading is all or nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from api.ecs.rights import to_read
+from api.elbv2.found import (
+    SERVICE,
+    Call,
+    resource_of,
+)
+from api.iam.needs import Need
+
+
+def needs(call: Call) -> Iterator[Need]:
+    action = f"{SERVICE}:{call.operation}"
+    if call.operation.startswith("Describe"):
+        yield Need(action)
+        return
+    for resource in [resource_of(arn) for arn in _named(call) if arn] or ["*"]:
+        yield Need(action, call.arns.arn(SERVICE, resource))
+    for certificate in call.get("Certificates", []):
+        yield from to_read(call.arns, certificate.get("CertificateArn", ""))
+
+
+def _named(call: Call) -> Iterator[str | None]:
+    if call.operation == "CreateLoadBalancer":
+        yield f"loadbalancer/{call.get('Type', 'application')[:3]}/{call.get('Name')}/*"
+    if call.operation == "CreateTargetGroup":
+        yield f"targetgroup/{call.get('Name')}/*"
+    yield from map(call.get, ("LoadBalancerArn", "ListenerArn", "RuleArn", "TargetGroupArn"))
+    yield from call.get("ResourceArns", [])
+    yield from (pair.get("RuleArn") for pair in call.get("RulePriorities", []))
+    # Who forwards to a group opens it to the world.
+    for action in call.get("Actions") or call.get("DefaultActions", []):
+        for forward in (action, *action.get("ForwardConfig", {}).get("TargetGroups", [])):
+            yield forward.get("TargetGroupArn")

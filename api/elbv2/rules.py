@@ -1,0 +1,109 @@
+"""Rules. They live in their listener's record, so priorities are exchanged at once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from api.aws.arns import Arns
+from api.aws.errors import invalid
+from api.calls import Handler
+from api.elbv2.actions import actions_of, conditions_of, shown_action, shown_condition
+from api.elbv2.found import (
+    Answer,
+    Call,
+    change,
+    default_rule,
+    listener_of,
+    new_id,
+    not_served,
+    paged,
+    put,
+    rule_arn,
+    rule_of,
+    with_rule,
+)
+from api.elbv2.listeners import RULES_MAX, checked
+from api.elbv2.tags import tags_of
+from cluster.records import (
+    Listener,
+    Rule,
+)
+from journal.offers import Put
+
+
+def _write(call: Call, listener: Listener, rule: Rule) -> tuple[list[Put], Answer]:
+    if call.get("Transforms"):
+        raise not_served("Transforms")
+    if call.get("Conditions") or not rule.conditions:
+        rule = replace(rule, conditions=conditions_of(call.get("Conditions", [])))
+    if call.get("Actions") or not rule.actions:
+        rule = replace(rule, actions=actions_of(call, call.get("Actions", [])))
+    return [checked(call.state, with_rule(listener, rule.id, rule))], {
+        "Rules": [_shown(call, listener, rule)]
+    }
+
+
+async def create_rule(call: Call) -> Answer:
+    rule = Rule(id=new_id(call), priority=call.get("Priority"), tags=tags_of(call))
+    return await change(call, lambda: _write(call, listener_of(call, call.get("ListenerArn")), rule))
+
+
+async def modify_rule(call: Call) -> Answer:
+    def decide() -> tuple[list[Put], Answer]:
+        listener, rule = rule_of(call, call.get("RuleArn"))
+        return _write(call, with_rule(listener, rule.id, None), rule)
+
+    return await change(call, decide)
+
+
+async def delete_rule(call: Call) -> Answer:
+    def decide() -> tuple[list[Put], Answer]:
+        listener, rule = rule_of(call, call.get("RuleArn"))
+        return [put(with_rule(listener, rule.id, None))], {}
+
+    return await change(call, decide)
+
+
+async def set_rule_priorities(call: Call) -> Answer:
+    def decide() -> tuple[list[Put], Answer]:
+        changed: dict[str, Listener] = {}
+        shown = []
+        for pair in call.limited("RulePriorities", RULES_MAX):
+            listener, rule = rule_of(call, pair.get("RuleArn", ""))
+            rule = replace(rule, priority=pair.get("Priority", rule.priority))
+            changed[listener.id] = with_rule(changed.get(listener.id, listener), rule.id, rule)
+            shown.append(_shown(call, listener, rule))
+        return [checked(call.state, listener) for listener in changed.values()], {"Rules": shown}
+
+    return await change(call, decide)
+
+
+async def describe_rules(call: Call) -> Answer:
+    if bool(call.get("ListenerArn")) == bool(call.get("RuleArns")):
+        raise invalid("You must specify either listener rule ARNs or a listener ARN")
+    found = [rule_of(call, arn) for arn in call.limited("RuleArns", RULES_MAX, least=0)]
+    if not found:
+        listener = listener_of(call, call.get("ListenerArn"))
+        found = [(listener, rule) for rule in (*listener.rules, default_rule(listener))]
+    in_order = {f"{rule.priority or 99_999:05}{rule.id}": (listener, rule) for listener, rule in found}
+    return paged(call, "Rules", in_order, lambda pair: _shown(call, *pair))
+
+
+def _shown(call: Call, listener: Listener, rule: Rule) -> Answer:
+    return {
+        "RuleArn": rule_arn(call, listener, rule),
+        "Priority": str(rule.priority or "default"),
+        "Conditions": [shown_condition(condition) for condition in rule.conditions],
+        "Actions": [shown_action(call, action) for action in rule.actions],
+        "IsDefault": not rule.priority,
+    }
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "CreateRule": create_rule,
+    "DeleteRule": delete_rule,
+    "DescribeRules": describe_rules,
+    "ModifyRule": modify_rule,
+    "SetRulePriorities": set_rule_priorities,
+}

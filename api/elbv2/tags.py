@@ -1,0 +1,93 @@
+"""Tags of balancers, listeners, rules and target groups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid
+from api.calls import Handler
+from api.elbv2.found import (
+    Answer,
+    Call,
+    balancer_of,
+    change,
+    group_of,
+    listener_of,
+    put,
+    resource_of,
+    rule_of,
+    with_rule,
+)
+from cluster.records import (
+    Balancer,
+    Listener,
+    Rule,
+    Tag,
+    TargetGroup,
+)
+from journal.offers import Put
+
+TAGS_MAX = 50
+RESOURCES_MAX = 20
+
+
+def tags_of(call: Call, before: Sequence[Tag] = ()) -> tuple[Tag, ...]:
+    """Return tags with the call's ``Tags`` added and its ``TagKeys`` removed."""
+    given = {tag["Key"]: tag.get("Value", "") for tag in call.get("Tags", [])}
+    if len(given) < len(call.get("Tags", [])):
+        raise ApiError("DuplicateTagKeys", "A tag key was specified more than once")
+    if any(key.lower().startswith("aws:") for key in given):
+        raise invalid("Tag keys that begin with aws: are reserved")
+    removed = set(call.get("TagKeys", []))
+    tags = {tag.key: tag.value for tag in before if tag.key not in removed} | given
+    if len(tags) > TAGS_MAX:
+        raise ApiError("TooManyTags", f"A resource can have at most {TAGS_MAX} tags")
+    return tuple(Tag(key=key, value=value) for key, value in tags.items())
+
+
+def _tagged(call: Call, arn: str) -> tuple[Balancer | Listener | TargetGroup, Rule | None]:
+    match resource_of(arn).partition("/")[0]:
+        case "listener-rule":
+            return rule_of(call, arn)
+        case "listener":
+            return listener_of(call, arn), None
+        case "targetgroup":
+            return group_of(call, arn), None
+    return balancer_of(call, arn), None
+
+
+async def change_tags(call: Call) -> Answer:
+    def decide() -> tuple[list[Put], Answer]:
+        changed: dict[str, Balancer | Listener | TargetGroup] = {}
+        for arn in call.limited("ResourceArns", RESOURCES_MAX):
+            record, rule = _tagged(call, arn)
+            record = changed.get(record.id, record)  # a listener and its rules are one record
+            if rule is not None and isinstance(record, Listener):
+                changed[record.id] = with_rule(record, rule.id, replace(rule, tags=tags_of(call, rule.tags)))
+            else:
+                changed[record.id] = replace(record, tags=tags_of(call, record.tags))
+        return [put(record) for record in changed.values()], {}
+
+    return await change(call, decide)
+
+
+async def describe_tags(call: Call) -> Answer:
+    found = []
+    for arn in call.limited("ResourceArns", RESOURCES_MAX):
+        record, rule = _tagged(call, arn)
+        found.append(
+            {
+                "ResourceArn": arn,
+                "Tags": [{"Key": tag.key, "Value": tag.value} for tag in (rule or record).tags],
+            }
+        )
+    return {"TagDescriptions": found}
+
+
+HANDLERS: Mapping[str, Handler[Arns]] = {
+    "AddTags": change_tags,
+    "RemoveTags": change_tags,
+    "DescribeTags": describe_tags,
+}

@@ -1,0 +1,99 @@
+"""Listeners' certificates: from the secrets' store into the balancer's folder, and into HAProxy as it runs.
+
+A secret that is deleted, or whose new value is no certificate, changes nothing: the last good one is served.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from balancer.config import certificate_file
+from balancer.haproxy import Haproxy
+from cluster import keys
+from cluster.records import Listener
+from cluster.secrets import store
+from cluster.secrets.references import SecretMissing, text_of
+from journal.client import Journal, SnapshotPage
+from journal.errors import PermissionDenied, VaultClosed
+
+PEM_BYTES_MAX = 15_000
+"""What HAProxy takes in one command."""
+_BLOCK = re.compile(r"-----BEGIN [A-Z ]+-----\n(?:[A-Za-z0-9+/=]+\n)+-----END [A-Z ]+-----")
+
+
+class Unusable(Exception):
+    """A secret holds nothing that can be served."""
+
+
+class Certificates:
+    """Of one balancer."""
+
+    def __init__(self, journal: Journal, haproxy: Haproxy, folder: Path) -> None:
+        self.troubles: dict[str, str] = {}
+        self._journal = journal
+        self._haproxy = haproxy
+        self._folder = folder
+        self._fresh: set[str] = set()
+        """What was fetched since any secret last changed."""
+        self._served: dict[str, str] = {}
+
+    async def follow(self, wake: Callable[[], None]) -> None:
+        """Take note of changes of secrets, until cancelled."""
+        async with self._journal.tail(None, (keys.NAMED_SECRETS, keys.PARAMETERS), snapshot=True) as tail:
+            async for message in tail:
+                if isinstance(message, SnapshotPage) or message.commits:
+                    self._fresh = set()
+                    wake()
+
+    def has(self, name: str) -> bool:
+        return (self._folder / certificate_file(name)).exists()
+
+    async def refresh(self, listeners: Sequence[Listener]) -> None:
+        """Have the certificates of these listeners, and no others. Raises ``JournalError``, ``OSError``."""
+        wanted = {name: listener for listener in listeners for name in listener.certificates}
+        fresh = self._fresh
+        fresh &= wanted.keys()
+        self.troubles = {name: why for name, why in self.troubles.items() if name in wanted}
+        self._served = {name: pem for name, pem in self._served.items() if name in wanted}
+        files = {self._folder / certificate_file(name) for name in wanted}
+        for file in set(self._folder.glob("certificates/*")) - files:
+            file.unlink()
+        for name in sorted(wanted.keys() - fresh):
+            try:
+                await self._install(name, await self._fetch(name, wanted[name]))
+                self.troubles.pop(name, None)
+            except (Unusable, SecretMissing, PermissionDenied) as error:
+                self.troubles[name] = f"certificate {name}: {error}"
+            except VaultClosed as error:  # it may open without any secret changing
+                self.troubles[name] = f"certificate {name}: {error}"
+                continue
+            fresh.add(name)
+
+    async def _fetch(self, name: str, listener: Listener) -> str:
+        found = await store.locate(self._journal, name)
+        value = await store.read(self._journal, *found, keys.listener(listener.id)) if found else None
+        if value is None:
+            raise Unusable("there is no such secret")
+        return "\n".join(_BLOCK.findall(text_of(name, value).replace("\r", ""))) + "\n"
+
+    async def _install(self, name: str, pem: str) -> None:
+        if self._served.get(name) == pem:
+            return
+        if len(pem) > PEM_BYTES_MAX:
+            raise Unusable(f"it is over {PEM_BYTES_MAX} bytes")
+        file = self._folder / certificate_file(name)
+        file.parent.mkdir(mode=0o700, exist_ok=True)
+        new = file.with_suffix(".new")
+        new.touch(mode=0o600)
+        new.write_text(pem)
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(new, password="")
+        except ssl.SSLError:
+            raise Unusable("the secret is not a PEM certificate with its unencrypted key") from None
+        if why := await self._haproxy.renew(certificate_file(name), pem):
+            raise Unusable(why)
+        new.replace(file)
+        self._served[name] = pem

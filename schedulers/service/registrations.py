@@ -1,0 +1,41 @@
+"""Announces that tasks have joined and left target groups: once each, whoever stopped them. PURE."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Set
+
+from cluster.records import DesiredStatus, LastStatus
+from cluster.state import TaskView
+from cluster.targets import deployed_with, entries_of
+from schedulers.service import events
+from schedulers.service.rollout import Progress
+
+ID_CHARACTERS = 8
+"""Of a task's id that the rollout keeps. Two tasks that share them make an event count one too few."""
+
+
+def announce(progress: Progress, tasks: Iterable[TaskView], leaving: Set[str] = frozenset()) -> None:
+    """Tell what has changed since the rollout's last word. ``leaving``: tasks that this step stops."""
+    service, name = progress.service, progress.service.service_name
+    if not progress.registered and not entries_of(service):
+        return
+    running = {view.id[:ID_CHARACTERS]: view for view in tasks if view.last_status is LastStatus.RUNNING}
+    members: dict[str, set[str]] = {}
+    for short, view in running.items():
+        if view.desired_status is DesiredStatus.RUNNING and view.id not in leaving:
+            for entry in deployed_with(service, view) or service.load_balancers:
+                if entry.target_group_arn:
+                    members.setdefault(entry.target_group_arn, set()).add(short)
+    left: set[str] = set()
+    for arn in sorted({*members, *progress.registered}):
+        before, now = set(progress.registered.get(arn, ())), members.get(arn, set())
+        if now - before:
+            progress.tell(events.registered(name, len(now - before), arn))
+        if before - now:
+            progress.tell(events.deregistered(name, len(before - now), arn))
+        left |= before - now
+    draining = Counter(running[short].task.started_by for short in left & running.keys())
+    for deployment, count in sorted(draining.items()):
+        progress.tell(events.draining(name, deployment, count))
+    progress.registered = {arn: tuple(sorted(members[arn])) for arn in sorted(members)}

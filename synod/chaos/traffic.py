@@ -1,0 +1,99 @@
+"""Requests through a local cluster's balancers at a steady rate, and what became of each.
+
+They are POSTs on kept connections, and are never repeated: neither HAProxy nor the client hides a loss.
+"""
+
+from __future__ import annotations
+
+import http.client
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from synod.local import LocalCluster
+
+HANGS_S = 15.0
+EXPOSE_S = 120.0
+RATE_PER_CLIENT = 10
+
+
+class Route(NamedTuple):
+    """Where a service is asked for."""
+
+    address: str
+    port: int
+    service: str
+
+
+class Outcome(NamedTuple):
+    route: Route
+    began: float
+    ended: float
+    answer: str
+    """The service and whatever else its task says; empty where the request failed."""
+    failure: str
+
+    @property
+    def is_astray(self) -> bool:
+        return not self.failure and self.answer.partition(" ")[0] != self.route.service
+
+
+def web_command(service: str, *words: str) -> list[str]:
+    """Return the command of a task that serves its container port 80."""
+    return [sys.executable, "-I", "-S", str(Path(__file__).with_name("web.py")), service, *words]
+
+
+def expose(cluster: LocalCluster, service: str, port: int, *options: str) -> None:
+    """Run ``synod expose`` until the service is reached. Raises ``RuntimeError`` with what it said."""
+    words = ["expose", service, "--port", str(port), "--wait", "--dir", str(cluster.folder), *options]
+    done = subprocess.run(
+        [sys.executable, "-m", "synod", *words], capture_output=True, text=True, timeout=EXPOSE_S, check=False
+    )
+    if done.returncode:
+        raise RuntimeError(done.stderr)
+
+
+class Load:
+    """About ``rate`` requests a second, spread over the routes, from now until ``stop``."""
+
+    def __init__(self, routes: Sequence[Route], rate: int) -> None:
+        self.outcomes: list[Outcome] = []
+        self._over = threading.Event()
+        clients = max(len(routes), rate // RATE_PER_CLIENT)
+        self._threads = [
+            threading.Thread(
+                target=self._ask, args=(routes[n % len(routes)], n / rate, clients / rate), daemon=True
+            )
+            for n in range(clients)
+        ]
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> list[Outcome]:
+        self._over.set()
+        for thread in self._threads:
+            thread.join()
+        return self.outcomes
+
+    def _ask(self, route: Route, first_s: float, every_s: float) -> None:
+        due = time.monotonic() + first_s
+        with closing(http.client.HTTPConnection(route.address, route.port, timeout=HANGS_S)) as connection:
+            while not self._over.wait(max(0.0, due - time.monotonic())):
+                due += every_s
+                began, answer, failure = time.monotonic(), "", ""
+                try:
+                    connection.request("POST", "/", headers={"Host": route.service})
+                    response = connection.getresponse()
+                    body = response.read().decode(errors="replace")
+                    answer, failure = (
+                        (body, "") if response.status == 200 else ("", f"status {response.status}")
+                    )
+                except (OSError, http.client.HTTPException) as error:
+                    connection.close()
+                    failure = type(error).__name__
+                self.outcomes.append(Outcome(route, began, time.monotonic(), answer, failure))

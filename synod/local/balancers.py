@@ -1,0 +1,30 @@
+"""The balancers of a local cluster. Number N serves at 127.0.0.N, so that several have the same ports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from synod.local.kinds import kind_of
+from synod.local.state import LocalClusterError
+
+
+def balancer_plan(folder: Path, number: int = 1) -> tuple[str, list[str]]:
+    """Return its name and options for ``set_extra``. Raises ``LocalClusterError`` without HAProxy."""
+    from balancer.haproxy import HaproxyError, find_haproxy
+
+    try:
+        find_haproxy()
+    except HaproxyError as error:
+        raise LocalClusterError(str(error)) from None
+    name = f"balancer-{number}"
+    return name, ["--dir", str(folder.absolute() / name), "--bind", f"127.0.0.{number}"]
+
+
+def stop_proxies(folder: Path, names: Iterable[str]) -> None:
+    """End the HAProxy of each balancer among these processes: like a task, it outlives who started it."""
+    for name in names:
+        if kind_of(name) == "balancer":
+            from balancer.haproxy import Haproxy
+
+            Haproxy(folder / name).stop()
