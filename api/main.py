@@ -6,9 +6,9 @@ import os
 import random
 import resource
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -68,8 +68,23 @@ class ApiOptions:
     log_format: str = "kv"
 
 
-def run(options: ApiOptions) -> int:
-    """Serve until SIGTERM or SIGINT; return the exit code."""
+@dataclass(frozen=True, slots=True)
+class Process:
+    """A process that follows the cluster's state and its users, and listens nowhere yet."""
+
+    options: ApiOptions
+    app: App
+    """With the gate and the audit log, and without services."""
+    door: Door
+    watched: Watched
+    stop: trio.Event
+
+
+Serve = Callable[[Process], Awaitable[None]]
+
+
+def run(options: ApiOptions, name: str = "api", serve: Serve | None = None) -> int:
+    """Serve until SIGTERM or SIGINT; return the exit code. ``serve``: in place of AWS's services."""
     configure(level=options.log_level, form=options.log_format)
     log = get_logger()
     try:
@@ -77,12 +92,14 @@ def run(options: ApiOptions) -> int:
     except ValueError as error:
         log.error("api.refused", reason=str(error))
         return EXIT_FAILED
-    return run_program("api", _run, options, expected=(JournalError, OSError), log=log)
+    return run_program(
+        name, partial(_run, name, serve or _serve), options, expected=(JournalError, OSError), log=log
+    )
 
 
-async def _run(options: ApiOptions) -> None:
+async def _run(name: str, serve: Serve, options: ApiOptions) -> None:
     log = get_logger()
-    watched = Watched("api", log)
+    watched = Watched(name, log)
     is_stopping = trio.Event()
     serves = False
 
@@ -93,7 +110,7 @@ async def _run(options: ApiOptions) -> None:
             if not serves:  # else it ends first what it is serving
                 nursery.cancel_scope.cancel()
 
-        await nursery.start(on_signal, "api", stop, log)
+        await nursery.start(on_signal, name, stop, log)
         access = find_access(options.identity, options.tls)
         if options.http_listen:
             nursery.start_soon(watched.serve, options.http_listen, Door(access))
@@ -105,7 +122,9 @@ async def _run(options: ApiOptions) -> None:
             async with share(journal) as feed, _gate(options.settings, access, journal) as gate:
                 serves = True
                 calm_the_collector()
-                await _serve(options, journal, LiveState(journal, feed), is_stopping, watched, access, gate)
+                watched.replica = lambda: feed.revision
+                app = _bare_app(options, journal, LiveState(journal, feed), access, gate)
+                await serve(Process(options, app, Door(access, gate.is_revoked), watched, is_stopping))
         nursery.cancel_scope.cancel()
 
 
@@ -126,38 +145,34 @@ async def _gate(settings: ApiSettings, access: Access | None, journal: Journal) 
         yield Gate(mode, users, shares, time.time)
 
 
-async def _serve(
-    options: ApiOptions,
-    journal: Journal,
-    live: LiveState,
-    stop: trio.Event,
-    watched: Watched,
-    access: Access | None,
-    gate: Gate,
-) -> None:
-    """Serve until ``stop`` is set; what is being served then may end first."""
-    log = get_logger()
+def _bare_app(
+    options: ApiOptions, journal: Journal, live: LiveState, access: Access | None, gate: Gate
+) -> App:
     api = Api(
         settings=options.settings,
         journal=journal,
         live=live,
         wall=time.time,
         rng=random.SystemRandom(),
-        log=log,
+        log=get_logger(),
     )
-
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
+    return App(api, (), gate, ApiAudit(audit_log, time.time))
+
+
+async def _serve(process: Process) -> None:
+    """Serve until the process is to stop; what is being served then may end first."""
+    api, options, door, watched = process.app.api, process.options, process.door, process.watched
+    journal, live, log = api.journal, api.live, api.log
     hub = Hub(journal, EcsArns(api.settings.region, api.settings.account), log)
     stream, dispatcher = Stream(hub), Dispatcher(api)
-    app = App(api, SERVICES, gate, ApiAudit(audit_log, time.time), [*routes(api), stream.route])
-    door = Door(access, gate.is_revoked)
-    watched.replica = lambda: live.state.revision
+    app = replace(process.app, services=SERVICES, routes=[*routes(api), stream.route])
     if options.http_listen:
         from api.metrics import metrics_of, metrics_of_events
 
         watched.metrics.append(partial(metrics_of, app))
         watched.metrics.append(partial(metrics_of_events, stream, dispatcher))
-    server = HttpServer(app.respond, log, _limits(options.settings), refusal, door, lambda: stream.readers)
+    server = HttpServer(app.respond, log, limits_of(options.settings), refusal, door, lambda: stream.readers)
     _allow_open_files(options.settings)
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
@@ -167,7 +182,7 @@ async def _serve(
         background.start_soon(hub.run)
         background.start_soon(dispatcher.run)
         background.start_soon(sweep, api, watched.rounds_of("sweep"))
-        await server.serve(sockets, stop)
+        await server.serve(sockets, process.stop)
         background.cancel_scope.cancel()
 
 
@@ -180,7 +195,7 @@ def _allow_open_files(settings: ApiSettings) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted if hard < 0 else min(wanted, hard), hard))
 
 
-def _limits(settings: ApiSettings) -> Limits:
+def limits_of(settings: ApiSettings) -> Limits:
     return Limits(
         connections_max=settings.connections_max,
         head_bytes_max=HEAD_BYTES_MAX,

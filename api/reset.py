@@ -10,6 +10,7 @@ from __future__ import annotations
 from api.calls import Api
 from cluster.keys import LOG_GROUPS, PREFIXES, SCHEDULE_GROUPS, SECRETS
 from cluster.messages.records import SQS
+from cluster.records.environments import ENVIRONMENTS
 from cluster.records.events import DEAD, FIRED, OUTBOX, RULES
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX
 from journal.offers import DeleteRange, Offer, prefix_range
@@ -20,7 +21,18 @@ PIECE_KEYS = FOLD_DELETE_RANGE_KEYS_MAX // 2
 async def reset(api: Api) -> None:
     """Delete everything of every cluster. Raises ``JournalError``."""
     revision = 0
-    for prefix in (RULES, FIRED, OUTBOX, DEAD, *PREFIXES, LOG_GROUPS, SCHEDULE_GROUPS, SECRETS, SQS):
+    for prefix in (
+        RULES,
+        FIRED,
+        OUTBOX,
+        DEAD,
+        *PREFIXES,
+        LOG_GROUPS,
+        SCHEDULE_GROUPS,
+        SECRETS,
+        ENVIRONMENTS,
+        SQS,
+    ):
         start, end = prefix_range(prefix)
         while True:  # in pieces: one offer may delete so many keys only
             found = await api.journal.scan_page(start, end, limit_keys=PIECE_KEYS)

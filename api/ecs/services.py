@@ -30,7 +30,6 @@ from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
     Deployment,
-    RolloutState,
     SchedulingStrategy,
     Service,
     ServiceStatus,
@@ -39,6 +38,7 @@ from cluster.records import (
 )
 from cluster.state import ClusterState, ServiceView
 from journal.offers import Offer
+from schedulers.service.view import still_needed
 
 DESCRIBED_MAX = 10
 LISTED = 10
@@ -243,27 +243,11 @@ def _changed(call: Call, state: ClusterState, view: ServiceView, deployment: str
             load_balancers=new.load_balancers,
             extra=_brought(fields),
         )
-        return replace(new, deployments=(latest, *_kept(state, view)))
+        return replace(new, deployments=(latest, *still_needed(state, view)))
     if new != before and before.deployments:
         primary = replace(before.deployments[0], updated_at=call.now())
         return replace(new, deployments=(primary, *before.deployments[1:]))
     return new
-
-
-def _kept(state: ClusterState, view: ServiceView) -> tuple[Deployment, ...]:
-    """Return the deployments that a new one follows: those that have tasks, the PRIMARY one, and the
-    newest that was completed, to roll back to. So the record stays small, whoever updates how often."""
-    lines = state.service_index(view.cluster, view.name).values()
-    with_tasks = {line.record.deployment for line in lines}
-    kept: list[Deployment] = []
-    is_completed_kept = False
-    for number, one in enumerate(view.service.deployments):
-        progress = view.rollout.deployment(one.id)
-        is_completed = progress is not None and progress.rollout_state is RolloutState.COMPLETED
-        if number == 0 or one.id in with_tasks or (is_completed and not is_completed_kept):
-            kept.append(one)
-        is_completed_kept = is_completed_kept or is_completed
-    return tuple(kept)
 
 
 def _member(service: Service, name: str) -> Any:

@@ -84,7 +84,7 @@ class Deployment(Record):
     """One version of a service. The newest is PRIMARY, older ones ACTIVE while they have tasks."""
 
     id: str
-    """``ecs-svc/<19 digits>``: ``startedBy`` of its tasks."""
+    """``ecs-svc/<19 digits>``, or a UUID if Blox made it: ``startedBy`` of its tasks."""
     task_definition: str
     """``family:revision``"""
     created_at: float = 0.0
@@ -191,7 +191,7 @@ class DeploymentRollout(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollout(Record):
-    """What the service scheduler knows of a service. Only it writes this."""
+    """What the service scheduler knows of a service. Others write it only to stop a deployment."""
 
     deployments: tuple[DeploymentRollout, ...] = ()
     events: tuple[ServiceEvent, ...] = ()

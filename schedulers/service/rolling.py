@@ -276,11 +276,12 @@ def daemon_starts(
     """Return where to start a task of the primary, and where one of the fallback.
 
     An instance never has two: an older deployment's task is stopped, and must be gone, before the new one
-    starts there. With a fallback, the primary has ``tries`` instances until a task of it is healthy.
+    starts there. With a fallback, the primary has ``tries`` instances until a task of it is healthy; one
+    that was given up has none, and the fallback takes every free instance.
     """
     taken = {member.instance for member in members}
     free = [instance for instance in eligible if instance not in taken]
-    if not goal.fallback or is_tried(members, goal):
+    if not goal.fallback or (tries and is_tried(members, goal)):
         return free, ()
     new = max(0, tries - sum(keeps(member, goal) for member in members))
     return free[:new], free[new:]
@@ -290,7 +291,7 @@ def daemon_stops(
     members: Sequence[Member], goal: Goal, *, held: bool = False, starting: bool = False
 ) -> list[Member]:
     """Return which of a daemon's tasks to stop. ``held``: none of the primary may be started now."""
-    needed = _stand_in(members, goal, 0 if is_tried(members, goal) else len(members))
+    needed = _stand_in(members, goal, 0 if is_tried(members, goal) and not held else len(members))
     keepers: set[str] = set()
     leavers = []
     for member in sorted(members, key=lambda m: (m.created_at, m.id)):

@@ -9,16 +9,18 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from cluster.records import (
+    Deployment,
     DesiredStatus,
     HealthStatus,
     InstanceStatus,
     LastStatus,
+    RolloutState,
     Service,
     StopCode,
     TargetState,
     TaskDefinition,
 )
-from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of, health_of, judged_groups
 from schedulers.service.bounds import (
     HEALTHY_AFTER_S_DEFAULT,
@@ -191,6 +193,22 @@ def ends_of(
         failed = ran_s < max(SHORT_RUN_S, healthy_after_s) or not was_well
         found.append(End(view.id, view.task.started_by, failed, status.stopped_reason or "", max(0.0, ran_s)))
     return found, newest
+
+
+def still_needed(state: ClusterState, view: ServiceView) -> tuple[Deployment, ...]:
+    """Return the deployments that a new one follows: those that have tasks, the PRIMARY one, and the
+    newest that was completed, to roll back to. So the record stays small, whoever updates how often."""
+    lines = state.service_index(view.cluster, view.name).values()
+    with_tasks = {line.record.deployment for line in lines}
+    kept: list[Deployment] = []
+    is_completed_kept = False
+    for number, one in enumerate(view.service.deployments):
+        progress = view.rollout.deployment(one.id)
+        is_completed = progress is not None and progress.rollout_state is RolloutState.COMPLETED
+        if number == 0 or one.id in with_tasks or (is_completed and not is_completed_kept):
+            kept.append(one)
+        is_completed_kept = is_completed_kept or is_completed
+    return tuple(kept)
 
 
 def goal_of(service: Service, desired: int, fallback: str = "") -> Goal:

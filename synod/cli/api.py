@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import reduce
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -13,6 +16,47 @@ from synod.cli.programs import http_listen_option, log_options
 
 ACCOUNT_DEFAULT = "123456789012"
 REGION_DEFAULT = "us-east-1"
+
+
+Decorator = Callable[[Any], Any]
+
+
+def _options(*options: Decorator) -> Decorator:
+    return lambda command: reduce(lambda it, option: option(it), reversed(options), command)
+
+
+arn_options = _options(
+    click.option(
+        "--region",
+        default=REGION_DEFAULT,
+        show_default=True,
+        help="In answers to requests not signed for one.",
+    ),
+    click.option("--account", default=ACCOUNT_DEFAULT, show_default=True, help="In ARNs."),
+)
+access_options = _options(
+    click.option(
+        "--auth",
+        type=click.Choice(TLS_CHOICES),
+        help="Who needs an access key of `synod user`: nobody, and none is checked (off), nobody (allow),"
+        " callers on other machines (local), everybody (require)."
+        "  [default: as --tls; off without an identity]",
+    ),
+    click.option(
+        "--user-rate",
+        type=Number(0, 1e6, min_open=True),
+        default=100.0,
+        show_default=True,
+        metavar="PER_SECOND",
+        help="Requests of one user or task; past it comes ThrottlingException.",
+    ),
+    click.option(
+        "--audit-log",
+        type=click.Path(path_type=Path, dir_okay=False),
+        help="Logins, refusals and reads of secrets, as JSON lines."
+        "  [default: audit/audit.log in --identity]",
+    ),
+)
 
 
 @click.command(
@@ -35,10 +79,7 @@ REGION_DEFAULT = "us-east-1"
     metavar="HOST:PORT",
     help="Where to serve; port 0 takes a free one.",
 )
-@click.option(
-    "--region", default=REGION_DEFAULT, show_default=True, help="In answers to requests not signed for one."
-)
-@click.option("--account", default=ACCOUNT_DEFAULT, show_default=True, help="In ARNs.")
+@arn_options
 @click.option(
     "--local-reads",
     is_flag=True,
@@ -63,25 +104,7 @@ REGION_DEFAULT = "us-east-1"
     type=click.Path(path_type=Path, dir_okay=False),
     help="Write the address there once it serves.",
 )
-@click.option(
-    "--auth",
-    type=click.Choice(TLS_CHOICES),
-    help="Who needs an access key of `synod user`: nobody, and none is checked (off), nobody (allow), callers"
-    " on other machines (local), everybody (require).  [default: as --tls; off without an identity]",
-)
-@click.option(
-    "--user-rate",
-    type=Number(0, 1e6, min_open=True),
-    default=100.0,
-    show_default=True,
-    metavar="PER_SECOND",
-    help="Requests of one user or task; past it comes ThrottlingException.",
-)
-@click.option(
-    "--audit-log",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="Logins, refusals and reads of secrets, as JSON lines.  [default: audit/audit.log in --identity]",
-)
+@access_options
 @join_token_option
 @http_listen_option
 @log_options[0]

@@ -69,6 +69,7 @@ SECTIONS: dict[str, dict[str, str]] = {
         "scheduler": "programs",
         "api": "api",
         "balancer": "balancer",
+        "blox": "blox",
         "systemd": "systemd",
     },
 }

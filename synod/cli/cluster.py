@@ -103,6 +103,14 @@ WATCH_INTERVAL_S = 0.25
 @click.option(
     "--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Kept for the cluster."
 )
+@click.option("--blox/--no-blox", default=None, help="Serve Blox's two APIs. Kept for the cluster.")
+@click.option(
+    "--blox-ports",
+    type=click.IntRange(1, 65_535),
+    nargs=2,
+    metavar="STATE SCHEDULER",
+    help="Serve Blox on these ports.  [default: 3000 2000]",
+)
 @click.option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
 @timeout_option(30.0, "How long it may take until the cluster is ready.")
 @click.option(
@@ -125,6 +133,8 @@ def up(
     healthy_after: float | None,
     tls: str | None,
     balancer: bool,
+    blox: bool | None,
+    blox_ports: tuple[int, int] | None,
     detach: bool,
     timeout_s: float,
     chaos: bool,
@@ -139,6 +149,8 @@ def up(
     With --chaos its nodes are killed, paused and restarted while clients use it, and every answer is
     judged. Exit code 1 where a promise was broken.
     """
+    from synod.local.blox import plan_blox
+
     if detach and chaos:
         raise misuse("--chaos needs the foreground: leave --detach out")
     cluster = _plan(folder, nodes, agents, base_port, schedulers, api_port)
@@ -147,6 +159,7 @@ def up(
         from synod.local.balancers import balancer_plan
 
         cluster.set_extra(*balancer_plan(cluster.folder))
+    plan_blox(cluster, blox, blox_ports)
     if rejoin:
         cluster.set_rejoin(rejoin)
     if healthy_after is not None:
@@ -283,6 +296,7 @@ def _start(
     not touched.
     """
     from synod.local.api import wait_api
+    from synod.local.blox import wait_blox
     from synod.local.growth import grow
     from synod.local.instances import forget_removed
 
@@ -308,6 +322,7 @@ def _start(
             cluster.start_schedulers(schedulers)
             cluster.start_extras()
             wait_api(cluster, timeout_s)
+            wait_blox(cluster, timeout_s)
     except BaseException:
         # But not a node that has joined since: the others may count on its vote.
         joined = {f"node-{node}" for node in cluster.nodes} - planned
@@ -320,10 +335,15 @@ def _start(
 
 def _show(cluster: LocalCluster, as_json: bool) -> None:
     from synod.local.api import view_api
+    from synod.local.blox import blox_endpoints
     from synod.local.programs import view_programs
 
     api, programs = view_api(cluster), view_programs(cluster)
     show_views(cluster.status(), cluster.cluster_id, as_json, api, programs)
+    if not as_json and (
+        urls := [f"{cluster.scheme}://{endpoint}/v1" for endpoint in blox_endpoints(cluster)]
+    ):
+        click.echo(f"Blox: {urls[0]}/tasks and {urls[1]}/environments")
 
 
 def _say_where(cluster: LocalCluster, quiet: bool) -> None:

@@ -29,7 +29,7 @@ DISK_FAILED = 3
     ),
 )
 @click.option("--user", help="Who runs it.  [default: synod; root for an agent]")
-@click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api", "balancer"]))
+@click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api", "blox", "balancer"]))
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
 def systemd(program: str, options: Sequence[str], user: str | None) -> None:
     """Print a systemd unit that runs PROGRAM with OPTIONS, those of `synod PROGRAM`.

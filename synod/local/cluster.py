@@ -200,6 +200,10 @@ class LocalCluster(ClusterPlan):
         if before != state.extras.get(name):
             self.stop(only={name}, tasks=False)
 
+    def extra(self, name: str) -> list[str]:
+        """Return the options that ``set_extra`` planned a process with; none if it is not planned."""
+        return self._file.read().extras.get(name, [])
+
     def start_extras(self) -> list[str]:
         """Start the processes of ``set_extra`` that do not run; return their names."""
         with self._file.changing() as state:

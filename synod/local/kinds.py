@@ -21,6 +21,7 @@ class Kind(NamedTuple):
 KINDS: Final = {
     "api": Kind("api", 500),
     "balancer": Kind("balancer", 600),
+    "blox": Kind("api", 550),
     "scheduler": Kind("scheduler", 400),
     "agent": Kind("agent", 300),
 }

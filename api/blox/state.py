@@ -1,0 +1,166 @@
+"""The cluster-state service. A caller sees the tasks and instances that it may describe."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import islice
+
+from api.aws.errors import invalid
+from api.blox import entities
+from api.blox.entities import Shown
+from api.blox.rest import JSON, Call, answer, arns_of, cluster_named, encoded, filters, not_found
+from api.ecs import present
+from api.iam.needs import Need
+from api.routes import Visit
+from api.stream.derive import Describing
+from api.stream.event import Position, Type
+from api.stream.hub import Hub
+from api.stream.reading import earliest
+from cluster.records import LastStatus
+from cluster.state import InstanceView, TaskView
+from journal.errors import JournalError
+from journal.http import Reply
+
+ITEMS_AT_ONCE = 100
+"""A list has no pages. It is sent in pieces, between which others are served."""
+
+_ACTIONS = {Type.TASK: "ecs:DescribeTasks", Type.INSTANCE: "ecs:DescribeContainerInstances"}
+
+
+def calls(hub: Hub) -> list[Call]:
+    def one(kind: str) -> str:
+        return rf"([\w-]{{1,255}})/arn:aws:ecs:[\w-]+:\d{{12}}:{kind}/(?:([\w-]+)/)?([\w-]{{1,255}})"
+
+    return [
+        ("GET", "tasks", list_tasks),
+        ("GET", f"tasks/{one('task')}", get_task),
+        ("GET", "instances", list_instances),
+        ("GET", f"instances/{one('container-instance')}", get_instance),
+        ("GET", "stream/tasks", partial(stream, hub, Type.TASK)),
+        ("GET", "stream/instances", partial(stream, hub, Type.INSTANCE)),
+    ]
+
+
+async def get_task(visit: Visit, cluster: str, in_arn: str | None, task: str) -> Reply:
+    visit.require(_need(visit, Type.TASK, cluster, arns_of(visit).task(cluster, task)))
+    view = visit.api.live.state.task(cluster, task)
+    if view is None or in_arn not in (None, cluster):
+        raise not_found("Task not found")
+    return answer(_task(visit, view, _version(visit, view)))
+
+
+async def get_instance(visit: Visit, cluster: str, in_arn: str | None, instance: str) -> Reply:
+    visit.require(_need(visit, Type.INSTANCE, cluster, arns_of(visit).instance(cluster, instance)))
+    view = visit.api.live.state.instance(cluster, instance)
+    if view is None or in_arn not in (None, cluster):
+        raise not_found("Instance not found")
+    return answer(_instance(visit, view))
+
+
+async def list_tasks(visit: Visit) -> Reply:
+    asked, arns = filters(visit, ("status", "cluster", "startedBy"), "unsupported"), arns_of(visit)
+    status = _status(asked, ("PENDING", "RUNNING", "STOPPED"))
+    last, started_by = LastStatus(status) if status else None, asked.get("startedBy") or None
+    found = [
+        (view, _version(visit, view))
+        for cluster in _clusters(visit, asked)
+        for view in visit.api.live.state.tasks(cluster, last=last, started_by=started_by)
+    ]
+    return _listed(
+        visit,
+        (
+            _task(visit, view, version)
+            for view, version in found
+            if visit.may(_need(visit, Type.TASK, view.cluster, arns.task(view.cluster, view.id)))
+        ),
+    )
+
+
+async def list_instances(visit: Visit) -> Reply:
+    asked, arns = filters(visit, ("status", "cluster"), "unsupported"), arns_of(visit)
+    status = _status(asked, ("ACTIVE", "INACTIVE"))
+    found = [
+        view
+        for cluster in _clusters(visit, asked)
+        for view in visit.api.live.state.instances(cluster)
+        if status in ("", view.status)
+        and visit.may(_need(visit, Type.INSTANCE, cluster, arns.instance(cluster, view.id)))
+    ]
+    return _listed(visit, (_instance(visit, view) for view in found))
+
+
+async def stream(hub: Hub, kind: Type, visit: Visit) -> Reply:
+    """Send every change from ``entityVersion`` on, that one included; without one, from now on."""
+    given = visit.request.query.get("entityVersion") or "0"
+    if not re.fullmatch(r"[0-9]{1,19}", given):
+        raise invalid("Invalid entity version")
+    after: int = visit.api.live.state.revision
+    if first := int(given):
+        if first > after + 1 or await earliest(visit.api.journal, first - 1) >= first:
+            raise invalid("Entity version is out of range")
+        after = first - 1
+
+    async def lines(position: Position) -> AsyncIterator[bytes]:
+        with suppress(JournalError):  # the stream ends; the reader learns why when it resumes
+            while True:
+                events, position = await hub.after(position)
+                yield b"".join(
+                    _line(kind, event.json)
+                    for event in events
+                    if event.type is kind and visit.may(_need(visit, kind, event.cluster, event.resource))
+                )
+
+    return Reply(b"", 200, "application/octet-stream", stream=lines(Position(after)))
+
+
+@lru_cache(maxsize=1_000)
+def _line(kind: Type, event: bytes) -> bytes:
+    shape = entities.task if kind is Type.TASK else entities.instance
+    return encoded(shape(json.loads(event)["detail"])) + b"\n"
+
+
+def _listed(visit: Visit, items: Iterator[Shown]) -> Reply:
+    async def rest() -> AsyncIterator[bytes]:
+        comma = b""
+        while some := list(islice(items, ITEMS_AT_ONCE)):
+            yield comma + b",".join(map(encoded, some))
+            comma = b","
+        yield b"]}\n"
+
+    return Reply(b'{"items":[', 200, JSON, {"x-synod-revision": str(visit.api.live.state.revision)}, rest())
+
+
+def _version(visit: Visit, view: TaskView) -> int:
+    return present.task_version(view, visit.api.live.state.instance(view.cluster, view.instance))
+
+
+def _task(visit: Visit, view: TaskView, version: int) -> Shown:
+    """``version``: as it was when the view was taken, for the state moves on while a list is sent."""
+    shown = present.task(Describing(visit.api.live.state, arns_of(visit)), view)
+    return entities.task({**shown, "version": version})
+
+
+def _instance(visit: Visit, view: InstanceView) -> Shown:
+    shown = present.instance(Describing(visit.api.live.state, arns_of(visit)), view)
+    return entities.instance({**shown, "clusterArn": arns_of(visit).cluster(view.cluster)})
+
+
+def _need(visit: Visit, kind: Type, cluster: str, arn: str) -> Need:
+    return visit.in_cluster(_ACTIONS[kind], cluster)._replace(resource=arn)
+
+
+def _clusters(visit: Visit, asked: dict[str, str]) -> list[str]:
+    return (
+        [cluster_named(asked["cluster"])] if asked.get("cluster") else sorted(visit.api.live.state.clusters)
+    )
+
+
+def _status(asked: dict[str, str], known: Collection[str]) -> str:
+    status = asked.get("status", "").upper()
+    if status and status not in known:
+        raise invalid("Invalid status")
+    return status
