@@ -131,7 +131,14 @@ def to_read(arns: Arns, value_from: str) -> Iterator[Need]:
 
 
 def on_family(call: Call) -> Iterator[Need]:
+    """Need also a new revision's secrets: a schedule or a rule that names the family runs it unasked."""
     yield _need(call, call.arns.definition(f"{call.get('family', '')}:*"))
+    for container in call.get("containerDefinitions", []):
+        options = (container.get("logConfiguration") or {}).get("secretOptions") or ()
+        named = [secret["valueFrom"] for secret in (*(container.get("secrets") or ()), *options)]
+        named += (container.get(references.CREDENTIALS) or {}).values()
+        for value_from in named:
+            yield from to_read(call.arns, value_from)
 
 
 def on_named(name: str) -> Needs:

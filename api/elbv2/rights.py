@@ -20,6 +20,8 @@ def needs(call: Call) -> Iterator[Need]:
         return
     for resource in [resource_of(arn) for arn in _named(call) if arn] or ["*"]:
         yield Need(action, call.arns.arn(SERVICE, resource))
+    if call.operation == "RegisterTargets":  # a balancer reaches every cluster, and its own loopback
+        yield Need("synod:RegisterAddress")
     for certificate in call.get("Certificates", []):
         yield from to_read(call.arns, certificate.get("CertificateArn", ""))
 

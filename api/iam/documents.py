@@ -74,7 +74,7 @@ def judge(statements: Iterable[Statement], need: Need) -> Verdict:
     """Return what the statements say, all together."""
     verdict = Verdict.SILENT
     for statement in statements:
-        if statement.fits(need):
+        if not (statement.allows and verdict is Verdict.ALLOWED) and statement.fits(need):
             if not statement.allows:
                 return Verdict.DENIED
             verdict = Verdict.ALLOWED

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from fnmatch import fnmatchcase
 from typing import Any
 
 ADMIN, TEAM, READ_ONLY = "admin", "team", "read-only"
@@ -10,23 +11,22 @@ READY = (ADMIN, READ_ONLY)
 """Those that are whole without being told clusters."""
 
 _READS = (
-    *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection", "elasticloadbalancing:Describe*"),
-    *(
-        "ec2:DescribeInstances",
-        "servicediscovery:Get*",
-        "servicediscovery:List*",
-        "servicediscovery:Discover*",
-    ),
-    *("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents"),
+    *("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection", "ec2:DescribeInstances"),
+    "elasticloadbalancing:Describe*",
+    *("events:Describe*", "events:List*", "events:TestEventPattern", "scheduler:Get*", "scheduler:List*"),
+    *("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents", "sqs:Get*", "sqs:List*"),
     *("secretsmanager:DescribeSecret", "secretsmanager:List*", "ssm:DescribeParameters", "ssm:List*"),
+    *("servicediscovery:Get*", "servicediscovery:List*", "servicediscovery:Discover*"),
 )
 """All that changes nothing and shows no secret."""
 _SHARED = (
-    "elasticloadbalancing:Describe*",
     *("ecs:ListClusters", "ecs:ListAccountSettings", "logs:DescribeLogGroups"),
     *("ecs:DescribeTaskDefinition", "ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
+    *("elasticloadbalancing:Describe*", "scheduler:ListSchedule*", "sqs:ListQueues"),
+    *("events:ListRule*", "events:ListEventBuses", "events:TestEventPattern"),
     *("secretsmanager:ListSecrets", "secretsmanager:GetRandomPassword", "ssm:DescribeParameters"),
     "secretsmanager:BatchGetSecretValue",  # each secret takes GetSecretValue besides
+    *("servicediscovery:GetOperation", "servicediscovery:ListNamespaces", "servicediscovery:ListServices"),
 )
 """What belongs to no cluster, and what every team may do."""
 _IN_CLUSTER = ("cluster/", "container-instance/", "task/", "service")
@@ -40,9 +40,11 @@ _NAMED = {
             for kind in ("app", "net")
         ),
     ),
+    "events:*": ("rule/", "api-destination/"),
     "iam:PassRole": ("role/",),
     "logs:*": ("log-group:", "log-group:/ecs/", "log-group:/aws/ecs/"),
     "secretsmanager:*": ("secret:",),
+    "sqs:*": ("",),
     "ssm:*": ("parameter/",),
 }
 """What a team may do to things that are named after its cluster, and what their ARNs have before the name."""
@@ -64,7 +66,8 @@ def team(cluster: str) -> dict[str, Any]:
     return _document(
         _allow(("ecs:*",), *(f"arn:aws:ecs:*:*:{kind}*" for kind in _IN_CLUSTER), *families) | inside,
         _allow(("ecs:List*", "ecs:Describe*", "ecs:DiscoverPollEndpoint")) | inside,
-        *_names(cluster),
+        _names(cluster),
+        _schedules(cluster),
         _allow(_SHARED),
         _allow(_ON_FAMILIES, *families),
         *(
@@ -76,22 +79,24 @@ def team(cluster: str) -> dict[str, Any]:
 
 def _named(service: str, starts: Sequence[str], cluster: str) -> Iterator[str]:
     for start in starts:
-        for end in ("", "-*", "/*", ":*"):
+        for end in ("", "-*", "/*", ":*", ".fifo"):
             yield f"arn:aws:{service}:*:*:{start}{cluster}{end}"
 
 
-def _names(cluster: str) -> list[dict[str, Any]]:
+def _names(cluster: str) -> dict[str, Any]:
     """Every container resolves a namespace, so a team's are where they hide no name of the internet."""
     arns = [
         f"arn:aws:servicediscovery:*:*:namespace/{start}{cluster}.{end}"
         for start in ("", "*.")
         for end in ("internal", "local")
     ]
-    shared = ("GetOperation", "ListNamespaces", "ListServices")
-    return [
-        {**_allow(("servicediscovery:*",)), "Condition": {"ArnLike": {"synod:Namespace": arns}}},
-        _allow([f"servicediscovery:{name}" for name in shared]),
-    ]
+    return _allow(("servicediscovery:*",)) | {"Condition": {"ArnLike": {"synod:Namespace": arns}}}
+
+
+def _schedules(cluster: str) -> dict[str, Any]:
+    """A schedule is a team's by its name or its group's. The group ``default`` is nobody's."""
+    groups = () if fnmatchcase("default", cluster) else ("schedule/", "schedule-group/")
+    return _allow(("scheduler:*",), *_named("scheduler", ("schedule/default/", *groups), cluster))
 
 
 def _allow(actions: Sequence[str], *resources: str) -> dict[str, Any]:

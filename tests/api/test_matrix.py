@@ -6,14 +6,15 @@ all about things named ``web``. What is expected is written down apart from the 
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any
 from unittest import mock
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
 import botocore.auth
 import pytest
@@ -31,15 +32,18 @@ from api.iam.users import Attached
 from api.limits import Shares
 from api.routes import Route, Visit
 from api.services import SERVICES, routes
+from cluster import keys
+from cluster.records.names import Namespace
 from journal.http import Reply, Request
 from journal.security.policy import Caller
+from journal.types import Revision
 from tests.api.test_gate import ELSEWHERE, NOW, World, of_user
 
 USERS = {
     "admin": Attached(name="admin"),
     "reader": Attached(name="read-only"),
     "team": Attached(name="team", clusters=("web",)),
-    "other": Attached(name="team", clusters=("db", "we", "web-2")),
+    "other": Attached(name="team", clusters=("db", "we", "web-2", "default")),
     "powerless": Attached(name="team"),
 }
 CALLERS = (*USERS, "stranger", "unsigned")
@@ -50,11 +54,15 @@ VALUES = r"secretsmanager:Get.*|ssm:Get.*"
 SHARED = r"""
     ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
     | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
+    | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
+    | sqs:ListQueues | servicediscovery:(GetOperation|ListNamespaces|ListServices)
 """
 """What a team may do that is not about its own things."""
-ADMINS = r"""
-    ecs:(Put|Delete)AccountSetting.*
+NO_TEAM = r"""
+    ecs:(Put|Delete)AccountSetting.* | ec2:.* | elbv2:RegisterTargets
+    | events:(PutEvents|DescribeEventBus|ListApiDestinations|Create.*)
 """
+"""What no team may do."""
 PUBLIC: set[str] = set()
 """Routes that ask for no key."""
 
@@ -63,12 +71,26 @@ def arn(service: str, resource: str) -> str:
     return f"arn:aws:{service}:us-east-1:123456789012:{resource}"
 
 
+SPACE = Namespace(name="web.internal")
+GROUP = arn("elasticloadbalancing", "targetgroup/web/1")
 GIVEN: dict[str, dict[str, Any]] = {
     "ecs": {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
         "resourceArn": arn("ecs", "service/web/api"),
         "serviceDeploymentArns": arn("ecs", "service-deployment/web/api/1"),
         "serviceRevisionArns": arn("ecs", "service-revision/web/api/1"),
+    },
+    "elbv2": {
+        **dict.fromkeys(("TargetGroupArn", "ResourceArns"), GROUP),
+        "LoadBalancerArn": arn("elasticloadbalancing", "loadbalancer/app/web/1"),
+        "ListenerArn": arn("elasticloadbalancing", "listener/app/web/1/2"),
+        "RuleArn": arn("elasticloadbalancing", "listener-rule/app/web/1/2/3"),
+        "CertificateArn": "web",
+    },
+    "events": {"ResourceARN": arn("events", "rule/web")},
+    "servicediscovery": {
+        **dict.fromkeys(("Id", "ServiceId", "NamespaceId", "ResourceARN"), SPACE.id),
+        **dict.fromkeys(("Name", "NamespaceName"), SPACE.name),
     },
     "logs": {"logGroupName": "/ecs/web"},
     "secretsmanager": {"SecretIdList": "web"},
@@ -80,7 +102,7 @@ def expected(action: str) -> set[str]:
     def among(pattern: str) -> bool:
         return re.fullmatch(pattern, action, re.VERBOSE) is not None
 
-    may = {"reader": among(READS) and not among(VALUES), "team": not among(ADMINS), "other": among(SHARED)}
+    may = {"reader": among(READS) and not among(VALUES), "team": not among(NO_TEAM), "other": among(SHARED)}
     return set(USERS) if among(FREE) else {"admin", *(name for name in may if may[name])}
 
 
@@ -118,8 +140,8 @@ def call_of(
     if params is None:
         params = sample(operation.input_shape, GIVEN.get(service.name, {})) if operation.input_shape else {}
     made = create_serializer(model.resolved_protocol, False).serialize_to_request(params, operation)
-    url = f"http://api.example{made['url_path']}"
-    asked = AWSRequest(made["method"], url, made["headers"], made["body"], made["query_string"] or None)
+    url = f"http://api.example{made['url_path']}?{urlencode(made['query_string'], doseq=True)}"
+    asked = AWSRequest(made["method"], url, made["headers"], made["body"])
     return signed_by(caller, model.signing_name, asked)
 
 
@@ -146,6 +168,7 @@ def guarded(services: Iterable[Service[Any]] = SERVICES) -> App:
     for name, policy in USERS.items():
         for key, record in of_user(name, policy, name, "secret").items():
             world.copy.put(key, record)
+    world.app.api.live.state.load([(keys.namespace(SPACE.id), SPACE.pack(), Revision(1))], Revision(1))
     stubs = [replace(each, handlers=dict.fromkeys(each.handlers, reached)) for each in services]
     return App(world.app.api, stubs, world.gate, routes=routes(world.app.api))
 
@@ -166,6 +189,54 @@ async def test_every_operation_by_everybody(service: Service[Any]) -> None:
     assert set(service.rights) == set(service.handlers)
     found = await deviations(service, service.handlers)
     assert not found, "\n".join(found)
+
+
+def _defining(**container: Any) -> dict[str, Any]:
+    return {"family": "web", "containerDefinitions": [container]}
+
+
+def _running(cluster: str = "web", family: str = "web", role: str = "web") -> dict[str, Any]:
+    return {
+        "Arn": arn("ecs", f"cluster/{cluster}"),
+        "EcsParameters": {"TaskDefinitionArn": arn("ecs", f"task-definition/{family}")},
+        "Input": json.dumps({"taskRoleArn": role}),
+    }
+
+
+def by_the_way(name: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield calls about things of the team web that also reach for something called ``name``."""
+    secrets, queue = [{"name": "A", "valueFrom": name}], arn("sqs", name)
+    group, listener = GROUP.replace("web", name), {"ListenerArn": GIVEN["elbv2"]["ListenerArn"]}
+    service = {"cluster": "web", "service": "web"}
+    yield "ecs:RegisterTaskDefinition", _defining(secrets=secrets)
+    yield "ecs:RegisterTaskDefinition", _defining(logConfiguration={"secretOptions": secrets})
+    yield "ecs:RegisterTaskDefinition", _defining(repositoryCredentials={"credentialsParameter": name})
+    yield "ecs:RegisterTaskDefinition", {**_defining(), "taskRoleArn": f"role/web/{name}"}
+    yield "ecs:UpdateService", {**service, "loadBalancers": [{"targetGroupArn": group}]}
+    for target in (_running(cluster=name), _running(family=name), _running(role=name)):
+        yield "events:PutTargets", {"Rule": "web", "Targets": [target]}
+        yield "scheduler:CreateSchedule", {"Name": "web", "Target": target}
+    for sink in (queue, arn("events", f"api-destination/{name}")):
+        yield "events:PutTargets", {"Rule": "web", "Targets": [{"Arn": sink}]}
+    yield (
+        "events:PutTargets",
+        {"Rule": "web", "Targets": [{**_running(), "DeadLetterConfig": {"Arn": queue}}]},
+    )
+    yield "scheduler:DeleteSchedule", {"Name": "web", "GroupName": name}
+    redrive = json.dumps({"deadLetterTargetArn": queue})
+    yield "sqs:CreateQueue", {"QueueName": "web.fifo", "Attributes": {"RedrivePolicy": redrive}}
+    yield "elbv2:CreateRule", {**listener, "Actions": [{"TargetGroupArn": group}]}
+    yield "elbv2:ModifyListener", {**listener, "Certificates": [{"CertificateArn": name}]}
+    yield "secretsmanager:BatchGetSecretValue", {"SecretIdList": ["web", name]}
+
+
+@pytest.mark.parametrize(("name", "outcome"), [("web", "Reached"), ("db", "is not authorized")])
+async def test_a_team_does_not_get_out_by_way_of_its_own_things(name: str, outcome: str) -> None:
+    app, services = guarded(), {service.name: service for service in SERVICES}
+    for action, params in by_the_way(name):
+        service, operation = action.split(":")
+        reply = await app.respond(call_of("team", services[service], operation, params))
+        assert outcome in str(reply), (action, params)
 
 
 async def open_routes(app: App) -> set[str]:
