@@ -184,11 +184,12 @@ def _is_of_own_task(name: str, mutation: Any, read: Read) -> bool:
 
 
 def _is_ended(_name: str, mutation: Any, _read: Read) -> bool:
-    """Whether a task definition is one that nothing new is started of."""
+    """Whether a task definition is one that nothing new is started of, and no secret opened for."""
     try:
-        return TaskDefinition.unpack(mutation[2]).status is DefinitionStatus.INACTIVE
+        definition = TaskDefinition.unpack(mutation[2])
     except RecordInvalid:
         return False
+    return definition.status is DefinitionStatus.INACTIVE and definition.registered_by == TAKEN_IN
 
 
 def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:

@@ -42,7 +42,7 @@ def take_in_definition(definition: TaskDefinition, now: float) -> Offer:
     Nothing new is started of it: it is INACTIVE.
     """
     key = keys.task_definition(definition.name)
-    ended = replace(definition, status=DefinitionStatus.INACTIVE, deregistered_at=now)
+    ended = replace(definition, status=DefinitionStatus.INACTIVE, deregistered_at=now, registered_by=TAKEN_IN)
     return Offer(
         mutations=(Put(key, ended.pack()),),
         expect=((key, 0),),

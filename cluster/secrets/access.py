@@ -36,6 +36,8 @@ def why_not(instance: str, name: bytes, reason: bytes, read: Read) -> str:
         if task.started_by == TAKEN_IN or definition is None:
             return f"task {at.task} was not placed by a scheduler"
         defined = TaskDefinition.unpack(definition)
+        if defined.registered_by == TAKEN_IN:  # in the place of one that was deleted
+            return f"the definition of task {at.task} was entered by an agent"
     except (RecordInvalid, keys.NameInvalid):
         return f"the record of task {at.task} cannot be read"
     role = task_role(task, defined)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -18,9 +17,12 @@ from journal.errors import JournalError
 from journal.security.credentials import Credentials
 from journal.security.life import RENEWED_AT
 
-LOOK_S_MAX = 300.0
+LOOK_S_MAX = 60.0
 LOOKS_A_LIFE = 40
 """So often a node is asked whether anything has changed, and every ``LOOK_S_MAX`` at least."""
+SOON_S = 2.0
+"""Until the first look, by which the journal learns of an identity that was made on a disk; and until the
+next one after a failure, twice as long each time."""
 
 
 class Keeper:
@@ -32,8 +34,10 @@ class Keeper:
         endpoints: Callable[[], Sequence[str]],
         log: FilteringBoundLogger,
         rng: random.Random | None = None,
+        news: Callable[[], object] | None = None,
     ) -> None:
-        """``endpoints``: returns where the nodes are at present."""
+        """``endpoints``: returns where the nodes are at present. ``news``: returns something else when the
+        authorities have changed, for who knows that without asking."""
         self._credentials = credentials
         self._own = Credentials(credentials.folder)
         """For the thread that asks: nobody else uses them."""
@@ -41,32 +45,43 @@ class Keeper:
         self._log = log
         self._rng = rng or random.Random()
         self._trouble = ""
+        self._news = news
+        self._heard: object = None
+        self._life = credentials.life
 
     async def run(self) -> None:
         """Keep it until cancelled."""
-        share = self._rng.uniform(*RENEWED_AT)
+        share, pause_s, failures = self._rng.uniform(*RENEWED_AT), SOON_S, 0
         while True:
-            life = self._credentials.life
-            await trio.sleep(self._rng.uniform(0.5, 1.0) * min(LOOK_S_MAX, life.lasts_s / LOOKS_A_LIFE))
-            is_due = life.passed(time.time()) > share
             try:
-                is_renewed = await trio.to_thread.run_sync(
-                    partial(self._look, list(self._endpoints()), is_due)
-                )
+                await self._rest(min(pause_s, LOOK_S_MAX, self._life.lasts_s / LOOKS_A_LIFE))
+                self._life = self._credentials.life
+                # At the last look before its time: the one after it could be past the alarm.
+                is_due = self._life.passed(time.time()) > max(share - 2 / LOOKS_A_LIFE, RENEWED_AT[0])
+                if await trio.to_thread.run_sync(
+                    self._look, list(self._endpoints()), is_due, abandon_on_cancel=True
+                ):
+                    share, self._life = self._rng.uniform(*RENEWED_AT), self._credentials.life
+                    self._log.info(
+                        "identity.renewed",
+                        who=self._credentials.identity.short,
+                        made_at=round(self._life.made_at, 3),
+                        until=time.strftime("%F %T", time.gmtime(self._life.ends_at)),
+                    )
+                self._trouble, pause_s, failures = "", LOOK_S_MAX, 0
             except (JournalError, OSError) as error:
                 self._say(error)
-                continue
-            self._trouble = ""
-            if is_renewed:
-                share = self._rng.uniform(*RENEWED_AT)
-                until = time.strftime("%F %T", time.gmtime(self._credentials.expires_at))
-                made_at = self._credentials.life.made_at
-                self._log.info(
-                    "identity.renewed",
-                    who=self._credentials.identity.short,
-                    made_at=round(made_at, 3),
-                    until=until,
-                )
+                pause_s, failures = SOON_S * 2 ** min(failures, 8), failures + 1
+
+    async def _rest(self, about_s: float) -> None:
+        """Wait for so long at most, or until there is news."""
+        with trio.move_on_after(self._rng.uniform(0.5, 1.0) * about_s):
+            while self._news is not None:
+                await trio.sleep(SOON_S)
+                before, self._heard = self._heard, self._news()
+                if self._heard != before:
+                    return
+            await trio.sleep_forever()
 
     def _look(self, endpoints: list[str], is_due: bool) -> bool:
         """Ask a node what has changed; return whether it was renewed. Raises ``JournalError``."""
@@ -85,4 +100,4 @@ class Keeper:
 
     def alarm(self) -> str:
         """Return what is wrong with the certificate's life; empty where nothing is."""
-        return self._credentials.life.alarm(self._credentials.identity.short, time.time())
+        return self._life.alarm(self._credentials.identity.short, time.time())

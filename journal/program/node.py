@@ -49,7 +49,7 @@ from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
 from journal.program.rejoin import Others, ask_for_vote, finish, is_under_way, others_lead, rejoin
 from journal.program.rejoin_plan import VOTER, Plan
-from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, life_of
+from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
 from journal.repair.rebuild import check_space, is_of_space, mark, needs_rebuild, rebuild
 from journal.rpc import bridge
 from journal.rpc.driver import HostDriver
@@ -281,6 +281,8 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
         if options.rejoin:
             beside.append(partial(_stop_when_replaceable, node, others, log, is_replaceable))
         beside.append(partial(_say_why_it_waits, node, log))
+        if access is not None:
+            beside.append(keeper_of(node, access, log).run)
         calm_the_collector()
         sys.setswitchinterval(THREAD_SWITCH_S)
         await run_served(node, server, log, beside)

@@ -5,15 +5,23 @@ from __future__ import annotations
 import time
 from datetime import timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from structlog.typing import FilteringBoundLogger
+
+from journal.program.keeper import Keeper
 from journal.security.access import Access
 from journal.security.authority import LIFE, new_key, write_identity
 from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable, Tls
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
 from journal.security.life import ALARM_LEFT, Life
+from journal.security.records import AUTHORITIES
 from journal.security.registrar import Registrar, hosts_in
 from journal.types import NodeId
+
+if TYPE_CHECKING:
+    from journal.node import Node
 
 IDENTITY = "identity"
 """The folder within a process's own one that is looked for where none is named."""
@@ -58,6 +66,16 @@ def life_of(access: Access | None) -> Life | None:
         return access.credentials.life if access is not None else None
     except CredentialsUnusable:  # its ports say so, and go on with the one that they have
         return None
+
+
+def keeper_of(node: Node, access: Access, log: FilteringBoundLogger) -> Keeper:
+    """Return what renews a node's certificate, and has it follow a rotation of the authority at once."""
+    return Keeper(
+        access.credentials,
+        lambda: [member.endpoint for member in node.newest_members],
+        log,
+        news=lambda: node.space.get(AUTHORITIES),
+    )
 
 
 def _sign_anew(credentials: Credentials, who: Identity, life: timedelta) -> None:

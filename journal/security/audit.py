@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 import os
 import time
+from collections import Counter
+from collections.abc import Hashable
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,30 @@ PLACE = Path("audit") / "audit.log"
 there for its own."""
 TEXT_MAX = 1_000
 """Characters of one value: callers choose some of them."""
+REPEATS_MAX, REPEATS_S = 120, 60.0
+"""So many refusals of one caller are written in so many seconds, and then one that says so: nobody
+pushes the others' entries out of the file in a moment."""
+LOGIN_S = 3_600.0
+"""A certificate that comes from one host again and again is noted once in so long."""
+COUNTED_MAX = 10_000
+"""Callers that either of these is kept track of for."""
+
+
+class _Counts:
+    """How often each thing happened in the present period."""
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self._since = time.monotonic()
+        self._counts = Counter[Hashable]()
+
+    def add(self, thing: Hashable) -> int:
+        now = time.monotonic()
+        if now - self._since > self._period_s or len(self._counts) >= COUNTED_MAX:
+            self._counts.clear()
+            self._since = now
+        self._counts[thing] += 1
+        return self._counts[thing]
 
 
 class Audit:
@@ -30,11 +56,22 @@ class Audit:
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._size = path.stat().st_size if path is not None and path.exists() else 0
+        self._refusals, self._logins = _Counts(REPEATS_S), _Counts(LOGIN_S)
+
+    def login(self, caller: Caller) -> None:
+        """Note that somebody came in by a certificate."""
+        if self._logins.add((caller.identity, caller.serial, _host(caller))) == 1:
+            self.write("login", caller, serial=str(caller.serial))
 
     def write(self, event: str, caller: Caller, **fields: Any) -> None:
         """Note ``event``, such as ``refused``, and what there is to say of it."""
         if self._path is None:
             return
+        repeats = self._refusals.add((caller.identity, _host(caller))) if event == "refused" else 0
+        if repeats > REPEATS_MAX + 1:
+            return
+        if repeats > REPEATS_MAX:
+            event, fields = "refusals left out", {"up_to_s": REPEATS_S}
         entry = {
             "time": round(time.time(), 3),
             "event": event,
@@ -54,3 +91,7 @@ class Audit:
             self._size += len(line)
         except OSError:
             self._size = 0
+
+
+def _host(caller: Caller) -> str:
+    return caller.address.rpartition(":")[0]

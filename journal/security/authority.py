@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import os
 import time
@@ -42,7 +43,8 @@ class Authority:
         made = NameOID.SERIAL_NUMBER, f"{new_serial() >> 64:x}"  # two of one name would be mixed up
         names = (NameOID.COMMON_NAME, f"Synod {cluster}"[:64]), made
         name = x509.Name([x509.NameAttribute(*each) for each in names])
-        certificate = _authority(name, name, key.public_key(), key)
+        above = before.certificate.serial_number if before is not None else 0
+        certificate = _authority(name, name, key.public_key(), key, above)
         if before is None:
             return cls(key, certificate)
         endorsed = _authority(name, before.certificate.subject, key.public_key(), before._key)
@@ -135,18 +137,32 @@ def write_whole(path: Path, data: bytes, mode: int) -> None:
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     with os.fdopen(descriptor, "wb") as file:
+        if os.geteuid() == 0:  # a renewal by sudo must not take the file from the user whose folder it is
+            owner = path.parent.stat()
+            with contextlib.suppress(OSError):
+                os.fchown(descriptor, owner.st_uid, owner.st_gid)
         file.write(data)
         file.flush()
         os.fsync(descriptor)
     fresh.replace(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
 
 
 def _authority(
-    name: x509.Name, issuer: x509.Name, public: ec.EllipticCurvePublicKey, signer: ec.EllipticCurvePrivateKey
+    name: x509.Name,
+    issuer: x509.Name,
+    public: ec.EllipticCurvePublicKey,
+    signer: ec.EllipticCurvePrivateKey,
+    above: int = 0,
 ) -> x509.Certificate:
     """Return an authority's certificate. It may endorse one other authority, which takes its place."""
     now = datetime.now(UTC)
-    builder = _builder(name, issuer, public, now, now + AUTHORITY_LIFE, signer.public_key())
+    serial = max(new_serial(), above + 1)
+    builder = _builder(name, issuer, public, now, now + AUTHORITY_LIFE, signer.public_key(), serial)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     return builder.add_extension(_usage(signs=True), critical=True).sign(signer, hashes.SHA256())
 
@@ -158,14 +174,14 @@ def _builder(
     now: datetime,
     end: datetime,
     signer: ec.EllipticCurvePublicKey,
-    serial: int | None = None,
+    serial: int,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key)
-        .serial_number(new_serial() if serial is None else serial)
+        .serial_number(serial)
         .not_valid_before(now - BACKDATED)
         .not_valid_after(end)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
@@ -176,6 +192,11 @@ def _builder(
 def new_serial() -> int:
     """Return a number that rises with time, so that all certificates from before a moment can be revoked."""
     return time.time_ns() // 1_000_000 << 64 | int.from_bytes(os.urandom(8), "big")
+
+
+def serial_of(certificate: bytes) -> int:
+    """Return the serial of a certificate (PEM). Of two authorities the later one has the higher."""
+    return x509.load_pem_x509_certificate(certificate).serial_number
 
 
 def _usage(*, signs: bool) -> x509.KeyUsage:

@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from journal.security.authority import Authority, write_whole
+from journal.errors import InvalidRequest
+from journal.security.authority import Authority, serial_of, write_whole
 from journal.security.credentials import CredentialsUnusable
 from journal.security.records import Token, read_token
 
@@ -49,12 +50,16 @@ class Keyring:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for packed in authorities:
             authority = Authority.unpack(packed)
-            write_whole(folder / f"{authority.fingerprint}.pem", authority.pack(), 0o600)
+            file = folder / f"{authority.fingerprint}.pem"
+            if not file.exists():
+                write_whole(file, authority.pack(), 0o600)
 
-    def keep_only(self, fingerprints: Iterable[str]) -> None:
-        """Forget the authorities whose word counts no more."""
-        for gone in self.authorities().keys() - set(fingerprints):
-            (self._folder / AUTHORITIES / f"{gone}.pem").unlink(missing_ok=True)
+    def forget_before(self, oldest: bytes) -> None:
+        """Forget the authorities that were before this one (PEM). A later one stays: the journal may be about
+        to tell of it."""
+        for fingerprint, authority in list(self.authorities().items())[:-1]:
+            if authority.certificate.serial_number < serial_of(oldest):
+                (self._folder / AUTHORITIES / f"{fingerprint}.pem").unlink(missing_ok=True)
 
     def token(self, digest: str) -> Token | None:
         """Return a join token that is kept here and not in the journal."""
@@ -62,7 +67,7 @@ class Keyring:
             return read_token((self._folder / TOKENS / f"{digest}.json").read_bytes())
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, TypeError) as error:
+        except (OSError, InvalidRequest) as error:
             raise CredentialsUnusable(f"{self._folder / TOKENS} cannot be read: {error}") from None
 
     def keep_token(self, digest: str, token: Token) -> None:

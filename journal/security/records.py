@@ -13,9 +13,12 @@ Values are JSON, for people who look.
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+from journal.errors import InvalidRequest
 from journal.security.identity import Identity
 from journal.security.policy import Read
 
@@ -33,6 +36,10 @@ class Authorities(NamedTuple):
     signs: int = 0
     """Which of them signs."""
 
+    @property
+    def are_exchanged(self) -> bool:
+        return len(self.trusted) > 1
+
     def pack(self) -> bytes:
         return _pack(self._asdict())
 
@@ -42,7 +49,7 @@ class Issued(NamedTuple):
 
     serial: int
     authority: str
-    """The fingerprint of who signed it."""
+    """The fingerprint of who signed the last one that it is known to have."""
     expires_s: int
     """Since 1970."""
 
@@ -86,12 +93,18 @@ def pack_revoked(below: int) -> bytes:
 
 def revoked_below(value: bytes | None) -> int:
     """Return the serial below which certificates are refused, by the value at ``revoked_key``."""
-    return int(_read(value)["below"]) if value else 0
+    if not value:
+        return 0
+    with _fields(REVOKED, value) as fields:
+        return int(fields["below"])
 
 
 def is_revoked(read: Read, who: Identity, serial: int) -> bool:
     """Whether a certificate counts no more, though it has not expired."""
-    return serial < revoked_below(read(revoked_key(who.short)))
+    try:
+        return serial < revoked_below(read(revoked_key(who.short)))
+    except InvalidRequest:  # somebody wrote it by hand: whatever it says, it was not meant to let in
+        return True
 
 
 def issued_key(who: str) -> bytes:
@@ -99,16 +112,16 @@ def issued_key(who: str) -> bytes:
 
 
 def read_issued(value: bytes) -> Issued:
-    fields = _read(value)
-    return Issued(int(fields["serial"]), fields["authority"], fields["expires_s"])
+    with _fields(ISSUED, value) as fields:
+        return Issued(int(fields["serial"]), fields["authority"], int(fields["expires_s"]))
 
 
 def read_authorities(value: bytes | None) -> Authorities | None:
     """Return whom all trust; None: it was never written down."""
     if not value:
         return None
-    fields = _read(value)
-    return Authorities(tuple(fields["trusted"]), fields["signs"])
+    with _fields(AUTHORITIES, value) as fields:
+        return Authorities(tuple(fields["trusted"]), fields["signs"])
 
 
 def token_key(digest: str) -> bytes:
@@ -116,14 +129,18 @@ def token_key(digest: str) -> bytes:
 
 
 def read_token(value: bytes) -> Token:
-    fields = _read(value)
-    return Token(**{**fields, "hosts": tuple(fields["hosts"])})
+    with _fields(TOKENS, value) as fields:
+        return Token(**{**fields, "hosts": tuple(fields["hosts"])})
 
 
 def _pack(fields: dict[str, Any]) -> bytes:
     return json.dumps(fields).encode()
 
 
-def _read(value: bytes) -> dict[str, Any]:
-    fields: dict[str, Any] = json.loads(value)
-    return fields
+@contextmanager
+def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
+    """Yield the fields of a record. Raises ``InvalidRequest`` where they are not those of its kind."""
+    try:
+        yield json.loads(value)
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        raise InvalidRequest(place.decode(), f"holds {value[:60]!r}, which is no such record") from None

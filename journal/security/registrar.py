@@ -11,7 +11,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 
 from journal.errors import InvalidRequest, Unavailable
-from journal.security.authority import LIFE, Authority, new_key, write_identity
+from journal.security.authority import LIFE, Authority, new_key, serial_of, write_identity
 from journal.security.credentials import host_name_of
 from journal.security.identity import Identity, Role
 from journal.security.keyring import Keyring
@@ -30,6 +30,14 @@ class Registrar:
         self.keyring = Keyring(folder)
         self.life = life
         self._folder = folder
+
+    def in_force(self, recorded: Authorities | None) -> Authorities:
+        """Return whose word counts: as the journal says, unless it says nothing, or was restored from a
+        backup of before the authority that this node has."""
+        oldest = next(iter(self.keyring.authorities().values()))
+        if recorded is None or serial_of(recorded.trusted[-1].encode()) < oldest.certificate.serial_number:
+            return Authorities((oldest.pem.decode(),))
+        return recorded
 
     def trusted(self, authorities: Authorities | None) -> list[bytes]:
         """Return whose word counts, PEM, the newest last; by the journal, where that says anything."""
@@ -80,15 +88,16 @@ class Registrar:
         certificate, _issued = self.grant(who, public, dict.fromkeys((*hosts, *LOOPBACK)))
         write_identity(folder, private, certificate, self.trusted(None))
 
-    def hosts_of(self, certificate: bytes, serial: int) -> list[str]:
-        """Return the hosts in a certificate of this serial. Raises ``InvalidRequest``."""
+    def read(self, certificate: bytes, serial: int) -> tuple[list[str], str]:
+        """Return the hosts in a certificate of this serial, and its authority. Raises ``InvalidRequest``."""
         try:
             shown = x509.load_pem_x509_certificate(certificate)
             if shown.serial_number != serial:
                 raise InvalidRequest("certificate", "is not the one that the connection was made by")
-            if not any(_is_by(shown, authority) for authority in self.keyring.authorities().values()):
-                raise InvalidRequest("certificate", "is by no authority that this node has")
-            return hosts_in(certificate)
+            for fingerprint, authority in self.keyring.authorities().items():
+                if _is_by(shown, authority):
+                    return hosts_in(certificate), fingerprint
+            raise InvalidRequest("certificate", "is by no authority that this node has")
         except (ValueError, x509.ExtensionNotFound) as error:
             raise InvalidRequest("certificate", f"cannot be read: {error}") from None
 

@@ -108,23 +108,26 @@ def refresh(credentials: Credentials, endpoints: Sequence[str], *, is_due: bool 
 
     Raises ``JournalError``.
     """
-    told = look(credentials, endpoints)
-    trust(credentials.folder, told.trusted)
-    if is_due or told.renew:
+    is_renewed = False
+    for _ in range(2):  # a certificate by a new authority counts once it was renewed by
+        told = look(credentials, endpoints)
+        if told.authorities:
+            Keyring(credentials.folder).take_in(told.authorities)
+        trust(credentials.folder, told.trusted)
+        if not (told.renew or (is_due and not is_renewed)):
+            break
         renew(credentials, endpoints)
-        return True
-    return False
+        is_renewed = True
+    return is_renewed
 
 
-def trust(folder: Path, trusted: Sequence[bytes]) -> bool:
-    """Write down whose word counts. False: nothing has changed."""
-    if (folder / TRUSTED).read_bytes() == b"".join(trusted):
-        return False
-    write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
+def trust(folder: Path, trusted: Sequence[bytes]) -> None:
+    """Write down whose word counts."""
+    if (folder / TRUSTED).read_bytes() != b"".join(trusted):
+        write_whole(folder / TRUSTED, b"".join(trusted), 0o644)
     ring = Keyring(folder)
     if ring.is_there:
-        ring.keep_only(map(fingerprint_of, trusted))
-    return True
+        ring.forget_before(trusted[0])
 
 
 def rotate(credentials: Credentials, endpoints: Sequence[str], step: pb.RotateRequest.Step) -> pb.RotateReply:

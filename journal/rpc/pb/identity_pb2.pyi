@@ -12,12 +12,14 @@ class TrustedRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class TrustedReply(_message.Message):
-    __slots__ = ("trusted", "renew")
+    __slots__ = ("trusted", "renew", "authorities")
     TRUSTED_FIELD_NUMBER: _ClassVar[int]
     RENEW_FIELD_NUMBER: _ClassVar[int]
+    AUTHORITIES_FIELD_NUMBER: _ClassVar[int]
     trusted: _containers.RepeatedScalarFieldContainer[bytes]
     renew: bool
-    def __init__(self, trusted: _Optional[_Iterable[bytes]] = ..., renew: _Optional[bool] = ...) -> None: ...
+    authorities: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, trusted: _Optional[_Iterable[bytes]] = ..., renew: _Optional[bool] = ..., authorities: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
     __slots__ = ("secret", "public_key", "name")

@@ -169,10 +169,13 @@ class Listener:
 
     def _expire(self) -> None:
         soon = time.time() + 2 * REQUEST_S
+        is_rotated = self._door is not None and self._door.has_dropped_authority()
         for connection in list(self._connections):
             connection.end_unfinished()
             if connection.trusted_until < soon:
                 connection.leave(f"the certificate of {connection.caller} ends: come again with a new one")
+            elif is_rotated and connection.caller.is_secret:
+                connection.leave("the authority was rotated: come again with a certificate by the new one")
         self._strangers.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
 
@@ -196,7 +199,9 @@ class Listener:
             caller = connection.caller
             why = self._door.refusal(caller)
             if why:
-                self._door.log_refusal(caller.address, why)
+                self._door.log_refusal(caller, why)
+            elif caller.identity is not None:
+                self._edge.audit.login(caller)
             if why or (caller.is_secret and caller.identity is None):
                 self._strangers.opened(connection, why)
                 self._connections.add(connection)

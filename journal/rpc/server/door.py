@@ -14,16 +14,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import cast
 
-from structlog.typing import FilteringBoundLogger
-
 from journal.endpoints import host_of
 from journal.rpc.http2.seal import Seal
 from journal.rpc.http2.sealed import Sealed
 from journal.rpc.http2.server import Connection
+from journal.rpc.server.edge import Edge
 from journal.security.access import Access
 from journal.security.credentials import CredentialsUnusable, Tls, caller_of
 from journal.security.policy import Caller
-from journal.status import Counters
 
 ENTRY_S = 5.0
 """Within so long whoever has connected must have said something, and have ended its handshake."""
@@ -42,14 +40,15 @@ class Door:
     def __init__(
         self,
         access: Access,
-        log: FilteringBoundLogger,
-        counters: Counters,
+        edge: Edge,
         is_revoked: Callable[[Caller], bool],
     ) -> None:
         self._access = access
         self._context = access.credentials.server_context()
-        self._log = log
-        self._counters = counters
+        self._edge = edge
+        self._log = edge.log
+        self._counters = edge.counters
+        self._authorities = set(self._context.get_ca_certs(binary_form=True))
         self._is_revoked = is_revoked
         self._entering: dict[Entering, None] = {}
         self._steps: deque[Callable[[], None]] = deque()
@@ -82,9 +81,15 @@ class Door:
             self._trouble = str(error)
         return self._context
 
-    def log_refusal(self, address: str, why: str) -> None:
+    def has_dropped_authority(self) -> bool:
+        """Whether an authority counts no more that did when this was last asked."""
+        before, self._authorities = self._authorities, set(self.context().get_ca_certs(binary_form=True))
+        return not before <= self._authorities
+
+    def log_refusal(self, caller: Caller, why: str) -> None:
         """Say who is refused, but not again and again."""
-        now = time.monotonic()
+        self._edge.audit.write("refused", caller, what="connect", why=why)
+        now, address = time.monotonic(), caller.address
         if now - self._logged_since > REFUSALS_LOGGED_S:
             self._logged.clear()
             self._logged_since = now
@@ -159,8 +164,8 @@ class Entering(asyncio.Protocol):
     def _shaken(self, error: Exception | None) -> None:
         self._leave()
         if isinstance(error, ssl.SSLError) and self._transport is not None:
-            address = caller_of(self._transport.get_extra_info("peername"), None).address
-            self._door.log_refusal(address, _words_of(error))
+            caller = caller_of(self._transport.get_extra_info("peername"), None)
+            self._door.log_refusal(caller, _words_of(error))
 
     def connection_lost(self, _error: Exception | None) -> None:
         self._leave()

@@ -33,6 +33,7 @@ from journal.rpc import methods
 from journal.rpc.errors import status_of, trailers
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
+from journal.security.audit import Audit
 from journal.security.policy import Caller
 from journal.status import Counters
 from journal.types import Revision
@@ -163,6 +164,7 @@ class Edge:
         self.unsent_offers = 0
         self.direct_port = 0
         """Of this node; 0: it has none."""
+        self.audit = Audit(None)
         self.guard: Guard | None = None
         """None: everybody may do everything."""
 

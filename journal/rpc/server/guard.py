@@ -27,6 +27,8 @@ from journal.security.policy import Caller, Policy, may_be
 
 TO_STRANGERS: Final = frozenset((generic.HEALTH_CHECK, generic.HEALTH_WATCH, methods.TRUSTED, methods.JOIN))
 """What who has no certificate may call by TLS."""
+AUDITED: Final = frozenset(("TransferLeadership", "Compact", "ChangeMembers", "Open"))
+"""What matters later, and leaves no commit that says who did it."""
 KINDS_MAX: Final = 1_000
 """Of refusals that are remembered as logged; then no others are."""
 
@@ -41,7 +43,7 @@ class Guard:
         self._node = edge.node
         self._keys_max = edge.node.config.limits.scan_keys_max
         self._policy = policy
-        self._audit = audit
+        self._audit = edge.audit = audit
         self._log = edge.log
         self._is_strict = is_strict
         self._logged: set[str] = set()
@@ -58,6 +60,9 @@ class Guard:
             self._ask(caller, self._policy.may_call(caller, method.path))
             for why in self._about(self._policy, caller, method, request):
                 self._ask(caller, why)
+        if caller.identity is not None and method.name in AUDITED:
+            about = {"key": request.name.decode("utf-8", "replace")} if method is methods.OPEN else {}
+            self._audit.write("call", caller, what=method.name, **about)
 
     def check_offers(self, caller: Caller, client: bytes, offers: Sequence[Any]) -> None:
         """Judge offers that are checked and raw (``journal.offers``)."""

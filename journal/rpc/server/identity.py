@@ -9,9 +9,10 @@ import hashlib
 import os
 import time
 from collections.abc import Sequence
+from random import SystemRandom
 
-from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied, Unavailable
-from journal.offers import Mutation, Offer, Put, Rejected, Verdict, pack_nameless, prefix_range
+from journal.errors import ChangeRefused, InvalidRequest, NotLeader, PermissionDenied, Unavailable
+from journal.offers import Mutation, Offer, Put, Rejected, Verdict, pack_batch, pack_offer, prefix_range
 from journal.rpc import methods
 from journal.rpc.methods import Method
 from journal.rpc.pb import identity_pb2 as pb
@@ -28,6 +29,7 @@ from journal.security.records import (
     Authorities,
     Issued,
     Token,
+    is_revoked,
     issued_key,
     pack_revoked,
     read_authorities,
@@ -70,30 +72,44 @@ class IdentityService:
         }
 
     async def trusted(self, _request: pb.TrustedRequest, caller: Caller) -> pb.TrustedReply:
+        who = caller.identity
+        if who is None:  # it is about to join, and there may be no majority yet
+            return pb.TrustedReply(trusted=self._registrar.trusted(self._authorities()))
+        # The caller forgets whom this answer does not name: so it must not come from a node that lags.
+        await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         await self._go_on()
         authorities = self._authorities()
-        return pb.TrustedReply(
-            trusted=self._registrar.trusted(authorities), renew=self._is_due(caller, authorities)
+        reply = pb.TrustedReply(
+            trusted=self._registrar.trusted(authorities), renew=self._is_due(who, caller.serial, authorities)
         )
+        if who.role is Role.NODE and authorities.are_exchanged:
+            reply.authorities.extend(self._registrar.node_keys()[0])
+        return reply
 
-    def _is_due(self, caller: Caller, authorities: Authorities | None) -> bool:
+    def _is_due(self, who: Identity, serial: int, authorities: Authorities) -> bool:
         """Whether a caller's certificate is by an old authority, or one that the journal does not know."""
-        if caller.identity is None or not caller.serial:
-            return False
-        value = self._read(issued_key(caller.identity.short))
+        is_node = who.role is Role.NODE
+        if is_node and not authorities.are_exchanged:
+            return False  # the journal knows its members anyway
+        value = self._read(issued_key(who.short))
         if value is None:
             return True
         issued = read_issued(value)
-        if authorities is None or len(authorities.trusted) == 1:
-            return issued.serial < caller.serial
-        signer = fingerprint_of(
-            authorities.trusted[-1 if caller.identity.role is Role.NODE else authorities.signs].encode()
-        )
-        return issued.serial != caller.serial or issued.authority != signer
+        if not authorities.are_exchanged:
+            return issued.serial < serial
+        signer = fingerprint_of(authorities.trusted[-1 if is_node else authorities.signs].encode())
+        return issued.serial != serial or issued.authority != signer
 
     # -- joining ----------------------------------------------------------------------------
 
     async def join(self, request: pb.JoinRequest, caller: Caller) -> pb.Granted:
+        try:
+            return await self._join(request, caller)
+        except (PermissionDenied, InvalidRequest) as refusal:
+            self._edge.audit.write("refused", caller, what="join", why=str(refusal))
+            raise
+
+    async def _join(self, request: pb.JoinRequest, caller: Caller) -> pb.Granted:
         if not caller.is_secret:
             raise PermissionDenied("whoever joins must come by TLS")
         digest, asker = digest_of(request.secret), hashlib.sha256(request.public_key).hexdigest()
@@ -101,9 +117,10 @@ class IdentityService:
         if kept is not None:  # of `synod init`: there may be no majority yet to ask
             self._check(kept, asker)
             who = self._named(kept.name, kept.role)
-            certificate, _issued = self._grant(who, request.public_key, kept, caller, above=0)
+            self._check_not_revoked(who, kept)
+            certificate, issued = self._grant(who, request.public_key, kept, caller, above=0)
             self._registrar.keyring.keep_token(digest, kept._replace(used_by=asker))
-            return self._granted(who, certificate)
+            return self._granted("joined", caller, who, certificate, issued)
         await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
         record = self._node.space.get(token_key(digest), None)
         if record is None:
@@ -113,6 +130,7 @@ class IdentityService:
         token = read_token(record.value)
         self._check(token, asker)
         who = self._named(token.name or request.name or os.urandom(4).hex(), token.role)
+        self._check_not_revoked(who, token)
         known = self._node.space.get(issued_key(who.short), None)
         if known is not None and not token.name:
             raise PermissionDenied(
@@ -126,12 +144,19 @@ class IdentityService:
             Put(issued_key(who.short), issued.pack()),
             expect=((token_key(digest), record.mod),),
         )
-        return self._granted(who, certificate)
+        return self._granted("joined", caller, who, certificate, issued)
 
     @staticmethod
     def _check(token: Token, asker: str) -> None:
         if why := token.why_not(asker, time.time()):
             raise PermissionDenied(f"{why}. `synod token create {token.role}` makes another")
+
+    def _check_not_revoked(self, who: Identity, token: Token) -> None:
+        """Who has used a token may ask again, as an answer may be lost; but not to undo its revocation."""
+        below = revoked_below(self._read(revoked_key(who.short)))
+        issued = self._read(issued_key(who.short))
+        if token.used_by and below > (read_issued(issued).serial if issued else 0):
+            raise PermissionDenied(f"{who.short} was revoked: it needs a new join token")
 
     def _named(self, name: str, role: str) -> Identity:
         try:
@@ -155,16 +180,31 @@ class IdentityService:
             raise PermissionDenied("whoever renews a certificate must come by it")
         if who.cluster != self._node.config.cluster:
             raise PermissionDenied(f"{who} is of another cluster")
-        hosts = self._registrar.hosts_of(request.certificate, caller.serial)
+        hosts, authority = self._registrar.read(request.certificate, caller.serial)
+        if is_revoked(self._read, who, caller.serial):
+            raise PermissionDenied(f"the certificate of {who.short} was revoked")
         above = max(self._newest(who), caller.serial)
         certificate, issued = self._registrar.grant(
             who, request.public_key, hosts, self._authorities(), above
         )
-        await self._offer(f"{who.short} renews", Put(issued_key(who.short), issued.pack()))
+        # An answer may be lost: it counts as having the new authority's word only once it has come by that.
+        noted = issued._replace(authority=authority)
+        await self._offer(
+            f"{who.short} renews",
+            Put(issued_key(who.short), noted.pack()),
+            expect=(
+                self._as_it_is(revoked_key(who.short)),
+            ),  # or a revocation on its way would miss this one
+        )
         await self._go_on()
-        return self._granted(who, certificate)
+        return self._granted("renewed", caller, who, certificate, issued)
 
-    def _granted(self, who: Identity, certificate: bytes) -> pb.Granted:
+    def _granted(
+        self, event: str, caller: Caller, who: Identity, certificate: bytes, issued: Issued
+    ) -> pb.Granted:
+        self._edge.audit.write(
+            event, caller._replace(identity=who), serial=str(issued.serial), expires=issued.expires_s
+        )
         reply = pb.Granted(certificate=certificate, trusted=self._registrar.trusted(self._authorities()))
         if who.role is Role.NODE:
             authorities, sealing = self._registrar.node_keys()
@@ -173,63 +213,67 @@ class IdentityService:
 
     # -- exchanging the authority -----------------------------------------------------------------
 
-    async def rotate(self, request: pb.RotateRequest, _caller: Caller) -> pb.RotateReply:
+    async def rotate(self, request: pb.RotateRequest, caller: Caller) -> pb.RotateReply:
         if not self._leads:
-            await self._offer("")  # says who does
-        if request.step != pb.RotateRequest.STEP_LOOK and not self._is_under_way:
-            await self._begin()
-        if request.step == pb.RotateRequest.STEP_FINISH:
-            await self._finish()
+            raise NotLeader(*self._node.leader_endpoint)
+        await self._edge.barrier(journal_pb2.CONSISTENCY_LINEARIZABLE, 0)
+        authorities = self._authorities()
+        if request.step == pb.RotateRequest.STEP_BEGIN and self._may_begin(authorities):
+            await self._begin(authorities, caller)
+        elif request.step == pb.RotateRequest.STEP_FINISH and authorities.are_exchanged:
+            await self._finish(authorities)
         await self._go_on()
         authorities = self._authorities()
         return pb.RotateReply(
             trusted=[fingerprint_of(pem) for pem in self._registrar.trusted(authorities)],
-            signs=authorities is not None and bool(authorities.signs),
-            waits_for=self._waits_for(authorities) if authorities is not None else (),
+            signs=bool(authorities.signs),
+            waits_for=self._waits_for(authorities),
         )
 
-    @property
-    def _is_under_way(self) -> bool:
-        authorities = self._authorities()
-        return authorities is not None and len(authorities.trusted) > 1
+    def _may_begin(self, authorities: Authorities) -> bool:
+        """Whether no exchange is under way, or one whose key may be lost with the node that began it."""
+        if not authorities.are_exchanged:
+            return True
+        newest = fingerprint_of(authorities.trusted[-1].encode())
+        return not authorities.signs and newest not in self._registrar.keyring.authorities()
 
-    async def _begin(self) -> None:
+    async def _begin(self, authorities: Authorities, caller: Caller) -> None:
         """Make a new authority. Its key is on this disk before the journal tells of it."""
-        authorities = self._authorities()
-        old = self._registrar.signer(Role.NODE, authorities)
+        old = self._registrar.signer(Role.OPERATOR, authorities)
         new = Authority.new(self._node.config.cluster, before=old)
         self._registrar.keyring.take_in([new.pack()])
         both = Authorities((old.pem.decode(), new.pem.decode()))
-        await self._put_authorities(both, "the authority is exchanged")
+        await self._put_authorities(both, f"{caller} rotates the authority")
+        self._edge.audit.write("rotation", caller, authority=new.fingerprint)
 
-    async def _finish(self) -> None:
+    async def _finish(self, authorities: Authorities) -> None:
         """Revoke whoever has not renewed."""
-        authorities = self._authorities()
-        if authorities is None or not authorities.signs:
-            missing = ", ".join(self._waits_for(authorities)) if authorities is not None else "nobody"
-            raise ChangeRefused(f"the new authority cannot sign for all yet: it waits for {missing}")
-        revoked = [
-            Put(revoked_key(who), pack_revoked(max(new_serial(), self._newest_of(who) + 1)))
-            for who in self._waits_for(authorities)
-        ]
-        if revoked:
+        late = self._waits_for(authorities)
+        if not authorities.signs:
+            raise ChangeRefused(f"the new authority cannot sign for all yet: it waits for {', '.join(late)}")
+        for start in range(0, len(late), _PAGE_KEYS):
+            revoked = [
+                Put(revoked_key(who), pack_revoked(max(new_serial(), self._newest_of(who) + 1)))
+                for who in late[start : start + _PAGE_KEYS]
+            ]
             await self._offer("not renewed in time", *revoked)
 
     async def _go_on(self) -> None:
         """Take the next steps of an exchange that nobody is waited for any more: whoever asks the leader for
         anything here moves it on."""
-        while self._leads and (authorities := self._authorities()) is not None:
-            if len(authorities.trusted) == 1 or self._waits_for(authorities):
+        while self._leads and (authorities := self._authorities()).are_exchanged:
+            if self._waits_for(authorities):
                 return
-            await self._put_authorities(following(authorities), "the next step of the authority's exchange")
+            try:
+                await self._put_authorities(following(authorities), "the next step of the rotation")
+            except (NotLeader, Unavailable):  # another call or node takes it: this caller is served anyway
+                return
 
     async def _put_authorities(self, authorities: Authorities, label: str) -> None:
-        record = self._node.space.get(AUTHORITIES, None)
-        expected = 0 if record is None else record.mod
-        await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=((AUTHORITIES, expected),))
+        await self._offer(label, Put(AUTHORITIES, authorities.pack()), expect=(self._as_it_is(AUTHORITIES),))
 
     def _waits_for(self, authorities: Authorities) -> list[str]:
-        if len(authorities.trusted) == 1:
+        if not authorities.are_exchanged:
             return []
         return waits_for(
             authorities,
@@ -246,8 +290,13 @@ class IdentityService:
     def _leads(self) -> bool:
         return self._node.leader_endpoint[0] == self._node.config.node
 
-    def _authorities(self) -> Authorities | None:
-        return read_authorities(self._read(AUTHORITIES))
+    def _authorities(self) -> Authorities:
+        return self._registrar.in_force(read_authorities(self._read(AUTHORITIES)))
+
+    def _as_it_is(self, key: bytes) -> tuple[bytes, int]:
+        """Return the condition that a key does not change meanwhile."""
+        record = self._node.space.get(key, None)
+        return key, 0 if record is None else record.mod
 
     def _newest(self, who: Identity) -> int:
         """Return the highest serial that a new certificate must be above."""
@@ -275,9 +324,11 @@ class IdentityService:
         self, label: str, *mutations: Mutation, expect: Sequence[tuple[bytes, int]] = ()
     ) -> None:
         """Have it committed. Raises ``NotLeader``, and ``Unavailable`` where somebody else was faster."""
-        data = pack_nameless(
-            [Offer(mutations=mutations, expect=tuple(expect), label=label)], self._node.space.revision
+        own = Identity(self._node.config.cluster, Role.NODE, str(self._node.config.node))
+        offer = pack_offer(0, Offer(mutations=mutations, expect=tuple(expect), label=label))
+        data = pack_batch(own.new_client(SystemRandom()), 0, self._node.space.revision, [offer])
+        verdicts: list[Verdict] = await self._edge.answer(
+            lambda reply: self._node.submit(data, reply, Caller(own))
         )
-        verdicts: list[Verdict] = await self._edge.answer(lambda reply: self._node.submit(data, reply))
         if isinstance(verdicts[0], Rejected):
             raise Unavailable(f"somebody else was faster: {verdicts[0]}")

@@ -158,7 +158,7 @@ class Server:
         if self._access is None:
             return None
         assert self._revocations is not None
-        return Door(self._access, self._log, self.edge.counters, self._revocations.concern)
+        return Door(self._access, self.edge, self._revocations.concern)
 
     async def _serve(self, listen: str) -> int:
         """Have the project's own server serve a port; return its number. Raises ``ListenFailed``."""
