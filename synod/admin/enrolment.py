@@ -43,6 +43,12 @@ def new_token(
     return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
 
 
+def keys_of(node: Path) -> Path | None:
+    """Return a node's identity folder: in its data folder, beside it (``synod up``), or ``node`` itself."""
+    places = (node / IDENTITY, node.parent / IDENTITY / node.name, node)
+    return next((place for place in places if Keyring(place).is_there), None)
+
+
 def issue(
     node_identity: Path, role: str, name: str, hosts: Iterable[str], folder: Path, life: timedelta
 ) -> Credentials:
@@ -56,6 +62,20 @@ def issue(
     return Credentials(folder)
 
 
+def carry_over(
+    registrar: Registrar, cluster: str, members: Mapping[int, str], folders: Mapping[int, Path]
+) -> Path:
+    """Give the nodes of a restored cluster identities, and the keys of the old one: so its secrets open.
+
+    Return the folder of its operator's identity.
+    """
+    for node, folder in folders.items():
+        registrar.write(identity(cluster, Role.NODE, str(node)), [host_of(members[node])], folder / IDENTITY)
+    operator = folders[min(folders)] / IDENTITY / OPERATOR
+    registrar.write(identity(cluster, Role.OPERATOR, "admin"), (), operator)
+    return operator
+
+
 def found(
     cluster: str,
     members: Mapping[int, str],
@@ -64,19 +84,22 @@ def found(
     agents: int,
     operator: str,
     life: timedelta,
+    *,
+    is_upgrade: bool = False,
 ) -> Iterator[Start]:
     """Make the authority of a new cluster, and the identities of its first node and operator, in the folder
     of that node. Yield how each process is started, with its token.
 
     The tokens are kept on this disk, for their hour: until a majority runs there is no journal to keep them.
+    ``is_upgrade``: the cluster runs already, plain. Only its nodes get tokens then: agents have their names.
     """
-    home = folder / IDENTITY
+    home, person = folder / IDENTITY, identity(cluster, Role.OPERATOR, operator)
     authority = Authority.new(cluster)
     ring = Keyring(home)
     ring.take_in([authority.pack()])
     Vault.make(home)
     registrar = Registrar(home, life)
-    registrar.write(identity(cluster, Role.OPERATOR, operator), (), home / OPERATOR)
+    registrar.write(person, (), home / OPERATOR)
     registrar.write(identity(cluster, Role.NODE, str(node)), [host_of(members[node])], home)
 
     def token(role: Role, name: str, hosts: Sequence[str] = ()) -> list[str]:
@@ -87,10 +110,13 @@ def found(
     told = ",".join(f"{number}={endpoint}" for number, endpoint in sorted(members.items()))
     for number, endpoint in sorted(members.items(), key=lambda member: (member[0] != node, member)):
         words = ["synod", "node", "--node", str(number), "--dir", str(folder), "--listen", endpoint]
-        words += ["--cluster", cluster, "--members", told, "--create"]
+        words += ["--cluster", cluster, "--members", told]
+        words += ["--tls", "allow", "--roles", "warn"] if is_upgrade else ["--create"]
         if number != node:
             words += token(Role.NODE, str(number), [host_of(endpoint)])
         yield Start(f"node {number}", shlex.join(words))
+    if is_upgrade:
+        return
     # The first node knows the tokens: it is asked first.
     endpoints = ",".join([members[node], *(members[each] for each in sorted(members) if each != node)])
     for _ in range(agents):

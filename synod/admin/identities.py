@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from journal.client import Journal
+from journal.client import Journal, OfferRejected
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
-from journal.security.authority import new_serial
-from journal.security.identity import Role
+from journal.security.authority import new_serial, serial_of
+from journal.security.identity import Role, identity
 from journal.security.records import (
     AUTHORITIES,
     ISSUED,
@@ -29,6 +29,8 @@ from journal.security.registrar import fingerprint_of
 from journal.security.tokens import LIFE_S, JoinToken
 from synod.admin.enrolment import new_token
 
+AHEAD_S = 300
+"""Longer than an offer takes, and than clocks differ."""
 TOKENS_KEPT_S = 86_400
 """So long it is known of a token that has expired what became of it."""
 
@@ -57,7 +59,10 @@ async def create_token(
     """
     record = await journal.get(AUTHORITIES)
     authorities = read_authorities(record.value if record is not None else None)
-    if authorities is not None:
+    # A journal that was restored may tell of an authority that has been rotated since.
+    if authorities is not None and (
+        authority is None or serial_of(authority) <= serial_of(authorities.trusted[-1].encode())
+    ):
         authority = authorities.trusted[authorities.signs].encode()
     if authority is None:
         raise InvalidRequest("token", "this cluster has no authority to sign who joins: docs/security.md")
@@ -77,16 +82,23 @@ async def revoke(journal: Journal, name: str) -> str:
     """
     everybody = [known.who for known in await identities(journal)]
     found = [who for who in everybody if name in (who, who.partition("/")[2])]
-    role, slash, _name = name.partition("/")
+    role, slash, rest = name.partition("/")
     if not found and slash and role in set(Role):
-        found = [name]  # made on a node's disk, and never seen
+        found = [identity("any", role, rest).short]  # made on a node's disk, and never seen
     if len(found) != 1:
         several = f"{' and '.join(found)} have it: say which" if found else "no identity has it"
         raise InvalidRequest("name", f"{name!r}: {several}")
     record = await journal.get(issued_key(found[0]))
     newest = read_issued(record.value).serial if record is not None else 0
     below = max(new_serial(), newest + 1)  # the clock of who signed it may be ahead
-    await journal.offer(Offer((Put(revoked_key(found[0]), pack_revoked(below)),), label="synod revoke"))
+    key, unchanged = revoked_key(found[0]), (issued_key(found[0]), record.mod if record is not None else 0)
+    try:
+        await journal.offer(
+            Offer((Put(key, pack_revoked(below)),), expect=(unchanged,), label="synod revoke")
+        )
+    except OfferRejected:  # it has just renewed, and may do so again and again: get ahead of it
+        ahead = pack_revoked(below + (AHEAD_S * 1000 << 64))
+        await journal.offer(Offer((Put(key, ahead),), label="synod revoke"))
     return found[0]
 
 

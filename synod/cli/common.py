@@ -6,6 +6,7 @@ import contextlib
 import functools
 import math
 import os
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -192,9 +193,34 @@ def target_options(command: Callable[..., Any]) -> Callable[..., Any]:
         **options: Any,
     ) -> Any:
         target = find_target(endpoints, folder, cluster, timeout_s, as_json, identity, tls)
+        _keep_identity(target)
         return command(target, *args, **options)
 
     return with_target
+
+
+def _keep_identity(target: Target) -> None:
+    """Renew a certificate that is past half its life: a person has no process that would."""
+
+    if target.identity is None or target.tls == "off":
+        return
+    from journal.errors import JournalError
+    from journal.security.credentials import Credentials, CredentialsUnusable
+    from journal.security.life import RENEWED_AT
+
+    try:
+        own = Credentials(target.identity)
+    except CredentialsUnusable:  # the command says so, or is about to join
+        return
+    if not RENEWED_AT[0] < own.life.passed(time.time()) < 1:
+        return
+    from journal.rpc.client.identity import refresh
+
+    try:
+        refresh(own, target.endpoints, is_due=True)
+    except (JournalError, OSError) as error:
+        if alarm := own.life.alarm(own.identity.short, time.time()):
+            click.echo(f"synod: {alarm}: {error}", err=True)
 
 
 def once(target: Target) -> Once:

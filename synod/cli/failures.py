@@ -66,6 +66,7 @@ def _code_of_library_error(error: BaseException) -> int | None:
 _CODES = {
     "InvalidRequest": MISUSE,
     "CredentialsUnusable": MISUSE,
+    "IdentityInvalid": MISUSE,
     "OfferRejected": REJECTED,
     "ChangeRefused": REJECTED,
     "OfferUnknown": UNAVAILABLE,

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import math
+import re
+import shlex
 import time
 from datetime import timedelta
 from pathlib import Path
@@ -34,11 +37,22 @@ ROLES = ("node", "operator", "api", "scheduler", "agent", "balancer", "reader")
 ROTATION_LOOK_S = 1.0
 WAITS_SHOWN_MAX = 5
 
+
+def _hosts(_context: click.Context, _option: click.Parameter, hosts: tuple[str, ...]) -> tuple[str, ...]:
+    for host in hosts:
+        if not re.fullmatch(r"(\*\.)?[A-Za-z0-9_.-]{1,253}|[0-9A-Fa-f.]*(:[0-9A-Fa-f.]*){2,7}", host):
+            raise click.BadParameter(f"{host!r} is no host name or IP address (leave scheme and port out)")
+        if host.lower().rstrip(".").endswith(".synod.internal"):
+            raise click.BadParameter(f"{host!r} is reserved: names in synod.internal stand for roles")
+    return hosts
+
+
 host_option = click.option(
     "--host",
     "hosts",
     multiple=True,
     metavar="HOST",
+    callback=_hosts,
     help="A name or address by which browsers, curl or boto3 reach it. Can be repeated.",
 )
 
@@ -81,8 +95,9 @@ def init(
 
     It makes the authority that signs all certificates, the identities of the first node and of an operator,
     and a join token for each other process. A token is valid once, for an hour.
+
+    Where --dir has the data of a cluster that runs without identities, it prints how to secure that one.
     """
-    from journal.security.identity import IdentityInvalid
     from journal.security.tokens import LIFE_S
     from synod.admin.enrolment import IDENTITY, OPERATOR, found
     from synod.cli.programs import parse_members
@@ -101,10 +116,10 @@ def init(
         )
     life = timedelta(hours=certificate_hours)
     count = len(known) if agents is None else agents
-    try:
-        starts = list(found(cluster, known, first, folder.absolute(), count, operator, life))
-    except IdentityInvalid as error:
-        raise misuse(str(error)) from None
+    is_upgrade = (folder / "CURRENT").exists()  # LevelDB's
+    starts = list(
+        found(cluster, known, first, folder.absolute(), count, operator, life, is_upgrade=is_upgrade)
+    )
     endpoints = ",".join(known.values())
     if as_json:
         emit_json(
@@ -120,17 +135,22 @@ def init(
     click.echo(
         f"Cluster {cluster} has an authority. Its key is in {shown_path(home)}, and nowhere else yet.\n"
     )
-    click.echo(f"Run each of these on its machine. Each token is valid once, until {until}:\n")
+    what = "Run each of these on its machine"
+    if is_upgrade:
+        what = "Restart the nodes with these options, one at a time and this one first"
+    click.echo(f"{what}. Each token is valid once, until {until}:\n")
     for start in starts:
         here = ", here" if start.what == f"node {first}" else ""
         click.echo(f"# {start.what}{here}\n{start.command}\n")
-    click.echo("# for yourself, here; `synod ca issue operator NAME` lets others in")
-    click.echo(f"export SYNOD_ENDPOINTS={endpoints} SYNOD_IDENTITY={home / OPERATOR}")
+    click.echo("# for yourself, here; `synod token create operator --name NAME` lets others in")
+    click.echo(f"export SYNOD_ENDPOINTS={endpoints} SYNOD_IDENTITY={shlex.quote(str(home / OPERATOR))}")
+    if is_upgrade:
+        click.echo("\nThen give the other programs identities, and end with --tls require: docs/security.md")
 
 
 @click.group(
     epilog=examples(
-        "synod ca issue operator alice --dir ~/.synod/identity",
+        "synod ca list",
         "synod ca issue operator alice --dir /root/alice --node-dir /var/lib/synod     no node need run",
     )
 )
@@ -175,14 +195,17 @@ def issue(
 
     No node need run: it is the way back in when every other one has expired or is lost.
     """
-    from journal.security.identity import IdentityInvalid
-    from synod.admin.enrolment import IDENTITY
+    from synod.admin.enrolment import IDENTITY, keys_of
     from synod.admin.enrolment import issue as issue_from
 
-    try:
-        made = issue_from(node_dir / IDENTITY, role, name, hosts, folder, timedelta(hours=certificate_hours))
-    except IdentityInvalid as error:
-        raise misuse(str(error)) from None
+    made = issue_from(
+        keys_of(node_dir) or node_dir / IDENTITY,
+        role,
+        name,
+        hosts,
+        folder,
+        timedelta(hours=certificate_hours),
+    )
     _say_identity(made, as_json)
 
 
@@ -199,6 +222,28 @@ def access_of(target: Target) -> Access | None:
     from journal.security.access import find_access
 
     return find_access(target.identity, target.tls)
+
+
+def _credentials_of(target: Target) -> Credentials:
+    access = access_of(target)
+    if access is None:
+        raise misuse("an identity is needed", "Name its folder by --identity or SYNOD_IDENTITY.")
+    return access.credentials
+
+
+@ca.command(epilog=examples("synod ca renew", "synod ca renew --identity /etc/my-program/identity"))
+@target_options
+def renew(target: Target) -> None:
+    """Renew the certificate of --identity now, with a new key.
+
+    For people while the authority is rotated, and for programs of your own. Synod's processes renew by
+    themselves, and so does any command whose certificate is past half its life.
+    """
+    from journal.rpc.client.identity import refresh
+
+    credentials = _credentials_of(target)
+    refresh(credentials, target.endpoints, is_due=True)
+    _say_identity(credentials, target.as_json)
 
 
 @ca.command("list", epilog=examples("synod ca list", "synod ca list --json | jq '.identities'"))
@@ -233,7 +278,7 @@ def list_(target: Target) -> None:
     )
 )
 @target_options
-@click.option("--now", is_flag=True, help="Revoke whoever has not renewed yet, and forget the old authority.")
+@click.option("--now", is_flag=True, help="Revoke whoever has not renewed after 90 seconds.")
 @click.option("--look", is_flag=True, help="Only say how far it is.")
 def rotate(target: Target, now: bool, look: bool) -> None:
     """Exchange the authority that signs all certificates, while everything goes on.
@@ -241,21 +286,28 @@ def rotate(target: Target, now: bool, look: bool) -> None:
     The nodes take a new one over, then all renew, then the old one is forgotten. It goes on by itself, also
     when this command is interrupted or a node fails.
     """
+    from journal.errors import Unavailable
+    from journal.program.keeper import LOOK_S_MAX
     from journal.rpc.client import identity as client
     from journal.rpc.pb.identity_pb2 import RotateRequest
 
     if now and look:
         raise misuse("--now does something, --look does nothing: not both")
-    access = access_of(target)
-    if access is None:
-        raise misuse("an operator's identity is needed", "Name its folder by --identity or SYNOD_IDENTITY.")
-    credentials = access.credentials
+    credentials = _credentials_of(target)
     step = RotateRequest.STEP_LOOK if look else RotateRequest.STEP_BEGIN
-    said = ""
+    said, finish_at = "", math.inf
     while True:
-        client.refresh(credentials, target.endpoints)
-        told = client.rotate(credentials, target.endpoints, step)
-        if now and told.signs:
+        try:
+            client.refresh(credentials, target.endpoints)
+            told = client.rotate(credentials, target.endpoints, step)
+        except Unavailable:
+            if look or step == RotateRequest.STEP_BEGIN:
+                raise
+            time.sleep(ROTATION_LOOK_S)  # it has begun, and goes on under the next leader
+            continue
+        if now and told.signs:  # whoever runs has looked by then
+            finish_at = min(finish_at, time.monotonic() + 1.5 * LOOK_S_MAX)
+        if time.monotonic() > finish_at:
             told = client.rotate(credentials, target.endpoints, RotateRequest.STEP_FINISH)
         is_over = len(told.trusted) == 1
         if target.as_json and (is_over or look):

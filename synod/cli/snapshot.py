@@ -23,6 +23,7 @@ from synod.cli.survivors import (
 
 if TYPE_CHECKING:
     from journal.client import Journal
+    from journal.security.registrar import Registrar
     from journal.snapshots.format import Header
     from journal.snapshots.offline import Salvage
     from journal.snapshots.verify import Report
@@ -146,6 +147,13 @@ def save(target: Target, file: Path) -> None:
     " cluster. What was before cannot be read there.  [default: 1000000000 if an address is one of the old"
     " cluster's, else 0]",
 )
+@click.option(
+    "--keys",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    metavar="DIR",
+    help="The identity folder of an old node, or a copy: the new nodes get identities, and open the old"
+    " secrets.  [default: that of a --from-folder; else they have none]",
+)
 @json_option
 def restore(
     file: Path | None,
@@ -156,6 +164,7 @@ def restore(
     only: tuple[int, ...],
     at: int | None,
     raise_by: int | None,
+    keys: Path | None,
     as_json: bool,
 ) -> None:
     """Make the nodes of a NEW cluster from FILE. Prints the commands that start them.
@@ -170,6 +179,7 @@ def restore(
     from journal.snapshots.restore import RAISE_BY, comes_back
     from journal.snapshots.restore import restore as restore_file
     from journal.types import Revision
+    from synod.admin.enrolment import carry_over
     from synod.cli.programs import parse_members
 
     endpoints = dict(parse_members(members))
@@ -182,6 +192,7 @@ def restore(
         raise misuse("name either a snapshot FILE, or --from-folder with the folders of stopped nodes")
     name = cluster or f"restored-{secrets.token_hex(4)}"
     folders = {node: folder / f"node-{node}" for node in sorted(only or endpoints)}
+    signer = _signer(keys, from_folders, name)
 
     async def run(file: Path) -> tuple[Header, int]:
         above = raise_by
@@ -205,6 +216,7 @@ def restore(
     else:
         with gathered(from_folders, folder, as_json) as (found, salvage):
             header, above = trio.run(run, found)
+    operator = carry_over(signer, name, endpoints, folders) if signer is not None else None
     commands = [_start_command(node, path, endpoints[node], name) for node, path in folders.items()]
     revision = header.revision if at is None else at
     if as_json:
@@ -217,6 +229,7 @@ def restore(
                 **({} if salvage is None else {"survivors": salvage_json(salvage)}),
                 "folders": {str(node): str(path) for node, path in folders.items()},
                 "commands": commands,
+                **({} if operator is None else {"operator": str(operator)}),
             }
         )
         return
@@ -229,6 +242,26 @@ def restore(
     for command in commands:
         click.echo(f"  {command}")
     click.echo("Add what else the old nodes were started with, such as --direct-listen and --http-listen.")
+    if operator is None:
+        click.echo("They have no identities (--keys): anybody may connect, and no secret can be opened.")
+    else:
+        click.echo(f"You are --identity {shown_path(operator)}. All other programs need new join tokens.")
+
+
+def _signer(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Registrar | None:
+    """Return what signs for a restored cluster, if anything does. It fails before any folder is made."""
+    from journal.security.identity import identity
+    from journal.security.registrar import Registrar
+    from synod.admin.enrolment import IDENTITY, keys_of
+
+    own = (each / IDENTITY for each in from_folders if (each / IDENTITY).is_dir())
+    folder = (keys_of(keys) or keys) if keys else next(own, None)
+    if folder is None:
+        return None
+    identity(cluster, "node", "1")
+    signer = Registrar(folder)
+    signer.node_keys()
+    return signer
 
 
 def _start_command(node: int, path: Path, endpoint: str, cluster: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -143,6 +144,10 @@ def show_views(
     table(columns, rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
     for alarm in _plain_alarms(views):
         click.echo(alarm, err=True)  # whoever reads the table by a program finds it as it was
+    if ends := [view.said.identity_ends_s for view in views if view.said and view.said.identity_ends_s]:
+        modes = " and ".join(sorted({view.said.tls for view in views if view.said and view.said.tls}))
+        until = time.strftime("%F %H:%M", time.gmtime(min(ends)))
+        click.echo(f"TLS: {modes}; the nodes' certificates last until {until} UTC or later", err=True)
     if programs:
         click.echo()
         seen = [
@@ -161,7 +166,7 @@ def _tls_of(view: NodeView) -> dict[str, Any]:
 def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
     """Yield what to know of nodes that speak plain."""
     said = [view.said for view in views if view.said is not None]
-    if is_open := [str(status.node) for status in said if status.tls == "off"]:
+    if is_open := [str(status.node) for status in said if status.tls in ("off", "allow")]:
         yield (
             f"\nalarm: who reaches {'node' if len(is_open) == 1 else 'nodes'} {', '.join(is_open)} may read,"
             " change and delete everything: no identity is asked for (docs/security.md)"

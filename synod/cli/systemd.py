@@ -123,8 +123,8 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         "[Service]",
         f"User={user}",
     )
-    own = given.get("--dir" if program in ("node", "agent", "balancer") else "--identity")
-    if own and user != "root":
+    folders = ("--dir", "--identity") if program in ("node", "agent", "balancer") else ("--identity",)
+    for own in filter(None, map(given.get, folders if user != "root" else ())):
         folder = _quoted(str(own))
         yield "# Files that root made in it, by `synod verify` say, become the user's"
         yield f"ExecStartPre=+/bin/mkdir -p -m 0700 {folder}"

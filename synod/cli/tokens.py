@@ -39,7 +39,11 @@ def token() -> None:
 @click.option("--name", default="", help="Who it is for.  [default: whoever comes, under a name of its own]")
 @host_option
 @click.option(
-    "--minutes", type=Number(0, min_open=True), default=60.0, show_default=True, help="How long it is valid."
+    "--minutes",
+    type=Number(0, 525_600, min_open=True),
+    default=60.0,
+    show_default=True,
+    help="How long it is valid.",
 )
 def create(target: Target, role: str, name: str, hosts: tuple[str, ...], minutes: float) -> None:
     """Make a token by which a ROLE joins, once. Prints it, or the whole command where that is known."""
@@ -123,6 +127,7 @@ def revoke(target: Target, name: str) -> None:
     click.echo(f"{who} is refused from now on")
     if who.startswith("node/"):
         click.echo(
-            "A node has the authority's key on its disk. If that is in wrong hands: `synod ca rotate --now`,"
-            f" and `synod member remove {who.partition('/')[2]}`."
+            "A node has the authority's key, and can sign itself a new certificate. If it is compromised,"
+            f" cut it off the network, then `synod member remove {who.partition('/')[2]}` and"
+            " `synod ca rotate --now` (docs/security.md)."
         )

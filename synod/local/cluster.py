@@ -111,6 +111,8 @@ class LocalCluster(ClusterPlan):
                 self._spawn_node(state, node)
             for agent in idle_agents:
                 self._spawn_agent(state, agent)
+            if state.has_identities:  # also where all of it runs: nobody may have used it for months
+                self._provide_operator(state)
             started = [node.name for node in nodes] + [agent.name for agent in idle_agents]
         return started + (self.start_schedulers() + self.start_extras() if agents else [])
 

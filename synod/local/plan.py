@@ -310,5 +310,11 @@ class ClusterPlan:
             provide(folder, identity(state.cluster, kind, instance))
         else:
             provide(folder, identity(state.cluster, KINDS[kind].role, name))
-        provide(self.identity(), identity(state.cluster, "operator", "admin"))
+        self._provide_operator(state)
         return ["--identity", str(folder), "--tls", state.tls]
+
+    def _provide_operator(self, state: State) -> None:
+        from journal.security.identity import identity
+        from synod.local.identities import provide
+
+        provide(self.identity(), identity(state.cluster, "operator", "admin"))

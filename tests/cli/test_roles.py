@@ -43,8 +43,12 @@ def test_a_node_enforces_roles_and_tells_who_did_what(tmp_path: Path, synod: Syn
         assert blame.out.splitlines()[-1].split()[3:] == ["operator/ann", "first", "hello"]
         [version] = synod("blame", "greeting", "--json", *at, reader).json["versions"]
         assert (version["who"], version["value"]) == ("operator/ann", "hello")
-        [event] = map(json.loads, (tmp_path / "data/audit/audit.log").read_text().splitlines())
-        assert (event["event"], event["who"]) == ("refused", "reader/bob")
+        events = map(json.loads, (tmp_path / "data/audit/audit.log").read_text().splitlines())
+        assert [(event["event"], event["who"]) for event in events] == [
+            ("login", "operator/ann"),
+            ("login", "reader/bob"),
+            ("refused", "reader/bob"),
+        ]
     finally:
         process.terminate()
         process.wait(30)

@@ -68,7 +68,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 def test_the_printed_commands_make_a_cluster_that_strangers_stay_out_of(machines: Machines) -> None:
     synod = machines.synod
-    done = synod("run", "--wait-for-capacity", "--wait", "--", "true")
+    done = synod_alone("run", *machines.target, "--wait-for-capacity", "--wait", "--", "true", timeout_s=150)
     assert done.code == 0, done
 
     def join(token: str) -> str:

@@ -247,6 +247,8 @@ def test_an_agent_ends_only_lines_of_its_own_tasks():
 def test_an_agent_enters_no_definition_that_something_could_be_started_of():
     key = keys.task_definition("web:1")
     assert may(caller("agent"), Put(key, DEFINITION.pack()), expect=((key, 0),))
+    unmarked = replace(DEFINITION, status=DefinitionStatus.INACTIVE)
+    assert may(caller("agent"), Put(key, unmarked.pack()), expect=((key, 0),))
     assert may(caller("agent"), Put(key, b"no record"), expect=((key, 0),))
 
 

@@ -225,6 +225,14 @@ def test_a_task_that_an_agent_entered_itself_is_no_reason(space: Space) -> None:
     assert why == "task t-1 was not placed by a scheduler"
 
 
+def test_a_definition_that_an_agent_entered_itself_is_no_reason(space: Space) -> None:
+    there = dict(with_task(space, f"{ARN}prod/db"))
+    key = keys.task_definition(Task.unpack(there[TASK]).task_definition)
+    there[key] = replace(TaskDefinition.unpack(there[key]), registered_by=TAKEN_IN).pack()
+    why = why_not("i-1", keys.sealed(keys.secret("prod/db"), "new"), TASK, there.get)
+    assert why == "the definition of task t-1 was entered by an agent"
+
+
 # -- versions ---------------------------------------------------------------------------
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from journal.security import audit
+from journal.security.audit import REPEATS_MAX
 from journal.security.identity import identity
 from journal.security.policy import Caller
 
@@ -39,3 +40,12 @@ def test_a_full_disk_stops_nobody(tmp_path):
     (tmp_path / "file").write_text("")
     audit.Audit(tmp_path / "file" / "audit.log").write("refused", WHO)
     audit.Audit(None).write("refused", WHO)
+
+
+def test_a_flood_of_refusals_pushes_nobody_elses_out(tmp_path):
+    log = audit.Audit(tmp_path / "audit")
+    for port in range(10 * REPEATS_MAX):
+        log.write("refused", Caller(address=f"192.0.2.1:{port}"))
+    log.write("refused", Caller(address="192.0.2.2:1"))
+    events = [json.loads(line)["event"] for line in (tmp_path / "audit").read_text().splitlines()]
+    assert events == ["refused"] * REPEATS_MAX + ["refusals left out", "refused"]

@@ -142,7 +142,11 @@ class IdentityService:
             f"{who.short} joins",
             Put(token_key(digest), token._replace(name=who.name, used_by=asker).pack()),
             Put(issued_key(who.short), issued.pack()),
-            expect=((token_key(digest), record.mod),),
+            expect=(
+                (token_key(digest), record.mod),
+                self._as_it_is(revoked_key(who.short)),
+                self._as_it_is(issued_key(who.short)),
+            ),
         )
         return self._granted("joined", caller, who, certificate, issued)
 

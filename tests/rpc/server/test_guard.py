@@ -343,5 +343,5 @@ async def test_roles_may_warn_at_first(tmp_path):
         ]
         assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), "that always holds"
         events = [json.loads(line) for line in there.audit.read_text().splitlines()]
-        assert {event["event"] for event in events} == {"would refuse", "refused"}
+        assert {event["event"] for event in events} == {"login", "would refuse", "refused"}
         assert all(event["who"] == "reader/a1" and event["from"] for event in events)

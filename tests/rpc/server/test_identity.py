@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
@@ -10,23 +11,30 @@ from itertools import pairwise
 import pytest
 import trio
 
+from cluster.policy import Roles
+from journal.client import connect
 from journal.errors import InvalidRequest, PermissionDenied
 from journal.program.keeper import Keeper
 from journal.rpc import bridge, methods
 from journal.rpc.client import identity as client
 from journal.rpc.client.identity import NotJoined
-from journal.rpc.http2.server import Connection
 from journal.rpc.pb import identity_pb2 as pb
-from journal.rpc.server.direct_port import _Route
-from journal.rpc.server.identity import IdentityService
-from journal.security.credentials import Credentials
+from journal.rpc.pb import journal_pb2
+from journal.rpc.server import direct_port
+from journal.rpc.server.guard import Guard
+from journal.security.access import Access
+from journal.security.audit import Audit
+from journal.security.authority import Authority
+from journal.security.credentials import Credentials, Tls
 from journal.security.identity import Role
-from journal.security.records import revoked_key, token_key
-from journal.security.registrar import Registrar
+from journal.security.keyring import Keyring
+from journal.security.records import AUTHORITIES, Authorities, revoked_key, token_key
 from journal.security.tokens import parse_token
 from synod.admin.enrolment import found, issue, new_token
+from synod.admin.identities import revoke
 from tests.rpc.harness import CLUSTER, Log, guest, served, until
 from tests.rpc.server.test_direct_port import listener_of
+from tests.rpc.server.test_door import call, channel
 
 
 @asynccontextmanager
@@ -34,32 +42,26 @@ async def founded(folder, life=timedelta(days=90)):
     """A node of a cluster that was made by `synod init`; yields it, where it is, and its tokens."""
     starts = list(found(CLUSTER, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}, 1, folder, 1, "admin", life))
     home = folder / "identity"
-    async with served(direct=True) as here:
-        service = IdentityService(here.server.edge, Registrar(home, life))
-        listener, side = listener_of(here.server), bridge.host()
-        for method in (methods.TRUSTED, methods.JOIN, methods.RENEW, methods.ROTATE):
-            handler = getattr(service, method.name.lower())
-            listener._routes[method.path] = _Route(partial(listener._answer_one, method, handler))
-        context = Credentials(home).server_context()
-
-        async def start():
-            return await side.loop.create_server(
-                lambda: Connection(listener, side.loop), "127.0.0.1", 0, ssl=context
-            )
-
-        server = await side.run(start)
-        here.home = home
-        here.at = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with served(access=Access(Credentials(home), Tls.ALLOW)) as here:
+        here.server._registrar.life = life
+        here.audit = folder / "audit.log"
+        Guard(here.server.edge, Roles(), Audit(here.audit))
+        here.home, here.at = home, here.endpoint
         here.tokens = {start.what: parse_token(start.command.split()[-1]) for start in starts[1:]}
-        try:
-            yield here
-        finally:
-            server.close()
+        yield here
 
 
 async def joined(here, folder, token, **more):
     await trio.to_thread.run_sync(partial(client.join, folder, token, [here.at], patience_s=0, **more))
     return Credentials(folder)
+
+
+async def refreshed(here, who):
+    return await trio.to_thread.run_sync(client.refresh, who, [here.at])
+
+
+async def rotated(here, step=pb.RotateRequest.STEP_BEGIN):
+    return await trio.to_thread.run_sync(client.rotate, Credentials(here.home / "operator"), [here.at], step)
 
 
 async def tokened(here, role="agent", name="", life_s=3600):
@@ -171,15 +173,7 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
         await joined(here, tmp_path / "late", await tokened(here, name="late"))
         operator, node = Credentials(here.home / "operator"), Credentials(here.home)
 
-        async def rotate(step=pb.RotateRequest.STEP_BEGIN):
-            return await trio.to_thread.run_sync(client.rotate, operator, [here.at], step)
-
-        async def look(who):
-            told = await trio.to_thread.run_sync(client.look, who, [here.at])
-            client.trust(who.folder, told.trusted)
-            if told.renew:
-                await trio.to_thread.run_sync(client.renew, who, [here.at])
-            return told.renew
+        rotate, look = partial(rotated, here), partial(refreshed, here)
 
         assert not await look(agent)
         assert await look(operator)  # it was made on the disk: the journal did not know it
@@ -200,6 +194,7 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
             assert not await look(who)
             assert who.folder.joinpath("trusted.pem").read_bytes().count(b"BEGIN") == 1
         assert len(list((here.home / "authority").iterdir())) == 1
+        assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
 
 
 @guest
@@ -228,3 +223,134 @@ async def test_a_process_that_cannot_renew_says_so_once(tmp_path):
         [said] = log.named("identity.not_renewed")
         assert "was not renewed, and expires in" in said["alarm"]
         assert "127.0.0.1:1" in said["reason"]
+
+
+@guest
+async def test_a_rotation_waits_for_whose_answer_was_lost(tmp_path, monkeypatch):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await rotated(here)
+        await refreshed(here, Credentials(here.home))
+        with monkeypatch.context() as patch:
+            patch.setattr(client, "_write", lambda *_granted: None)
+            await refreshed(here, agent)
+        assert list((await rotated(here, pb.RotateRequest.STEP_LOOK)).waits_for) == ["agent/a1"]
+
+
+@guest
+async def test_a_new_key_goes_to_nodes_alone_and_outlives_a_late_answer(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent, node = await joined(here, tmp_path / "agent", await tokened(here)), Credentials(here.home)
+        late = await trio.to_thread.run_sync(client.look, node, [here.at])
+        both = (await rotated(here)).trusted
+        await refreshed(here, agent)
+        client.trust(here.home, late.trusted)
+        assert list(Keyring(here.home).authorities()) == both
+        for who, keys in ((node, 2), (agent, 0), (Credentials(here.home / "operator"), 0)):
+            assert len((await trio.to_thread.run_sync(client.look, who, [here.at])).authorities) == keys
+
+
+@guest
+async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        old, lost = (await rotated(here)).trusted
+        (here.home / "authority" / f"{lost}.pem").unlink()
+        first, second = (await rotated(here)).trusted
+        assert (first, second != lost) == (old, True)
+        assert await refreshed(here, Credentials(here.home))
+
+
+@guest
+async def test_a_backup_from_before_a_rotation_brings_no_old_authority_back(tmp_path):
+    before = Authority.new(CLUSTER)
+    await until(
+        lambda: (
+            Authority.new(CLUSTER).certificate.serial_number >> 65 > before.certificate.serial_number >> 65
+        )
+    )
+    async with founded(tmp_path / "node-1") as here:
+        await here.put(AUTHORITIES, Authorities((before.pem.decode(),)).pack())
+        agent = await joined(here, tmp_path / "agent", await tokened(here))
+        assert before.pem not in (agent.folder / "trusted.pem").read_bytes()
+
+
+@guest
+async def test_connections_by_the_old_authority_end_with_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(direct_port, "REQUEST_S", 0.2)
+    async with founded(tmp_path / "node-1") as here:
+        forged = issue(here.home, "operator", "forged", (), tmp_path / "forged", timedelta(days=1))
+        kept_open = channel(here.at, forged)
+        await call(kept_open, methods.STATUS, journal_pb2.StatusRequest())
+
+        def is_in():
+            return any(
+                each.caller.identity == forged.identity for each in listener_of(here.server)._connections
+            )
+
+        await rotated(here)
+        assert is_in()
+        await refreshed(here, Credentials(here.home))
+        await until(lambda: not is_in())
+        await bridge.host().run(kept_open.close)
+
+
+@guest
+async def test_a_used_token_undoes_no_revocation(tmp_path):
+    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
+        for number, token in enumerate((await tokened(here), here.tokens["agent"])):
+            agent = await joined(here, tmp_path / f"agent-{number}", token)
+            await revoke(journal, agent.identity.short)
+            (agent.folder / client.JOINED).unlink()
+            (agent.folder / client.JOINING).write_bytes((agent.folder / "identity.pem").read_bytes())
+            with pytest.raises(PermissionDenied, match="was revoked: it needs a new join token"):
+                await joined(here, agent.folder, token)
+            await refreshed(
+                here, await joined(here, agent.folder, await tokened(here, name=agent.identity.name))
+            )
+
+
+@guest
+async def test_nobody_renews_ahead_of_a_revocation(tmp_path, monkeypatch):
+    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
+        agent, offer = await joined(here, tmp_path / "agent", await tokened(here, name="a1")), journal.offer
+
+        async def overtaken(wanted):
+            await trio.to_thread.run_sync(client.renew, agent, [here.at])
+            return await offer(wanted)
+
+        monkeypatch.setattr(journal, "offer", overtaken)
+        await revoke(journal, "a1")
+        with pytest.raises(PermissionDenied, match="was revoked"):
+            await refreshed(here, agent)
+
+
+@guest
+async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await here.put(revoked_key("agent/a1"), b"yes")
+        with pytest.raises(PermissionDenied, match="was revoked"):
+            await refreshed(here, agent)
+        assert await refreshed(here, Credentials(here.home / "operator"))
+
+
+@guest
+async def test_the_audit_has_logins_certificates_and_refusals_and_no_secret(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        token = await tokened(here, name="a1")
+        agent = await joined(here, tmp_path / "agent", token)
+        await refreshed(here, agent)
+        await trio.to_thread.run_sync(client.renew, agent, [here.at])
+        with pytest.raises(PermissionDenied):
+            await joined(here, tmp_path / "thief", token)
+        await rotated(here)
+        text = here.audit.read_text()
+        assert [(entry["event"], entry["who"]) for entry in map(json.loads, text.splitlines())] == [
+            ("joined", "agent/a1"),
+            ("login", "agent/a1"),
+            ("renewed", "agent/a1"),
+            ("refused", ""),
+            ("login", "operator/admin"),
+            ("rotation", "operator/admin"),
+        ]
+        assert not [word for word in (token.secret.hex(), str(token)[-20:], "BEGIN") if word in text]

@@ -1,0 +1,59 @@
+"""Offers that go on while something is done to a cluster, and what became of them."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Self
+
+from journal import sync
+from journal.client import ClientConfig
+from journal.offers import prefix_range
+
+PATIENCE_S = 120.0
+PAUSE_S = 0.02
+
+
+def until(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE_S
+    while not holds():
+        assert time.monotonic() < deadline, "it did not happen in time"
+        time.sleep(5 * PAUSE_S)
+
+
+class Load:
+    """One client puts a new key after the other. Any offer that fails, fails the test."""
+
+    def __init__(self, prefix: bytes, endpoints: Sequence[str], **terms: Any) -> None:
+        self._prefix = prefix
+        self._acknowledged: dict[bytes, int] = {}
+        self._stop = threading.Event()
+        self._thread = ThreadPoolExecutor(1)
+        self._work = self._thread.submit(self._run, endpoints, terms)
+
+    def _run(self, endpoints: Sequence[str], terms: dict[str, Any]) -> None:
+        with sync.connect(endpoints, config=ClientConfig(timeout_s=PATIENCE_S), **terms) as journal:
+            while not self._stop.wait(PAUSE_S):
+                key = b"%s%d" % (self._prefix, len(self._acknowledged))
+                self._acknowledged[key] = journal.put(key, b"")
+
+    def goes_on(self) -> None:
+        """Wait for some more acknowledgements."""
+        wanted = len(self._acknowledged) + 3
+        until(lambda: len(self._acknowledged) >= wanted or (self._work.done() and self._work.result()))
+
+    def __enter__(self) -> Self:
+        self.goes_on()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._stop.set()
+        self._thread.shutdown()
+        self._work.result()
+
+    def check(self, journal: sync.SyncJournal) -> None:
+        """Each acknowledged offer was applied once, at the revision that it was told."""
+        found = {key: (at.mod, at.version) for key, at in journal.scan(*prefix_range(self._prefix)).items}
+        assert found == {key: (revision, 1) for key, revision in self._acknowledged.items()}
