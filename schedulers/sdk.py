@@ -33,7 +33,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.state import At, ClusterState, TaskView
-from journal.client import Journal, OfferRejected, connect
+from journal.client import ClientConfig, Journal, OfferRejected, connect
 from journal.errors import JournalError
 from journal.types import Revision
 from schedulers.placement import Request, place
@@ -226,7 +226,8 @@ async def open_scheduler(
 
     Copies of one scheduler have the same ``name``.
     """
-    async with connect(endpoints) as journal, follow(journal) as feed:
+    config = ClientConfig(renews_identity=True)
+    async with connect(endpoints, config=config) as journal, follow(journal) as feed:
         yield Scheduler(name, journal, feed, cluster=cluster)
 
 

@@ -51,6 +51,9 @@ class ClientConfig:
     tail_idle_check_s: float = 5.0
     """A tail that was idle for so long asks for the present revision, and leaves a node that is
     cut off from the others and does not know it."""
+    renews_identity: bool = False
+    """Renew the identity's certificate in the background, and follow a rotation of the authority. For
+    programs that run for long; they must be able to write the identity's folder."""
 
     def validate(self) -> None:
         """Raise ValueError that names the field that is wrong."""

@@ -654,6 +654,10 @@ class connect(AbstractAsyncContextManager[Journal]):
         try:
             await self._nursery.start(journal._submitter.run)
             self._nursery.start_soon(follow_members, self._router)
+            if self._router.config.renews_identity and journal.credentials is not None:
+                from journal.client.keeper import Keeper
+
+                self._nursery.start_soon(Keeper(journal.credentials, lambda: journal.endpoints).run)
         except BaseException as error:  # cancelled: nobody will call ``__aexit__``
             await self.__aexit__(type(error), error, error.__traceback__)
             raise

@@ -51,6 +51,7 @@ from journal.errors import (
     NotLeader,
     OfferInvalid,
     Overloaded,
+    PermissionDenied,
     RevisionInFuture,
     SpaceFull,
     Unavailable,
@@ -427,6 +428,13 @@ class Submitter:
                     self._refuse_all(message, error)
                 else:
                     todo.extend(self._halves(message))
+            except PermissionDenied as error:
+                if not message.offers:
+                    self._take(message)
+                if len(message.sent) > 1:  # the others are not to fail for the company they travelled in
+                    todo.extend(self._halves(message))
+                else:
+                    self._refuse_all(message, error)
             except Overloaded as error:
                 message.error = error
                 self._counters.overloads += 1
@@ -469,7 +477,7 @@ class Submitter:
                         f"{connection.endpoint} answered {len(packed)} offers with {len(verdicts)} verdicts"
                     )
                 return verdicts
-            except (NotLeader, NotSent, Overloaded, OfferInvalid, SpaceFull, WrongCluster):
+            except (NotLeader, NotSent, Overloaded, OfferInvalid, PermissionDenied, SpaceFull, WrongCluster):
                 raise  # by the port's contract nothing of this try was taken in
             except BaseException:
                 message.maybe = True

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from structlog.typing import FilteringBoundLogger
 
-from journal.program.keeper import Keeper
+from journal.client.keeper import Keeper
 from journal.security.access import Access
 from journal.security.authority import LIFE, new_key, write_identity
 from journal.security.credentials import OWN, TRUSTED, Credentials, CredentialsUnusable, Tls

@@ -59,7 +59,7 @@ class Watched:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.reach.run, journal)
             if own is not None:
-                from journal.program.keeper import Keeper  # who has no identity need not wait for it
+                from journal.client.keeper import Keeper  # who has no identity need not wait for it
 
                 nursery.start_soon(Keeper(own, lambda: journal.endpoints, self._log).run)
 

@@ -286,8 +286,8 @@ def rotate(target: Target, now: bool, look: bool) -> None:
     The nodes take a new one over, then all renew, then the old one is forgotten. It goes on by itself, also
     when this command is interrupted or a node fails.
     """
+    from journal.client.keeper import LOOK_S_MAX
     from journal.errors import Unavailable
-    from journal.program.keeper import LOOK_S_MAX
     from journal.rpc.client import identity as client
     from journal.rpc.pb.identity_pb2 import RotateRequest
 

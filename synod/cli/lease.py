@@ -36,13 +36,18 @@ def grant(target: Target, ttl: float, number: int | None) -> None:
     """Grant a lease with a term of SECONDS. Prints its id."""
     from journal.limits import LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN
     from journal.offers import LeaseGrant, Offer
+    from journal.security.access import find_access
+    from journal.security.identity import OWNED_LEASE
     from synod.cli.offer import submit
 
     if not (math.isfinite(ttl) and LEASE_TTL_MS_MIN <= ttl * 1000 <= LEASE_TTL_MS_MAX):
         raise misuse(
             f"SECONDS: must be {LEASE_TTL_MS_MIN / 1000:g} to {LEASE_TTL_MS_MAX / 1000:g}, not {ttl:g}"
         )
-    drawn = number or secrets.randbelow(2**53 - 1) + 1  # JSON readers keep 53 bits
+    access, rng = find_access(target.identity, target.tls), secrets.SystemRandom()
+    drawn = number or (
+        access.credentials.identity.new_lease(rng) if access else rng.randrange(1, OWNED_LEASE)
+    )
     revision = submit(target, Offer((LeaseGrant(drawn, round(ttl * 1000)),), label="synod lease"))
     if target.as_json:
         emit_json({"lease": drawn, "ttl_ms": round(ttl * 1000), "revision": revision})

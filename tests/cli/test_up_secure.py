@@ -14,8 +14,13 @@ from pathlib import Path
 import pytest
 
 from journal import sync
+from journal.rpc.client.ask import ask
+from journal.rpc.methods import OPEN
+from journal.rpc.pb.vault_pb2 import OpenRequest
+from journal.security.access import find_access
 from journal.security.credentials import Credentials
 from journal.security.keyring import Keyring
+from journal.security.vault import Vault
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.aws import client
@@ -201,8 +206,7 @@ def test_a_token_for_what_cannot_be_is_refused(wrong: str, synod: Synod) -> None
 def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
     synod: Synod, secure: LocalCluster, tmp_path: Path
 ) -> None:
-    with sync.connect(secure.endpoints, **secure.terms) as journal:
-        sealed = journal.seal(b"kept", b"hunter2")
+    sealed = Vault(secure.identity("node-1")).seal(b"kept", b"hunter2")
     file, at = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)[0]}"
     assert synod("snapshot", "save", file).code == 0
     assert b"PRIVATE KEY" not in Path(file).read_bytes()
@@ -215,7 +219,7 @@ def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
                 synod("status", "--endpoints", at, "--identity", told["operator"], "--wait", "120").code == 0
             )
             assert "call it with an identity" in synod("get", "a", "--endpoints", at).err
-            with sync.connect(at, identity=told["operator"]) as journal:
-                assert journal.open_sealed(b"kept", sealed) == b"hunter2"
+            asked = OpenRequest(name=b"kept", sealed=sealed)
+            assert ask(at, OPEN, asked, (), 60, find_access(told["operator"])).data == b"hunter2"
         finally:
             node.kill()

@@ -100,7 +100,7 @@ KEYS = [
     *("greeting", "clusters", "/", "\n"),
 ]
 TAKEN = replace(TASK, group="family:web", started_by=TAKEN_IN)
-ENDED = replace(DEFINITION, status=DefinitionStatus.INACTIVE)
+ENDED = replace(DEFINITION, registered_by=TAKEN_IN, status=DefinitionStatus.INACTIVE)
 MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
     "put": lambda key: Put(key, (TAKEN if b"/task/" in key else ENDED).pack()),
     "change": lambda key: Adjust(key, {"cpu": 1}),

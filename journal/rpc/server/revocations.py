@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from journal.commits import interest
-from journal.errors import JournalError, PermissionDenied
+from journal.errors import JournalError, Unavailable
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 from journal.security.records import REVOKED, is_revoked
@@ -40,4 +40,5 @@ class Revocations:
     def _end(self) -> None:
         self._watch.take()
         self._watch.delivered()
-        self._disconnect(self.concern, PermissionDenied("the certificate that this came by was revoked"))
+        # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
+        self._disconnect(self.concern, Unavailable("the certificate that this came by was revoked"))

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import json
+import time
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
-from itertools import pairwise
+from random import Random
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from cluster.policy import Roles
-from journal.client import connect
+from journal.client import ClientConfig, connect
+from journal.client.keeper import Keeper
 from journal.errors import InvalidRequest, PermissionDenied
-from journal.program.keeper import Keeper
+from journal.offers import Offer, Put
 from journal.rpc import bridge, methods
 from journal.rpc.client import identity as client
 from journal.rpc.client.identity import NotJoined
@@ -33,6 +36,7 @@ from journal.security.tokens import parse_token
 from synod.admin.enrolment import found, issue, new_token
 from synod.admin.identities import revoke
 from tests.rpc.harness import CLUSTER, Log, guest, served, until
+from tests.rpc.secure import made
 from tests.rpc.server.test_direct_port import listener_of
 from tests.rpc.server.test_door import call, channel
 
@@ -197,19 +201,48 @@ async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
         assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_path, monkeypatch):
+    own = made(tmp_path, Authority.new(CLUSTER), life=timedelta(minutes=30))
+    life, clock, shares = own.life, MockClock(autojump_threshold=0), []
+    monkeypatch.setattr(time, "time", lambda: life.made_at + clock.current_time())
+
+    async def run():
+        async def look(_look, _endpoints, is_due, **_how):
+            if is_due:
+                shares.append(life.passed(time.time()))
+                scope.cancel()
+
+        monkeypatch.setattr(trio.to_thread, "run_sync", look)
+        with trio.move_on_after(life.lasts_s) as scope:
+            await Keeper(own, list, rng=Random(seed)).run()
+
+    trio.run(run, clock=clock)
+    assert 0.5 < shares[0] < 0.8
+
+
 @guest
-async def test_a_process_renews_by_itself_before_its_certificate_ends(tmp_path):
-    async with founded(tmp_path / "node-1", timedelta(seconds=3)) as here:
-        agent = await joined(here, tmp_path / "agent", await tokened(here))
-        first, log = agent.life, Log()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(Keeper(agent, lambda: ["127.0.0.1:1", here.at], log.logger).run)
-            await until(lambda: agent.life.made_at > first.ends_at - 1)
-            nursery.cancel_scope.cancel()
-        made = [first.made_at, *(entry["made_at"] for entry in log.named("identity.renewed"))]
-        shares = [(after - before) / first.lasts_s for before, after in pairwise(made)]
-        assert shares and all(0.4 < share < 1 for share in shares)
-        assert log.named("identity.not_renewed") == []
+async def test_a_client_renews_by_itself_while_it_offers(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
+        first, offers = own.life, 0
+        async with connect(here.at, identity=own, config=ClientConfig(renews_identity=True)) as journal:
+            while own.life == first:
+                await journal.put(b"a", b"")
+                offers += 1
+            assert (await journal.get(b"a")).version == offers
+
+
+@guest
+async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        offers = [Offer((Put(b"cluster/c/alive/" + name, b""),)) for name in (b"a1", b"a2", b"a1")]
+        async with connect(here.at, identity=agent) as journal:
+            assert list(map(type, await journal.offer_many(offers))) == [int, PermissionDenied, int]
+        await here.put(revoked_key("agent/a1"), b"yes")
+        async with connect(here.at, identity=agent) as journal:
+            assert list(map(type, await journal.offer_many(offers))) == [PermissionDenied] * 3
 
 
 @guest
@@ -304,6 +337,7 @@ async def test_a_used_token_undoes_no_revocation(tmp_path):
             (agent.folder / client.JOINING).write_bytes((agent.folder / "identity.pem").read_bytes())
             with pytest.raises(PermissionDenied, match="was revoked: it needs a new join token"):
                 await joined(here, agent.folder, token)
+            (agent.folder / client.JOINING).unlink()
             await refreshed(
                 here, await joined(here, agent.folder, await tokened(here, name=agent.identity.name))
             )

@@ -6,11 +6,14 @@ are left alone.
 
 from __future__ import annotations
 
+import logging
 import random
 import time
 from collections.abc import Callable, Sequence
 
+import structlog
 import trio
+from structlog.processors import KeyValueRenderer
 from structlog.typing import FilteringBoundLogger
 
 from journal.errors import JournalError
@@ -32,7 +35,7 @@ class Keeper:
         self,
         credentials: Credentials,
         endpoints: Callable[[], Sequence[str]],
-        log: FilteringBoundLogger,
+        log: FilteringBoundLogger | None = None,
         rng: random.Random | None = None,
         news: Callable[[], object] | None = None,
     ) -> None:
@@ -42,7 +45,7 @@ class Keeper:
         self._own = Credentials(credentials.folder)
         """For the thread that asks: nobody else uses them."""
         self._endpoints = endpoints
-        self._log = log
+        self._log = log or structlog.wrap_logger(logging.getLogger("journal.client"), [KeyValueRenderer()])
         self._rng = rng or random.Random()
         self._trouble = ""
         self._news = news
