@@ -11,6 +11,7 @@ Where to look:
 * ``replica``: a copy of a part of the space, kept up to date. ``snapshots``: all of it, for a file.
 * ``members``: changes of the members, from outside.
 * ``reach``: whether the journal answers, for the logs and probes of long-lived processes.
+* ``keeper``: renews their certificates.
 * ``run``: ``trio.run`` with gRPC in the same thread.
 * ``config``, ``errors``: settings and what a client raises beyond ``journal.errors``.
 

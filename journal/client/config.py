@@ -59,7 +59,7 @@ class ClientConfig:
         """Raise ValueError that names the field that is wrong."""
         self.limits.validate()
         for item in fields(self):
-            if item.name != "limits" and not getattr(self, item.name) > 0:
+            if item.name not in ("limits", "renews_identity") and not getattr(self, item.name) > 0:
                 raise ValueError(f"{item.name} must be positive, not {getattr(self, item.name)!r}")
         if self.backoff_min_s > self.backoff_max_s:
             raise ValueError("backoff_min_s must not exceed backoff_max_s")

@@ -69,6 +69,9 @@ class TailHub:
         self._published = space.revision
         """Up to here the watches have been told of all that concerns them."""
         self.watches = Watches()
+        self.mentions: dict[bytes, Callable[[], None]] = {}
+        """Whom to wake when an entry holds some bytes anywhere, or a snapshot may. For keys that are rarely
+        put: unlike a watch, it costs nothing for each key of other offers."""
         self.open = 0
         """Tails that are open now; the rpc edge counts them with ``opened`` and ``closed``."""
 
@@ -100,6 +103,9 @@ class TailHub:
         self._recent_bytes += len(entry.value)
         self._trim()
         self._published = folded.revision
+        for text, wake in self.mentions.items():
+            if text in entry.value:
+                wake()
         noted = self.watches.committed(folded, self._space.changed.records) if self.watches else 0
         if self._waiters:
             noted += len(self._waiters)
@@ -123,6 +129,8 @@ class TailHub:
         self._recent_bytes = 0
         self._flushed = self._space.applied
         self._labels.clear()
+        for wake in self.mentions.values():
+            wake()
         self.watches.note_all(Revision(self._published + 1))
         self._published = self._space.revision
         self._wake_all()

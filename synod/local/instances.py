@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,7 @@ def forget_removed(cluster: LocalCluster, timeout_s: float) -> list[int]:
 
 
 async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
+    from cluster.codec import RecordInvalid
     from cluster.keys import DEFAULT_CLUSTER, Kind, parse, within
     from cluster.records import ContainerInstance, InstanceStatus
     from journal.client import ClientConfig, connect
@@ -34,8 +36,11 @@ async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
         cluster.endpoints, cluster=cluster.cluster_id, config=config, **cluster.terms
     ) as journal:
         reply = await journal.scan(*prefix_range(within(DEFAULT_CLUSTER, Kind.INSTANCE)))
-    return {
-        parsed.instance
-        for key, record in reply.items
-        if (parsed := parse(key)) and ContainerInstance.unpack(record.value).status is InstanceStatus.INACTIVE
-    }
+    removed = set()
+    for key, record in reply.items:
+        with suppress(RecordInvalid):
+            if (at := parse(key)) and ContainerInstance.unpack(
+                record.value
+            ).status is InstanceStatus.INACTIVE:
+                removed.add(at.instance)
+    return removed

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from journal import sync
+from journal.offers import Offer, Put
 from journal.rpc.client.ask import ask
 from journal.rpc.methods import OPEN
 from journal.rpc.pb.vault_pb2 import OpenRequest
@@ -95,8 +96,9 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
     for endpoint in (secure.endpoint(1), secure.direct_endpoint(1)):
         assert "call it with an identity" in synod("get", "a", "--endpoints", endpoint).err
     trust = ssl.create_default_context(cafile=secure.trusted)
-    for endpoint in (secure.plans()[0].http, *secure.programs().values()):
-        until(lambda at=endpoint: health(at, 30, secure.trusted) == "ok")
+    served = (secure.plans()[0].http, *secure.programs().values())
+    until(lambda: all(health(endpoint, 30, secure.trusted) == "ok" for endpoint in served))
+    for endpoint in served:
         assert "HTTPS only" in health(endpoint, 30)
         asked = HTTPSConnection(endpoint, context=trust, timeout=30)
         asked.request("GET", "/metrics")
@@ -115,8 +117,12 @@ def test_the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster,
     old, running = issued(synod, secure, tmp_path / "old", "operator"), secure.running()
     with Load(b"rotated/", secure.endpoints, identity=secure.identity()) as load:
         [new] = synod_alone("ca", "rotate", "--json", timeout_s=150).json["trusted"]
-        for folder in map(secure.identity, running):
-            until(lambda at=folder: (at / "trusted.pem").read_text() == secure.trusted.read_text())
+        until(
+            lambda: (
+                {(secure.identity(name) / "trusted.pem").read_text() for name in running}
+                == {secure.trusted.read_text()}
+            )
+        )
         load.goes_on()
     assert secure.running() == running
     until(
@@ -178,6 +184,27 @@ def test_commands_by_role(role: str, synod: Synod, secure: LocalCluster, tmp_pat
         assert role in allowed or f"{role}/guest may not" in done.err, (command, done)
 
 
+def test_an_agent_sees_its_own_part_of_a_commit_and_its_nonsense_stops_nobody(
+    synod: Synod, secure: LocalCluster, tmp_path: Path
+) -> None:
+    who = ("--identity", str(issued(synod, secure, tmp_path / "who", "agent")))
+    own = [
+        f"cluster/default/{key}"
+        for key in ("instance/guest", "capacity/guest", "alive/guest", "status/guest/t")
+    ]
+    with sync.connect(secure.endpoints, **secure.terms) as journal:
+        revision = journal.offer(Offer((Put(own[0].encode(), b"shown"), Put(b"other", b"hidden"))))
+    seen = synod("tail", "--key", own[0], "--after", str(revision - 1), "--limit", "1", *who).out
+    assert ("shown" in seen, "hidden" in seen) == (True, False)
+    for key in own:
+        assert synod("put", key, "nonsense", *who).code == 0
+    running = secure.running()
+    assert synod("run", "--wait", "--timeout", "60", "--", "true").code == 0
+    assert len(client(secure).list_container_instances()["containerInstanceArns"]) == 1
+    assert synod(*UP).code == 0
+    assert secure.running() == running
+
+
 def test_a_command_renews_a_certificate_past_half_its_life(
     synod: Synod, secure: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -192,6 +219,18 @@ def test_a_command_renews_a_certificate_past_half_its_life(
     assert synod("ca", "renew", "--identity", str(own.folder)).code == 0
     assert own.life != second
     assert synod("revoke", "reader/guest").code == 0
+
+
+def test_revoking_ends_a_tail_at_a_follower(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
+    who, leader = issued(synod, secure, tmp_path / "who", "reader"), secure.leader(30)
+    follower = next(secure.endpoint(node) for node in secure.nodes if node != leader)
+    with synod_process("tail", "--after", "0", "--endpoints", follower, "--identity", str(who)) as tail:
+        try:
+            assert tail.stdout is not None and tail.stdout.readline()
+            assert synod("revoke", "reader/guest").code == 0
+            assert "reader/guest was revoked" in tail.communicate(timeout=60)[1]
+        finally:
+            tail.kill()
 
 
 @pytest.mark.parametrize(

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
-from journal.commits import interest
 from journal.errors import JournalError, Unavailable
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 from journal.security.records import REVOKED, is_revoked
+
+PAUSE_S = 0.1
+"""Between two looks at all connections: anybody who writes may cause one."""
 
 Disconnect = Callable[[Callable[[Caller], bool], JournalError], None]
 """Ends the connections of the callers that are chosen, with an error."""
@@ -20,11 +23,14 @@ class Revocations:
     def __init__(self, edge: Edge, disconnect: Disconnect) -> None:
         self._edge = edge
         self._disconnect = disconnect
-        tails = edge.node.tails
-        self._watch = tails.watch(interest([REVOKED]), self._noted, edge.node.space.revision)
+        self._due: asyncio.TimerHandle | None = None
+        self._not_before = 0.0
+        edge.node.tails.mentions[REVOKED] = self._noted
 
     def close(self) -> None:
-        self._edge.node.tails.unwatch(self._watch)
+        self._edge.node.tails.mentions.pop(REVOKED, None)
+        if self._due is not None:
+            self._due.cancel()
 
     def concern(self, caller: Caller) -> bool:
         """Whether the certificate of a caller was revoked."""
@@ -35,10 +41,10 @@ class Revocations:
         return record.value if record is not None else None
 
     def _noted(self) -> None:
-        self._edge.loop.call_soon(self._end)  # not within the node's turn
+        if self._due is None:
+            self._due = self._edge.loop.call_at(self._not_before, self._end)  # not within the node's turn
 
     def _end(self) -> None:
-        self._watch.take()
-        self._watch.delivered()
+        self._due, self._not_before = None, self._edge.loop.time() + PAUSE_S
         # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
         self._disconnect(self.concern, Unavailable("the certificate that this came by was revoked"))

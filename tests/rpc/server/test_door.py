@@ -12,7 +12,6 @@ import trio
 import trio.lowlevel
 
 from journal.connection import NotSent
-from journal.errors import PermissionDenied
 from journal.offers import Offer, Put
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
@@ -185,12 +184,11 @@ def test_a_revoked_identity_is_out_at_once(node, agent):
                 with pytest.raises(grpc.aio.AioRpcError) as caught:
                     while True:
                         await tail.read()
-                assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
+                assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, "an offer's outcome would be open"
+                assert "was revoked" in caught.value.details()
 
             await bridge.host().run(first)
             await here.put(revoked_key("agent/a1"), pack_revoked(1 << 200))
-            error = PermissionDenied("agent/a1 was revoked")
-            here.server.disconnect(lambda caller: caller.identity == agent.identity, error)
             await bridge.host().run(end)
             again = await refused(by_tls, methods.GET, pb.GetRequest(keys=[b"k"]))
             assert "the certificate of agent/a1 was revoked" in again.details()

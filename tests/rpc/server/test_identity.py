@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from cluster.policy import Roles
-from journal.client import ClientConfig, connect
+from journal.client import ClientConfig, OffersUnresolved, connect
 from journal.client.keeper import Keeper
 from journal.errors import InvalidRequest, PermissionDenied
 from journal.offers import Offer, Put
@@ -238,11 +238,17 @@ async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it
     async with founded(tmp_path / "node-1") as here:
         agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
         offers = [Offer((Put(b"cluster/c/alive/" + name, b""),)) for name in (b"a1", b"a2", b"a1")]
+
+        async def kinds(journal):
+            with pytest.raises(OffersUnresolved) as caught:
+                await journal.offer_many(offers)
+            return list(map(type, caught.value.results))
+
         async with connect(here.at, identity=agent) as journal:
-            assert list(map(type, await journal.offer_many(offers))) == [int, PermissionDenied, int]
+            assert await kinds(journal) == [int, PermissionDenied, int]
         await here.put(revoked_key("agent/a1"), b"yes")
         async with connect(here.at, identity=agent) as journal:
-            assert list(map(type, await journal.offer_many(offers))) == [PermissionDenied] * 3
+            assert await kinds(journal) == [PermissionDenied] * 3
 
 
 @guest
