@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from journal.security.authority import Authority, new_key, write_identity
 from journal.security.identity import identity
 from synod.local.state import free_ports
@@ -22,10 +24,13 @@ def _made(folder: Path, authority: Authority, role: str, name: str) -> str:
 
 def test_a_node_enforces_roles_and_tells_who_did_what(tmp_path: Path, synod: Synod) -> None:
     authority, endpoint = Authority.new("test"), f"127.0.0.1:{free_ports(1)[0]}"
-    node, operator, reader = (
-        _made(tmp_path, authority, role, name)
-        for role, name in (("node", "1"), ("operator", "ann"), ("reader", "bob"))
+    operator, reader = (
+        _made(tmp_path, authority, "operator", "ann"),
+        _made(tmp_path, authority, "reader", "bob"),
     )
+    with pytest.MonkeyPatch.context() as patch:  # made long ago; and it has no key to sign another
+        patch.setattr("journal.security.authority.new_serial", lambda: 1)
+        node = _made(tmp_path, authority, "node", "1")
     start = f"-m synod node --node 1 --dir {tmp_path}/data --listen {endpoint} --cluster test --create"
     told = f" --members 1={endpoint} --identity {node} --election-timeout-ms 300 --heartbeat-interval-ms 50"
     with (tmp_path / "log").open("w") as log:
@@ -43,8 +48,10 @@ def test_a_node_enforces_roles_and_tells_who_did_what(tmp_path: Path, synod: Syn
         assert blame.out.splitlines()[-1].split()[3:] == ["operator/ann", "first", "hello"]
         [version] = synod("blame", "greeting", "--json", *at, reader).json["versions"]
         assert (version["who"], version["value"]) == ("operator/ann", "hello")
+        [status] = synod("status", "--json", "--timeout", "30", *at, reader).json["nodes"]
+        assert "the certificate of node/1 was not renewed, and expires in 90 days" in status["health"]
         events = map(json.loads, (tmp_path / "data/audit/audit.log").read_text().splitlines())
-        assert [(event["event"], event["who"]) for event in events] == [
+        assert [(event["event"], event["who"]) for event in events if event["who"] != "node/1"] == [
             ("login", "operator/ann"),
             ("login", "reader/bob"),
             ("refused", "reader/bob"),

@@ -242,7 +242,7 @@ async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it
         async def kinds(journal):
             with pytest.raises(OffersUnresolved) as caught:
                 await journal.offer_many(offers)
-            return list(map(type, caught.value.results))
+            return list(map(type, caught.value.verdicts))
 
         async with connect(here.at, identity=agent) as journal:
             assert await kinds(journal) == [int, PermissionDenied, int]
