@@ -283,6 +283,10 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
             address=await trio.to_thread.run_sync(own_address, options.endpoints),
             task_subnet=network.subnet if network is not None else "",
         )
+        if registration.task_subnet and not registration.address:
+            log.warning(
+                "network.unreachable", why="others get no route here: --endpoints names only loopback"
+            )
         agent = Agent(
             journal,
             folder,

@@ -124,10 +124,9 @@ def _mending_rules(table: str, name: str, wanted: list[str], present: Collection
     change = ("iptables", "-w", "-t", table)
     if f"-N {name}" not in present:
         yield (*change, "-N", name)
-    own = [line for line in present if line.startswith(f"-A {name} ")]
-    for line in own:
-        if line not in wanted:
-            yield (*change, "-D", *line.split()[1:])
+    own = {line for line in present if line.startswith(f"-A {name} ")}
+    for line in sorted(own.difference(wanted)):
+        yield (*change, "-D", *line.split()[1:])
     for number, line in enumerate(wanted, 1):
         if line not in own:
             yield (*change, "-I", name, str(number), *line.split()[2:])

@@ -74,6 +74,10 @@ def overlap(subnet: str, instances: Mapping[str, ContainerInstance], own: str) -
         other = _subnet(record)
         if other is not None and other.overlaps(wanted):
             return f"task subnet {subnet} overlaps {other} of container instance {name} ({record.host})"
+    for name, record in sorted(instances.items()):  # routes to the subnet would cut that machine off
+        is_there = name != own and record.status is not InstanceStatus.INACTIVE
+        if is_there and is_ipv4(record.address) and IPv4Address(record.address) in wanted:
+            return f"task subnet {subnet} holds {record.address}, the address of container instance {name}"
     return None
 
 

@@ -170,3 +170,12 @@ def test_whom_a_task_asks_for_names() -> None:
     assert resolver(main, beyond, "") == beyond and resolver(main, stub, "") == stub
     own = ContainerDefinition(name="main", dns_servers=("192.0.2.7",), dns_search_domains=("a", "b"))
     assert resolver(own, beyond, "") == "nameserver 192.0.2.7\nsearch a b\n"
+
+
+def test_no_subnet_takes_a_machines_address_and_a_bad_address_gets_no_route() -> None:
+    instances = {
+        "a": ContainerInstance(registered_resources=(), address="10.0.0.200"),
+        "b": ContainerInstance(registered_resources=(), address="nonsense", task_subnet="10.5.2.0/24"),
+    }
+    assert "holds 10.0.0.200" in str(overlap("10.0.0.128/25", instances, "own"))
+    assert overlap("10.5.1.0/24", instances, "own") is None and ways(instances, "own") == {}

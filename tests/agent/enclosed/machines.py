@@ -1,38 +1,60 @@
-"""Three machines in one network, each with an agent and a subnet: every machine reaches every task."""
+"""Three machines in one network, each with an agent and a subnet: all reach every task, also by name."""
 
 from __future__ import annotations
 
 import json
 import random
+import shlex
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+import dns.asyncquery
+import dns.rcode
 import psutil
 import pytest
 import trio
+from dns.message import make_query
 
 from agent.docker.api import DockerApi
-from cluster import offers
+from cluster import keys, offers
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import stop_task
-from cluster.records import ContainerDefinition, ContainerStatus, LinuxParameters, NetworkMode, TaskDefinition
+from cluster.records import (
+    ContainerDefinition,
+    ContainerStatus,
+    LinuxParameters,
+    NetworkMode,
+    PortMapping,
+    Service,
+    TaskDefinition,
+)
 from journal.client import Journal, connect
+from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
 from tests.agent.enclosed.conftest import run
 from tests.dockerd import IMAGE, dockerd
+from tests.names.world import BEYOND, SHOP, WEB, Beyond
 
 CLUSTER = "default"
-NODE = "10.77.0.254:28001"
+LAN = "10.77.0.254"
+NODE = f"{LAN}:28001"
 DEADLINE_S = 60.0
 WHO = "#!/bin/sh\\necho\\necho $REMOTE_ADDR"
 SERVES = (
     f"mkdir -p /tmp/$SYNOD_TASK/cgi-bin; cd /tmp/$SYNOD_TASK; printf '{WHO}' >cgi-bin/who;"
     " chmod +x cgi-bin/who; exec busybox httpd -f -p 8080"
 )
+FINDS = f"""
+tries() {{ for _ in $(seq 200); do busybox $1 | grep -qF $2 && return; sleep 0.3; done; exit $3; }}
+tries 'nslookup -type=a www.example' {BEYOND} 1
+tries 'wget -qO- http://web.shop.test:8080/cgi-bin/who' 10. 2
+"""
 SYNOD = (sys.executable, "-m", "synod")
 
 
@@ -41,7 +63,14 @@ class Machines:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.processes: list[subprocess.Popen[bytes]] = []
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        first = ("--cluster", "c", "--members", f"1={NODE}", "--dir", str(folder / "node"))
+        told = json.loads(run(*SYNOD, "init", *first, "--agents", "4", "--json"))
+        self.operator = Path(told["operator"])
+        self.as_operator = ("--endpoints", NODE, "--identity", told["operator"])
+        self.commands: dict[str, list[list[str]]] = {}
+        for start in told["starts"]:
+            self.commands.setdefault(start["what"], []).append(shlex.split(start["command"])[1:])
         self.docker = Path()
         """The socket of the third one's Docker engine."""
         run("ip", "link", "add", "name", "sytnlan", "type", "bridge")
@@ -65,7 +94,7 @@ class Machines:
         with self.log(name).open("ab") as log:
             words = [*(self.inside(inside) if inside else []), *command]
             process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.processes.append(process)
+        self.processes[name] = process
         return process
 
     def start_agent(self, number: int, subnet: str, *options: str, name: str = "") -> subprocess.Popen[bytes]:
@@ -81,6 +110,10 @@ class Machines:
             "--memory",
             "1024",
         )
+        if name not in self.processes:
+            options += ("--join-token", self.commands["agent"].pop()[-1])
+        if name != "refused":
+            options += ("--dns", f"10.77.0.{number}:8600")
         return self.start(name, *SYNOD, "agent", *told, *own, *options, inside=number)
 
     def log(self, name: str) -> Path:
@@ -95,21 +128,43 @@ class Machines:
         return [f"{each['dst']} via {each['gateway']}" for each in found]
 
 
-@pytest.fixture
-def machines(tmp_path: Path) -> Iterator[Machines]:
-    machines = Machines(tmp_path)
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+    """Processes on two machines, a Docker engine on the third. TLS is required, and roles are enforced."""
+    machines = Machines(tmp_path_factory.mktemp("machines"))
     for number in (1, 2, 3):
         machines.add(number)
-    first = ("--cluster", "c", "--members", f"1={NODE}", "--create", "--election-timeout-ms", "300")
-    machines.start(
-        "node", *SYNOD, "node", "--node", "1", "--dir", str(tmp_path / "node"), "--listen", NODE, *first
+    resolvers = machines.folder / "resolv.conf"
+    resolvers.write_text(f"nameserver {LAN}\n")
+    run("mount", "--bind", str(resolvers), "/etc/resolv.conf")
+    run("ip", "-n", "sytnm3", "link", "add", "engine", "up", "type", "bridge")
+    run("ip", "-n", "sytnm3", "addr", "add", "172.30.0.1/24", "dev", "engine")
+    run(
+        *machines.inside(3),
+        "iptables",
+        "-t",
+        "nat",
+        "-A",
+        "POSTROUTING",
+        "-s",
+        "172.30.0.0/24",
+        "-j",
+        "MASQUERADE",
     )
+    machines.start("node", *SYNOD, *machines.commands["node 1"][0], "--election-timeout-ms", "300")
     try:
-        with dockerd(machines.inside(3), "none") as engine:
+        with dockerd(machines.inside(3), "engine") as engine:
             machines.docker = engine.socket
+            run(*SYNOD, "status", "--wait", str(DEADLINE_S), *machines.as_operator)
+            own = ("--identity", str(machines.folder / "scheduler"))
+            machines.start("scheduler", *SYNOD, *machines.commands["scheduler"][0], *own)
+            machines.start_agent(1, "10.5.1.0/24")
+            machines.start_agent(2, "10.5.2.0/24")
+            docker = ("--runtime", "docker", "--docker-socket", str(engine.socket), "--pull", "prefer-cached")
+            machines.start_agent(3, "10.5.3.0/24", *docker)
             yield machines
     finally:
-        for process in reversed(machines.processes):
+        for process in reversed(machines.processes.values()):
             process.terminate()
             process.wait()
 
@@ -121,7 +176,7 @@ async def until(holds: Callable[[], bool]) -> None:
 
 
 async def place(journal: Journal, feed: ClusterFeed, definition: TaskDefinition, machine: int) -> str:
-    rng = random.Random(machine)  # it draws the task's id
+    rng = random.Random(f"{definition.family} {machine}")  # it draws the task's id
     with trio.fail_after(DEADLINE_S):
         while True:
             request = RunRequest(definition=definition, attributes={"machine": str(machine)})
@@ -168,24 +223,74 @@ async def ask(url: str, *, pid: int) -> str:
             await trio.sleep(0.05)
 
 
-async def test_every_machine_reaches_every_task(machines: Machines) -> None:
-    """Processes on two machines, a Docker engine on the third."""
-    machines.start_agent(1, "10.5.1.0/24")
-    second = machines.start_agent(2, "10.5.2.0/24")
-    docker = ("--runtime", "docker", "--docker-socket", str(machines.docker), "--pull", "prefer-cached")
-    machines.start_agent(3, "10.5.3.0/24", *docker)
-    init = LinuxParameters(init_process_enabled=True)
-    main = ContainerDefinition(name="main", image=IMAGE, command=("sh", "-c", SERVES), linux_parameters=init)
-    definition = TaskDefinition(
-        family="f",
+def defined(family: str, script: str, mode: str = "awsvpc") -> TaskDefinition:
+    main = ContainerDefinition(
+        name="main",
+        image=IMAGE,
+        command=("sh", "-c", script),
+        linux_parameters=LinuxParameters(init_process_enabled=True),
+        port_mappings=(PortMapping(container_port=8080, name="http"),) if script == SERVES else (),
+    )
+    return TaskDefinition(
+        family=family,
         revision=1,
         cpu=1,
         memory=32,
-        network_mode=NetworkMode.AWSVPC,
+        network_mode=NetworkMode(mode),
         container_definitions=(main,),
     )
+
+
+async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Machines, nursery) -> None:
+    await nursery.start(Beyond().serve, LAN, 53)
+    alias = {"portName": "http", "clientAliases": [{"port": 80, "dnsName": "shop"}]}
+    service = Service.from_map(
+        {
+            "serviceName": "web",
+            "taskDefinition": "web:1",
+            "desiredCount": 1,
+            "deployments": [{"id": "ecs-svc/1", "taskDefinition": "web:1"}],
+            "placementConstraints": [{"type": "memberOf", "expression": "attribute:machine == 2"}],
+            "serviceRegistries": [{"registryArn": WEB.id, "port": 8080}],
+            "serviceConnectConfiguration": {"enabled": True, "namespace": "n", "services": [alias]},
+        }
+    )
+    names = (Put(keys.namespace(SHOP.id), SHOP.pack()), Put(keys.registry(WEB.id), WEB.pack()))
+    async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
+        with trio.fail_after(3 * DEADLINE_S):
+            await feed.until(lambda state: state.instance_count(CLUSTER) == 3)
+            await journal.offer(
+                offers.together(offers.register_task_definition(defined("web", SERVES)), Offer(names))
+            )
+            made = await journal.offer(offers.create_service(CLUSTER, service, at=await journal.revision()))
+            await feed.until(lambda state: bool(state.names.endpoints(WEB.id)))
+            clients = {}
+            for mode in ("awsvpc", "bridge", "host"):
+                client = defined(mode, FINDS, mode)
+                await feed.reached(await journal.offer(offers.register_task_definition(client)))
+                clients |= {(mode, number): await place(journal, feed, client, number) for number in (1, 3)}
+            await feed.until(lambda state: state.counts(CLUSTER).live == 1)
+            ended = {view.id: view.status for view in feed.state.tasks(CLUSTER) if view.status}
+            assert {kind: ended[task].exit_code for kind, task in clients.items()} == dict.fromkeys(
+                clients, 0
+            )
+
+            # From another machine: the cluster's names, and no others.
+            query = partial(dns.asyncquery.udp, where="10.77.0.1", port=8600)
+            assert (await query(make_query("www.example", "A"))).rcode() == dns.rcode.REFUSED
+            assert (await query(make_query("web.shop.test", "SRV"))).answer[0][0].port == 8080
+            await journal.offer(
+                offers.change_service(CLUSTER, service, replace(service, desired_count=0), made)
+            )
+            await feed.until(lambda state: not state.counts(CLUSTER).live and not state.names.published)
+            while (await query(make_query("web.shop.test", "SRV"))).answer:
+                pass
+
+
+async def test_every_machine_reaches_every_task(machines: Machines) -> None:
+    second, definition = machines.processes["agent-2"], defined("f", SERVES)
     async with (
-        connect([NODE]) as journal,
+        connect([NODE], identity=machines.operator) as journal,
         follow(journal) as feed,
         aclosing(DockerApi(machines.docker)) as engine,
     ):
@@ -223,7 +328,7 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
         await stop_task(journal, task, now=time.time())
         with trio.fail_after(DEADLINE_S):
             await feed.until(lambda state: 2 not in there.containers())
-        run(*SYNOD, "instance", "remove", task.instance, "--endpoints", NODE)
+        run(*SYNOD, "instance", "remove", task.instance, *machines.as_operator)
         await until(lambda: second.poll() is not None)
         assert machines.routes(2) == [] and len(run("ip", "-n", "sytnm2", "-o", "link").splitlines()) == 2
         await until(lambda: machines.routes(1) == ["10.5.3.0/24 via 10.77.0.3"])
