@@ -18,6 +18,7 @@ SHORT_RUN_S = 60.0
 OUTLIVE_FACTOR = 2.0
 OUTLIVE_MAX_S = 300.0
 """What ends by itself after a longer run than this says nothing of the other tasks."""
+BACKOFF_FREE_PERCENT = 10
 BACKOFF_FIRST_S = 1.0
 BACKOFF_MAX_S = 900.0
 
@@ -56,9 +57,9 @@ def backoff_s(failures: int, desired: int) -> float:
     """Return how long to wait after ``failures`` failures in a row.
 
     They are counted by rounds of ``desired`` tasks, so that six tasks that fail together are
-    one failure of the service and not six.
+    one failure of the service and not six. A few of many are no crash loop, and are replaced at once.
     """
-    if failures <= 0:
+    if failures * 100 <= desired * BACKOFF_FREE_PERCENT:
         return 0.0
     rounds = math.ceil(failures / max(1, desired))
     return min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(rounds - 1, 30))

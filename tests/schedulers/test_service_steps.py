@@ -57,6 +57,7 @@ def test_the_breakers_threshold_is_half_of_the_desired_count_within_limits() -> 
 
 def test_the_delay_grows_by_rounds_of_failures_up_to_a_limit() -> None:
     assert [backoff_s(n, 2) for n in (0, 1, 2, 3, 4, 5, 7)] == [0, 1, 1, 2, 2, 4, 8]
+    assert [backoff_s(n, 50) for n in (1, 5, 6, 51)] == [0, 0, 1, 2]
     assert backoff_s(10**6, 1) == BACKOFF_MAX_S
 
 
