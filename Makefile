@@ -3,7 +3,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo test sim mutants chaos chaos-control check format proto bench bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo test sim mutants chaos chaos-control check format proto bench bench-swarm bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -80,6 +80,9 @@ reference: $(STAMP) ## Write docs/reference.md and docs/client-reference.md agai
 
 bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one row
 	@$(BIN)/python -m scripts.bench $(CASE) $(ARGS)
+
+bench-swarm: $(STAMP) ## Measure a service's scaling, update and repair beside Docker Swarm (as root)
+	@$(BIN)/python -m scripts.bench.swarm $(ARGS)
 
 catch-up: $(STAMP) ## Measure what a node a million revisions behind, and compaction, cost the cluster
 	@$(BIN)/python -m scripts.bench.catch_up $(ARGS)

@@ -36,6 +36,10 @@ class Dockerd:
         self.folder = folder
         self.socket = folder / "docker.sock"
         self.bridge = bridge or f"syn{os.getpid():x}"
+        self.options: tuple[str, ...] = (
+            *("--iptables=false", "--ip6tables=false", "--ip-forward=false", "--ip-masq=false"),
+            *("--bridge", self.bridge, "--live-restore"),
+        )
         self._inside = inside
         self._subnet = f"10.{200 + os.getpid() % 50}.{os.getpid() // 50 % 256}.1/24"
         self._process: subprocess.Popen[bytes] | None = None
@@ -49,8 +53,7 @@ class Dockerd:
                     *("dockerd", "--config-file", str(self.folder / "daemon.json")),
                     *("--host", f"unix://{self.socket}", "--pidfile", str(self.folder / "pid")),
                     *("--data-root", str(self.folder / "data"), "--exec-root", str(self.folder / "exec")),
-                    *("--iptables=false", "--ip6tables=false", "--ip-forward=false", "--ip-masq=false"),
-                    *("--bridge", self.bridge, "--live-restore", "--log-level", "warn"),
+                    *(*self.options, "--log-level", "warn"),
                 ],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
