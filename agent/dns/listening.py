@@ -1,7 +1,7 @@
 """Where the DNS server listens: where it was told to, and at port 53 wherever containers are.
 
-``resolv.conf`` cannot name a port. So containers get their network's gateway, and those in the machine's
-network a loopback address that is this agent's alone. All of these stay through the agent's restarts.
+``resolv.conf`` cannot name a port. So containers get an address that is this agent's alone, also after
+a restart: other agents and resolvers may share the machine and its gateways.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from agent.decide.resolvers import Resolvers
 from agent.dns.upstream import PORT, Address
 from agent.network import run
 from agent.presence import AgentError
-from agent.task_metadata import BACKLOG, IP_FREEBIND
+from agent.task_metadata import BACKLOG
 from cluster.aliases import FOR_CONTAINERS
 from cluster.records.names import PORT_MAX
 
 LOOPBACK = IPv4Interface("127.0.0.1/8")
-OF_AGENTS = IPv4Network("127.53.0.0/16")
+ON_LOOPBACK, ROUTED = IPv4Network("127.53.0.0/16"), IPv4Network("240.53.0.0/16")
 
 
 def parse_server(text: str) -> Address:
@@ -57,7 +57,7 @@ class Listening(ExitStack):
     async def at(self, address: Address) -> None:
         """Listen where the agent was told to. Raises ``AgentError``."""
         try:
-            await self._bind(address, is_there=True)
+            await self._bind(address)
         except OSError as error:
             raise AgentError(f"--dns: cannot listen at {address[0]}:{address[1]}: {error.strerror}") from None
         self.local.append(IPv4Interface(address[0]))
@@ -65,20 +65,24 @@ class Listening(ExitStack):
     async def for_containers(
         self, instance: str, bridge: IPv4Interface | None, own: IPv4Interface | None, *, is_docker: bool
     ) -> Resolvers:
-        """Listen at the gateways of the engine's ``bridge`` and of the tasks' ``own`` network."""
+        """Listen for those in the machine's network, the engine's ``bridge``, and the tasks' ``own``."""
         if not is_docker and not await self._did("unshare", "--mount", "true"):
             return Resolvers()  # a process gets its resolv.conf by a mount
-        machine = await self._offer(OF_AGENTS[zlib.crc32(instance.encode()) % OF_AGENTS.num_addresses])
-        in_bridge = await self._offer(bridge.ip) if bridge else "" if is_docker else machine
-        in_own = await self._offer(own.ip) if own else in_bridge
+        number = zlib.crc32(instance.encode()) % ON_LOOPBACK.num_addresses
+        machine, inside = await self._offer(ON_LOOPBACK[number]), ""
         self.local += filter(None, (bridge, own))
-        if bridge or own:  # it stays when the agent ends, as tasks and HAProxy do
-            await self._did("ip", "route", "replace", "local", str(FOR_CONTAINERS), "dev", "lo")
-        return Resolvers(machine=machine, bridge=in_bridge, own=in_own)
+        if (bridge or own) and await self._own(ROUTED) and await self._own(FOR_CONTAINERS):
+            inside = await self._offer(ROUTED[number])
+        in_bridge = inside if is_docker else machine
+        return Resolvers(machine=machine, bridge=in_bridge, own=inside if own else in_bridge)
+
+    async def _own(self, network: IPv4Network) -> bool:
+        """Make addresses this machine's. The route stays when the agent ends, as tasks and HAProxy do."""
+        return await self._did("ip", "route", "replace", "local", str(network), "dev", "lo")
 
     async def _offer(self, host: IPv4Address) -> str:
         try:
-            await self._bind((str(host), PORT), is_there=False)
+            await self._bind((str(host), PORT))
         except OSError as error:
             self._log.warning("dns.not_for_containers", reason=f"{host}:{PORT}: {error.strerror}")
             return ""
@@ -92,8 +96,7 @@ class Listening(ExitStack):
             return False
         return True
 
-    async def _bind(self, address: Address, *, is_there: bool) -> None:
-        """``is_there``: False for an address that the machine may get later, with its first task."""
+    async def _bind(self, address: Address) -> None:
         if address in self.addresses:
             return
         with ExitStack() as opened:
@@ -103,7 +106,6 @@ class Listening(ExitStack):
             )
             tcp.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
             for each in (udp, tcp):
-                each.setsockopt(trio.socket.IPPROTO_IP, IP_FREEBIND, not is_there)
                 await each.bind(address)
             tcp.listen(BACKLOG)
             self.push(opened.pop_all())

@@ -25,6 +25,7 @@ def resolver_files(
         return {}
     own = folder / "resolv.conf"
     own.write_text(wanted, "utf-8")
+    own.chmod(0o644)  # whichever user the container is
     return {str(machine): str(own)}
 
 

@@ -88,6 +88,13 @@ WATCH_INTERVAL_S = 0.25
     " when they have caught up. Kept for the cluster.  [default: they say what to do, and stop]",
 )
 @click.option(
+    "--dns",
+    type=click.IntRange(0, 65_000),
+    metavar="PORT",
+    help="Agents serve services' names by DNS, the first one on this port and the others on the next ones; 0:"
+    " they do not. Kept for the cluster.  [default: 0]",
+)
+@click.option(
     "--healthy-after",
     type=Number(0, 3_600),
     metavar="SECONDS",
@@ -130,6 +137,7 @@ def up(
     runtime: str | None,
     docker_socket: Path,
     rejoin: str | None,
+    dns: int | None,
     healthy_after: float | None,
     tls: str | None,
     balancer: bool,
@@ -162,6 +170,8 @@ def up(
     plan_blox(cluster, blox, blox_ports)
     if rejoin:
         cluster.set_rejoin(rejoin)
+    if dns is not None:
+        cluster.set_dns(dns)
     if healthy_after is not None:
         cluster.set_healthy_after(healthy_after)
     engine = None if runtime is None else str(docker_socket.absolute()) if runtime == "docker" else ""

@@ -116,6 +116,13 @@ class LocalCluster(ClusterPlan):
             started = [node.name for node in nodes] + [agent.name for agent in idle_agents]
         return started + (self.start_schedulers() + self.start_extras() if agents else [])
 
+    def set_dns(self, port: int) -> None:
+        """Have agents serve DNS. Those that run otherwise are stopped, for ``start``; their tasks run on."""
+        with self._file.changing() as state:
+            before, state.dns_port = state.dns_port, port
+        if before != port:
+            self.stop(only=[plan.name for plan in state.agents], tasks=False)
+
     def set_healthy_after(self, seconds: float) -> None:
         """Have schedulers take a task without a health check for healthy after so long. Those that run
         otherwise are stopped, for ``start_schedulers`` to start them again: they lose nothing."""

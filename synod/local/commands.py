@@ -39,6 +39,8 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
     words += ["--introspection", "off"]  # there are many of them on this machine
     words += http_words(state, plan.name)
     words += ["--cpu", str(plan.cpu), "--memory", str(plan.memory)]
+    if state.dns_port:
+        words += ["--dns", str(state.dns_port + plan.agent - 1)]
     if plan.docker_socket:
         words += ["--runtime", "docker", "--docker-socket", plan.docker_socket]
     for name, value in sorted(plan.attributes.items()):

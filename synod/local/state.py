@@ -128,6 +128,8 @@ class State:
     scheduler_args: list[str] = field(default_factory=list)
     healthy_after_s: float | None = None
     """After how long schedulers take a task without a health check for healthy; None: their default."""
+    dns_port: int = 0
+    """Where the first agent serves DNS; the others have the ports after it. 0: none does."""
     api_port: int = 0
     """Where the ECS API is served on this machine; 0: nowhere."""
     agent_cpu: int = AGENT_CPU
@@ -167,6 +169,7 @@ class State:
             schedulers=data.get("schedulers", 0),
             scheduler_args=data.get("scheduler_args", []),
             healthy_after_s=data.get("healthy_after_s"),
+            dns_port=data.get("dns_port", 0),
             api_port=data.get("api_port", 0),
             agent_cpu=data.get("agent_cpu", AGENT_CPU),
             agent_memory=data.get("agent_memory", AGENT_MEMORY),
