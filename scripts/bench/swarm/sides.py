@@ -13,6 +13,7 @@ import boto3
 import httpx
 
 from synod.local import LocalCluster
+from synod.local.balancers import balancer_plan
 from tests.dockerd import IMAGE, Dockerd
 
 PORT, API_PORT = 8080, 8400
@@ -120,6 +121,11 @@ def swarm(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
             proxy.kill()
 
 
+def _synod(cluster: LocalCluster, *words: str) -> None:
+    command = [sys.executable, "-m", "synod", *words, "--dir", str(cluster.folder)]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=180)
+
+
 @contextmanager
 def synod(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
     """Synod with its defaults, but for pulls: one process of each kind, speaking TLS as Swarm does."""
@@ -133,11 +139,13 @@ def synod(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
     )
     keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "region_name": "us-east-1"}
     try:
-        cluster.set_extra("balancer", ["--dir", str(folder / "balancer"), "--bind", "127.0.0.1"])
+        cluster.set_extra(*balancer_plan(cluster.folder))
         cluster.start()
         cluster.wait_ready(120)
+        cluster.start_api()
         cluster.start_agent(1, memory=4 * tasks * MEMORY_MIB, docker_socket=str(engine.socket))
         cluster.wait_agents(120)
+        _synod(cluster, "status", "--wait", "120")
         with closing(boto3.client("ecs", endpoint_url=f"http://127.0.0.1:{API_PORT}", **keys)) as ecs:
             for version in ("v1", "v2"):
                 main = {
@@ -154,10 +162,7 @@ def synod(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
                 ecs.update_service(service="web", taskDefinition=version, desiredCount=count)
 
             ecs.create_service(serviceName="web", taskDefinition="v1", desiredCount=0)
-            expose = ("expose", "web", "--port", str(PORT), "--wait", "--dir", str(cluster.folder))
-            subprocess.run(
-                [sys.executable, "-m", "synod", *expose], check=True, stdout=subprocess.DEVNULL, timeout=120
-            )
+            _synod(cluster, "expose", "web", "--port", str(PORT), "--wait")
             yield Side(("127.0.0.1", PORT), deploy, cluster.running())
     finally:
         cluster.stop(tasks=False)
