@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from balancer.routing import BACKEND, quoted, routes
 from balancer.slots import Slot
-from balancer.wanted import Wanted, is_tcp
+from balancer.wanted import AliasPort, Wanted, is_tcp
 from cluster.records import Listener, TargetGroup
 from cluster.records.balancing import TCP_PROTOCOLS, TLS_PROTOCOLS, number_in
 
 FRONTEND = "port-"
 """Before the number of a listener's port."""
+ALIAS_IDLE_S = 3600
 
 _HEAD = """\
     stats socket unix@admin.sock mode 600 level admin
@@ -48,6 +49,9 @@ def config_of(wanted: Wanted, slots: Mapping[str, Sequence[Slot]], bind: str) ->
             sections[f"backend next-{listener.port}"] = _successor(listener, wanted)
         for name in listener.groups & idle_s.keys():
             idle_s[name] = max(idle_s[name], wanted.idle_s(listener))
+    for alias in wanted.aliases:
+        sections[f"frontend alias-{alias.addresses[0]}-{alias.port}"] = _alias(alias)
+        idle_s[alias.group] = ALIAS_IDLE_S
     for name, group in wanted.groups.items():
         sections[f"backend {BACKEND}{name}"] = _backend(group, slots[name], idle_s[name] or 60)
     text = _HEAD + "".join("\n" + "\n    ".join((title, *lines)) + "\n" for title, lines in sections.items())
@@ -81,6 +85,13 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
         yield from rules
         yield f"use_backend next-{listener.port} if {{ stopping }}"
     yield from backends
+
+
+def _alias(alias: AliasPort) -> Iterator[str]:
+    yield from (f"bind {address}:{alias.port}" for address in alias.addresses)
+    yield "mode tcp"
+    yield f"timeout client {ALIAS_IDLE_S}s"
+    yield f"default_backend {BACKEND}{alias.group}"
 
 
 def _successor(listener: Listener, wanted: Wanted) -> Iterator[str]:

@@ -17,6 +17,7 @@ from pathlib import Path
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from balancer.aliases import with_aliases
 from balancer.certificates import Certificates
 from balancer.config import config_of
 from balancer.haproxy import Haproxy, HaproxyError, Running
@@ -106,7 +107,7 @@ class Balancing:
         self._changed.set()
 
     def _learn(self) -> None:
-        self._wanted = reachable(wanted_of(self._feed.state))
+        self._wanted = reachable(with_aliases(self._feed.state, wanted_of(self._feed.state)))
         self._holds = Holds(self._feed.state, self._wanted, self._name)
 
     async def _follow(self) -> None:
@@ -238,14 +239,22 @@ class Balancing:
         listeners = []
         for listener in self._wanted.listeners:
             certificates = tuple(filter(self._certificates.has, listener.certificates))
-            why = "" if listener.port in self.running.ports else why_not_free(self._bind, listener.port)
+            port, shared = listener.port, any(each.port == listener.port for each in self._wanted.aliases)
+            why = "" if port in self.running.ports else why_not_free(self._bind, port, shared=shared)
             if listener.protocol in TLS_PROTOCOLS and not certificates:
                 why = "it has no certificate"
             if why:
                 troubles.append(f"port {listener.port} is not served: {why}")
             else:
                 listeners.append(replace(listener, certificates=certificates))
-        return self._wanted._replace(listeners=tuple(listeners))
+        aliases = []
+        for alias in self._wanted.aliases:  # the address for containers is there once an agent has routed it
+            whys = {each: why_not_free(each, alias.port, shared=True) for each in alias.addresses}
+            if free := tuple(each for each, why in whys.items() if not why):
+                aliases.append(alias._replace(addresses=free))
+            else:
+                troubles.append(f"alias {alias.name}:{alias.port} is not served: {whys[alias.addresses[0]]}")
+        return self._wanted._replace(listeners=tuple(listeners), aliases=tuple(aliases))
 
     async def _drain(self) -> set[Place]:
         """Return the leaving targets that are still talked to, and cut off those whose delay is over."""
@@ -312,12 +321,13 @@ class Balancing:
             self._log.debug("targets.rejected", reason=str(rejected))
 
 
-def why_not_free(address: str, port: int) -> str:
-    """Return why this process could not listen there; "" where it could."""
+def why_not_free(address: str, port: int, *, shared: bool = False) -> str:
+    """Return why this process could not listen there; "" where it could. ``shared``: beside HAProxy."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         with socket.socket(family) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, shared)
             probe.bind((address, port))
     except OSError as error:
         return os.strerror(error.errno or 0)

@@ -17,6 +17,15 @@ IDLE_S = 60
 TCP_IDLE_S = 350
 
 
+class AliasPort(NamedTuple):
+    """Where connections to an alias of Service Connect come in."""
+
+    name: str
+    addresses: tuple[str, ...]
+    port: int
+    group: str
+
+
 class Wanted(NamedTuple):
     listeners: tuple[Listener, ...]
     """In the order of their ports."""
@@ -28,6 +37,7 @@ class Wanted(NamedTuple):
     """What cannot be served, and why, for people."""
     attributes: Mapping[str, Mapping[str, str]] = MappingProxyType({})
     """Of the load balancers, by name."""
+    aliases: tuple[AliasPort, ...] = ()
 
     def idle_s(self, listener: Listener) -> int:
         """Return how long a connection to a listener may be silent."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import shlex
 import subprocess
@@ -23,12 +24,15 @@ from dns.message import make_query
 
 from agent.docker.api import DockerApi
 from cluster import keys, offers
+from cluster.aliases import addresses_of
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import stop_task
 from cluster.records import (
+    Action,
     ContainerDefinition,
     ContainerStatus,
     LinuxParameters,
+    Listener,
     NetworkMode,
     PortMapping,
     Service,
@@ -54,6 +58,7 @@ FINDS = f"""
 tries() {{ for _ in $(seq 200); do busybox $1 | grep -qF $2 && return; sleep 0.3; done; exit $3; }}
 tries 'nslookup -type=a www.example' {BEYOND} 1
 tries 'wget -qO- http://web.shop.test:8080/cgi-bin/who' 10. 2
+tries 'wget -qO- http://shop/cgi-bin/who' 10. 3
 """
 SYNOD = (sys.executable, "-m", "synod")
 
@@ -162,6 +167,14 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
             machines.start_agent(2, "10.5.2.0/24")
             docker = ("--runtime", "docker", "--docker-socket", str(engine.socket), "--pull", "prefer-cached")
             machines.start_agent(3, "10.5.3.0/24", *docker)
+            for number in (1, 3):
+                token = json.loads(
+                    run(*SYNOD, "token", "create", "balancer", "--json", *machines.as_operator)
+                )
+                told = ("--dir", str(machines.folder / f"balancer-{number}"), "--join-token", token["token"])
+                machines.start(
+                    f"balancer-{number}", *SYNOD, "balancer", "--endpoints", NODE, *told, inside=number
+                )
             yield machines
     finally:
         for process in reversed(machines.processes.values()):
@@ -264,7 +277,7 @@ async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Ma
             )
             made = await journal.offer(offers.create_service(CLUSTER, service, at=await journal.revision()))
             await feed.until(lambda state: bool(state.names.endpoints(WEB.id)))
-            clients = {}
+            clients: dict[tuple[str, int], str] = {}
             for mode in ("awsvpc", "bridge", "host"):
                 client = defined(mode, FINDS, mode)
                 await feed.reached(await journal.offer(offers.register_task_definition(client)))
@@ -274,6 +287,16 @@ async def test_containers_of_every_kind_find_a_service_by_its_names(machines: Ma
             assert {kind: ended[task].exit_code for kind, task in clients.items()} == dict.fromkeys(
                 clients, 0
             )
+
+            # A load balancer shares the alias's port, and who comes from outside gets only that.
+            fixed = Action(type="fixed-response", config={"StatusCode": "200", "MessageBody": "outside"})
+            listener = Listener(id="l", balancer="b", port=80, default_actions=(fixed,))
+            await journal.offer(Offer((Put(keys.listener("l"), listener.pack()),)))
+            assert await ask("http://10.77.0.1/cgi-bin/who", pid=os.getpid()) == "outside"
+            for address in addresses_of(feed.state.names.aliases[CLUSTER].record.numbers["shop"]):
+                assert "10.77.0.1" in await ask(
+                    f"http://{address}/cgi-bin/who", pid=machines.processes["agent-1"].pid
+                )
 
             # From another machine: the cluster's names, and no others.
             query = partial(dns.asyncquery.udp, where="10.77.0.1", port=8600)
