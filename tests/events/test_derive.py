@@ -145,6 +145,10 @@ def test_messages_have_their_names():
         said.unable("s", "task definition f:1 does not exist"): "SERVICE_TASK_CONFIGURATION_FAILURE",
         said.unhealthy("s", ["t"] * 20): "SERVICE_TASKS_UNHEALTHY",
         said.lost("s", "i", ["t"]): "SERVICE_TASKS_LOST",
+        said.registered("s", 1, "g"): "SERVICE_TARGETS_REGISTERED",
+        said.deregistered("s", 1, "g"): "SERVICE_TARGETS_DEREGISTERED",
+        said.draining("s", "d", 1): "SERVICE_TARGETS_DRAINING",
+        f"(service s) (task t) {said.illness('g')}.": "SERVICE_TASKS_UNHEALTHY",
         said.stuck("s"): "SERVICE_DEPLOYMENT_BLOCKED",
         said.started("registered", ["t"]): None,
     }.items():

@@ -2,11 +2,12 @@
 
 import json
 import random
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import replace
 
 import pytest
 import trio
+import trio.testing
 
 from api.aws.errors import ApiError
 from api.iam import documents, ready
@@ -17,7 +18,7 @@ from api.stream.event import Position
 from api.stream.route import PATH, SSE, Stream
 from cluster import keys
 from cluster.records import Task
-from journal.http import Request
+from journal.http import HttpServer, Limits, Request, listeners
 from tests.events.world import ARNS, site
 
 
@@ -157,3 +158,16 @@ async def test_heartbeats_move_the_position_and_readers_are_limited(autojump_clo
             with pytest.raises(ApiError, match="event_readers_max"):
                 await get(here)
         assert await read(here, "") == []
+
+
+async def test_readers_leave_the_connections_for_calls_free(tmp_path):
+    async with streaming(tmp_path) as here, AsyncExitStack() as stack:
+        limits, sockets = Limits(connections_max=1), await listeners("127.0.0.1:0")
+        server = HttpServer(lambda _: get(here), here.api.log, limits, uncounted=lambda: here.stream.readers)
+        here.start(server.serve, sockets)
+        for _ in range(3):
+            reader = await trio.testing.open_stream_to_socket_listener(sockets[0])
+            await stack.enter_async_context(reader)
+            await reader.send_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
+            assert b"200 OK" in await reader.receive_some()
+            await trio.testing.wait_all_tasks_blocked()

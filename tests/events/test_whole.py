@@ -5,6 +5,8 @@ import hmac
 import json
 import runpy
 import ssl
+import subprocess
+import sys
 from contextlib import ExitStack, closing
 
 import boto3
@@ -150,5 +152,13 @@ def test_a_failed_deployment_reaches_a_chat_a_queue_a_task_and_all_readers(clust
         assert stranger.status_code == 403
     assert len(synod("events", "--since", "2h", "--service", "web", "--type", "deployment").splitlines()) == 2
     assert not synod("events", "--after", failure["position"], "--type", "deployment")
+    follow = ("events", "-f", "--since", "1h", "--type", "custom", "--dir", cluster.folder)
+    with subprocess.Popen([sys.executable, "-m", "synod", *follow], stdout=subprocess.PIPE) as follower:
+        try:
+            for name in ("first", "second"):
+                events.put_events(Entries=[{"Source": "me", "DetailType": name, "Detail": "{}"}])
+                assert follower.stdout.readline().decode().endswith(f"me: {name}\n")
+        finally:
+            follower.kill()
     with pytest.raises(events.exceptions.InvalidEventPatternException):
         events.put_rule(Name="bad", EventPattern="{}")
