@@ -21,6 +21,7 @@ from journal.errors import JournalError
 from journal.offers import Delete, Offer, prefix_range
 from journal.versions import Record
 
+INDEXED_AT_ONCE = 100
 SWEEP_S = 30.0
 SWEPT_AT_ONCE = 300
 
@@ -67,9 +68,11 @@ class Queues:
     async def run(self, journal: Journal, wall: Callable[[], float], log: FilteringBoundLogger) -> None:
         """Follow the journal, and delete what has expired or was purged, until cancelled."""
         async with journal.replica(QUEUES, ENVELOPES) as replica:
-            for key, record in replica.scan():
-                self._hear(log, key, record)
             replica.subscribe(partial(self._hear, log))
+            for number, key in enumerate([key for key, _ in replica.scan()]):
+                if number % INDEXED_AT_ONCE == 0:  # full queues take seconds, and other calls go on
+                    await trio.lowlevel.checkpoint()
+                self._hear(log, key, replica.get(key))
             self._replica = replica
             self._loaded.set()
             while True:

@@ -13,13 +13,20 @@ from api.stream.hub import Hub
 from journal.http import HttpServer, listeners
 
 
+async def _listen(address: str) -> list[trio.SocketListener]:
+    try:
+        return await listeners(address)
+    except OSError as error:
+        raise OSError(f"cannot listen on {address}: {error}") from None
+
+
 async def serve(state_listen: str, scheduler_listen: str, process: Process) -> None:
     """Serve until the process is to stop. Raises ``OSError`` where a port is taken."""
     api = process.app.api
     hub = Hub(api.journal, EcsArns(api.settings.region, api.settings.account), api.log)
     ports = (
-        ("cluster-state", state.calls(hub), await listeners(state_listen)),
-        ("daemon-scheduler", daemon.CALLS, await listeners(scheduler_listen)),
+        ("cluster-state", state.calls(hub), await _listen(state_listen)),
+        ("daemon-scheduler", daemon.CALLS, await _listen(scheduler_listen)),
     )
     async with trio.open_nursery() as background:
         background.start_soon(api.live.run)

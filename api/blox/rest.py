@@ -46,7 +46,7 @@ def port(app: App, calls: Sequence[Call]) -> Respond:
             return reply
         said = json.loads(reply.body)["message"].encode("utf-8", "backslashreplace").decode()
         if reply.status == 500:
-            app.api.log.warning("blox.failed", reason=said)
+            app.api.log.warning("blox.request_failed", reason=said)
             said = "Unexpected internal server error"
         return replace(text(said, reply.status), headers=reply.headers)
 

@@ -84,7 +84,11 @@ def _draft(call: Call[Arns], queue: Queue, entry: Entry) -> Draft:
         body=body,
         group=ids[GROUP] if queue.is_fifo else "",
         attributes=read_attributes(entry.get("MessageAttributes") or {}),
-        system={"SenderId": call.who.name, **ids, **{name: it.value.decode() for name, it in trace.items()}},
+        system={
+            "SenderId": call.who.name or call.arns.account,
+            **ids,
+            **{name: it.value.decode() for name, it in trace.items()},
+        },
     )
     if message.size > queue.maximum_message_size:
         raise invalid(f"The message has {message.size} bytes; this queue takes {queue.maximum_message_size}.")

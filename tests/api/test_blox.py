@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -12,9 +13,7 @@ import trio
 from api.blox import daemon, state
 from api.blox.rest import port
 from api.ecs.arns import EcsArns
-from api.gate import OPEN
-from api.iam import documents, ready
-from api.iam.users import Principal
+from api.iam import ready
 from api.stream.hub import Hub
 from cluster.feed import follow
 from cluster.state import Phase
@@ -22,7 +21,7 @@ from journal.http import Request
 from journal.program.logs import get_logger
 from schedulers.service.loop import ServiceScheduler
 from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.api.virtual import Client, Failed, api_process
+from tests.api.virtual import Client, Failed, api_process, call_with
 
 ARNS = EcsArns("us-east-1", "123456789012")
 NEW = {"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f:1"}
@@ -272,11 +271,7 @@ async def test_errors_have_bloxs_texts(tmp_path, autojump_clock):
 
 
 async def test_callers_see_and_change_what_their_policies_allow(tmp_path, autojump_clock, monkeypatch):
-    def become(policy):
-        async def identify(*_):
-            return Principal("somebody", documents.read(policy))
-
-        monkeypatch.setattr(OPEN, "identify", identify)
+    become = partial(call_with, monkeypatch)
 
     async def seen():
         listed = [await blox.items(kind) for kind in ("tasks", "instances", "environments")]

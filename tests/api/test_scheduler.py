@@ -11,11 +11,13 @@ import trio
 
 from cluster.feed import follow
 from cluster.records import RunState
+from journal.client import Journal
+from journal.errors import Unavailable
 from journal.program.logs import get_logger
 from schedulers.queue.loop import QueueScheduler
 from schedulers.schedule.loop import ScheduleScheduler
 from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.api.virtual import Client, Failed, api_process
+from tests.api.virtual import Client, Failed, api_process, call_with
 
 ECS = "arn:aws:ecs:us-east-1:123456789012"
 COMMAND = ["<aws.scheduler.schedule-arn>", "<aws.scheduler.scheduled-time>"]
@@ -45,9 +47,11 @@ async def serving(path):
         yield here, Client(app, "scheduler")
 
 
-async def scheduler(here, kind, wall=trio.current_time):
+async def scheduler(here, kind):
     async with here.client() as journal, follow(journal) as feed:
-        await kind(journal, feed, rng=random.Random(here.clients), wall=wall, log=get_logger()).run()
+        await kind(
+            journal, feed, rng=random.Random(here.clients), wall=trio.current_time, log=get_logger()
+        ).run()
 
 
 async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment_it_is_due(
@@ -167,3 +171,26 @@ async def test_what_cannot_run_is_refused_with_the_place(tmp_path, autojump_cloc
         ):
             with pytest.raises(Failed, match=said):
                 await call("CreateSchedule", **params)
+
+
+async def test_a_schedule_takes_the_right_to_run_its_task(tmp_path, autojump_clock, monkeypatch):
+    async with serving(tmp_path) as (_, call):
+        call_with(monkeypatch, {"Statement": {"Effect": "Allow", "Action": "scheduler:*", "Resource": "*"}})
+        for operation in ("CreateSchedule", "UpdateSchedule"):
+            with pytest.raises(Failed, match="not authorized to perform: ecs:RunTask"):
+                await call(operation, **wanted())
+
+
+async def test_a_schedule_whose_offers_fail_holds_up_no_other(tmp_path, autojump_clock, monkeypatch):
+    async def failing(journal, offer, real=Journal.offer):
+        if offer.label.startswith("schedule bad:"):
+            raise Unavailable("not this one")
+        return await real(journal, offer)
+
+    async with serving(tmp_path) as (here, call):
+        monkeypatch.setattr(Journal, "offer", failing)
+        here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        await call("CreateSchedule", **wanted("bad"), StartDate=5)
+        await trio.sleep_until(7)
+        await call("CreateSchedule", **wanted("good"), StartDate=9)
+        await here.until(lambda state: state.queue(CLUSTER))

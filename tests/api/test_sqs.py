@@ -18,7 +18,7 @@ from cluster.messages.offers import Stored
 from cluster.messages.records import SQS, Envelope, Message
 from journal.offers import prefix_range
 from tests.agent.world import world
-from tests.api.virtual import Client, Failed, api_process
+from tests.api.virtual import Client, Failed, api_process, call_with
 
 
 class Queue:
@@ -79,6 +79,16 @@ async def test_a_message_comes_again_until_it_is_deleted(queues, autojump_clock)
         await two.delete(last)
         await one.delete(last)
         assert await one.kinds() == ["queue", "size"]
+
+
+async def test_a_new_process_goes_on_where_the_last_one_ended(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        async with api_process(here) as app:
+            await Client(app, "sqs")("CreateQueue", QueueName="q")
+            await Queue(app, "q").send(*"abcde")
+            await Queue(app, "q").receive(1, VisibilityTimeout=5)
+        async with api_process(here) as app:
+            assert [await Queue(app, "q").bodies(WaitTimeSeconds=9) for _ in range(2)] == [[*"bcde"], ["a"]]
 
 
 async def test_a_long_poll_ends_with_a_message_or_after_all_of_its_time(queues, autojump_clock):
@@ -191,6 +201,17 @@ async def test_a_message_that_nobody_can_handle_moves_to_the_dead_letter_queue(q
         await one.send("poison")
         assert [await two.bodies() for _ in range(3)] == [["poison"], ["poison"], []]
         assert await Queue(one.app, "dead").bodies() == ["poison"]
+
+
+async def test_a_dead_letter_queue_takes_the_right_to_send_to_it(queues, autojump_clock, monkeypatch):
+    async with queues() as (one, _):
+        call_with(
+            monkeypatch,
+            {"Statement": {"Effect": "Allow", "Action": "sqs:*", "Resource": "arn:aws:sqs:*:*:q"}},
+        )
+        policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:1:theirs"})
+        with pytest.raises(Failed, match="not authorized to perform: sqs:SendMessage"):
+            await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})
 
 
 async def test_ten_messages_of_the_largest_size_come_in_one_answer(queues, autojump_clock):

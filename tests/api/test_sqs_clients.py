@@ -40,7 +40,8 @@ def test_both_protocols_share_a_queue(served: Served) -> None:
         sent = sqs.send_message(QueueUrl=url, MessageBody=BODY, MessageAttributes=ATTRIBUTES)
         assert sent["MD5OfMessageAttributes"] == "235c5c510d26fb653d073faed50ae77c"
         got = query(
-            "ReceiveMessage", {"QueueUrl": url, "WaitTimeSeconds": "10", "MessageAttributeName.1": "All"}
+            "ReceiveMessage",
+            {"QueueUrl": url, "WaitTimeSeconds": "10", "AttributeNames": "", "MessageAttributeName.1": "All"},
         )
         (message,) = got.findall("ReceiveMessageResult/Message", XML)
         assert message.findtext("Body", "", XML) == BODY

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any
 
+import pytest
 import trio
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
@@ -16,6 +17,9 @@ from botocore.model import ServiceModel
 from api.app import App
 from api.aws.model import load
 from api.calls import Api
+from api.gate import OPEN
+from api.iam import documents
+from api.iam.users import Principal
 from api.live import LiveState
 from api.services import SERVICES
 from api.settings import ApiSettings
@@ -48,6 +52,15 @@ class Client:
             raise Failed(f"{answer['Error']['Code']}: {answer['Error']['Message']}")
         del answer["ResponseMetadata"]
         return answer
+
+
+def call_with(monkeypatch: pytest.MonkeyPatch, policy: dict[str, Any]) -> None:
+    """From now on every caller is a user who has this policy."""
+
+    async def identify(*_: object) -> Principal:
+        return Principal("somebody", documents.read(policy))
+
+    monkeypatch.setattr(OPEN, "identify", identify)
 
 
 @asynccontextmanager

@@ -261,3 +261,18 @@ def test_a_single_run_that_was_missed_is_listed_for_a_day():
     assert gone_at == 10_000 + 86_400
     world.settle(gone_at)
     assert world.view is None
+
+
+def test_more_runs_are_replaced_than_one_offer_can_stop(monkeypatch):
+    monkeypatch.setattr(deciding, "STOPS_AT_ONCE", 2)
+    world = World(expression="rate(1 minute)")
+    world.settle(300.0)
+    before = world.view.desired
+    world.journal.offer(
+        put_schedule(CLUSTER, "s", replace(before.record, overlap=Overlap.REPLACE), before.revision)
+    )
+    world.settle(360.0)
+    assert [at.record.submitted_at for at in world.queue().values()] == [360.0]
+    assert (
+        max(sum(change.value is None for change in commit.changes) for commit in world.journal.commits) == 2
+    )

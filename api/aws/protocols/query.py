@@ -73,7 +73,10 @@ class Query(Protocol):
         known = {self._member_name(member, name): (name, member) for name, member in shape.members.items()}
         found = {}
         for key, below in node.below.items():
-            name, member = known.get(key, (key, None))
+            # A flattened list is named after its items, but after itself where it is empty.
+            name, member = known.get(
+                key, (key, None if below.below or below.text else shape.members.get(key))
+            )
             found[name] = "" if member is None else self._read(member, below)
         return found
 
