@@ -55,7 +55,7 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 chaos: $(STAMP) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
-chaos-control: $(STAMP) ## Kill agents, schedulers, the API and nodes while services are updated: MINUTES=5 SEED=
+chaos-control: $(STAMP) ## Kill agents, schedulers, balancers, the API and nodes while services are updated: MINUTES=5 SEED=
 	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated

@@ -40,6 +40,7 @@ from journal.rpc.client.connector import new_connector
 from schedulers.placement import strategy_of
 from schedulers.run_task import run_command
 from scripts.demo_service import HEALTHY_AFTER_S, ServicePart
+from scripts.demo_traffic import TrafficPart
 from synod.history import History, Recorder, Report, Rule, check, load
 from synod.history.client import record_end
 from synod.history.format import Commit, TailAsked
@@ -236,7 +237,9 @@ class Demo:
                 await self._kill_in_the_middle()
                 await self._finish()
                 await self._check()
-        await ServicePart(self.cluster, self.console, self.say, self.note).run()
+        services = ServicePart(self.cluster, self.console, self.say, self.note)
+        await services.run()
+        await TrafficPart(services).run()
 
     async def _start(self) -> None:
         cluster = self.cluster

@@ -11,6 +11,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import psutil
@@ -145,7 +146,7 @@ class ServicePart:
         self.say(f"[bold red]instance {victim[:8]} is lost[/], with the {where[victim]} tasks on it")
         began = time.monotonic()
         self.cluster.kill_agent(agent)
-        _kill_all([ref for ref in self.cluster.tasks_of(agent) if ref.alive])
+        kill_all([ref for ref in self.cluster.tasks_of(agent) if ref.alive])
         while any(instance == victim for _, _, instance, _ in self._tasks()):
             if time.monotonic() > began + STABLE_S:
                 raise TimeoutError(f"the lost tasks were not replaced within {STABLE_S} s")
@@ -219,12 +220,17 @@ def _last(arn: str) -> str:
     return arn.rpartition("/")[2]
 
 
-def _kill_all(supervisors: list[ProcessRef]) -> None:
-    """Kill tasks with their supervisors, all at once, as a loss of power does."""
+def kill_all(supervisors: list[ProcessRef]) -> None:
+    """Kill tasks with their supervisors, all at once, as a loss of power does; return when they are dead."""
+    doomed: list[psutil.Process] = []
     for ref in supervisors:
-        try:
+        with suppress(psutil.NoSuchProcess):
             process = psutil.Process(ref.pid)
-            for child in [process, *process.children(recursive=True)]:
-                child.kill()
-        except psutil.NoSuchProcess:
-            pass
+            doomed += [process, *process.children(recursive=True)]
+    for process in doomed:
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+    for process in doomed:
+        with suppress(psutil.NoSuchProcess):
+            while process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1:
+                time.sleep(0.002)

@@ -10,7 +10,9 @@ down when it begins and when it is asked to end. At the end:
 * no task ran twice: each began once;
 * no running task was stopped by a fault: who was asked to end was asked by an update or a scaling,
   and the service that is only updated never had too few or too many tasks at any revision;
-* every stopped task has a reason.
+* every stopped task has a reason;
+* of the requests that went to two services all the while, through two balancers that are killed too, none
+  reached a task of another service, none hung, and none failed.
 
 ``python -m synod.chaos.control --minutes 3 --seed 7``; the seed draws what happens, not how the
 machine's clock and scheduler mix it.
@@ -23,6 +25,7 @@ import contextlib
 import heapq
 import itertools
 import random
+import shlex
 import shutil
 import signal
 import sys
@@ -34,8 +37,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from synod.chaos.traffic import Load, Outcome, Route, expose, web_command
 from synod.local import LocalCluster
 from synod.local.aws import client
+from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
 from synod.local.state import free_ports
 
@@ -46,6 +51,8 @@ if TYPE_CHECKING:
 NODES = 3
 AGENTS = 5
 SCHEDULERS = 3
+BALANCERS = 2
+REQUESTS_PER_S = 40
 ZONES = "abc"
 WEB, WORKER, DAEMON = "web", "worker", "watch"
 WEB_TASKS = 6
@@ -56,7 +63,7 @@ STEADY_S = 180.0
 REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 SCRIPT = (
     'echo "begin $SYNOD_TASK" >> {file}; trap \'echo "end $SYNOD_TASK" >> {file}; kill $!; exit 0\' TERM;'
-    " sleep 100000 & wait $!"
+    " {command} & wait $!"
 )
 
 
@@ -73,13 +80,15 @@ class Report:
     calls_failed: int = 0
     started: int = 0
     revisions: int = 0
+    requests: int = 0
     steady_after_s: float = 0.0
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
         return (
             f"{harm}; {self.updates} updates ({self.calls_failed} calls failed), {self.started} tasks"
-            f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last harm"
+            f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last harm;"
+            f" {self.requests} requests, all answered by their service"
         )
 
 
@@ -105,11 +114,14 @@ class ControlChaos:
         self._later: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._down: set[str] = set()
+        self._load: Load | None = None
 
     # -- the cluster --------------------------------------------------------------------
 
     def start(self) -> None:
         cluster = self.cluster
+        for number in range(1, BALANCERS + 1):
+            cluster.set_extra(*balancer_plan(cluster.folder, number))
         cluster.start(agents=False)
         cluster.wait_ready(READY_S)
         for agent in range(1, AGENTS + 1):
@@ -117,11 +129,17 @@ class ControlChaos:
             cluster.start_agent(agent, cpu=1024, memory=1024, attributes=zone)
         cluster.wait_agents(READY_S)
         cluster.start_schedulers()
+        cluster.start_extras()
         cluster.start_api(free_ports(1)[0])
         self.ecs = client(cluster)
         self._until_answered(lambda: self.ecs.list_clusters(), READY_S)
         for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
             self.create(service, tasks)
+        (port,) = free_ports(1)
+        for service in (WEB, WORKER):
+            expose(cluster, service, port, "--host", service)
+        routes = [Route(f"127.0.0.{n + 1}", port, name) for n in range(BALANCERS) for name in (WEB, WORKER)]
+        self._load = Load(routes, REQUESTS_PER_S)
 
     def _until_answered(self, call: Callable[[], Any], within_s: float) -> Any:
         """Repeat a call that only faults of the control plane may fail."""
@@ -144,12 +162,14 @@ class ControlChaos:
                 time.sleep(0.1)
 
     def define(self, service: str) -> str:
+        command = "sleep 100000" if service == DAEMON else shlex.join(web_command(service))
         container = {
             "name": "main",
             "image": "none",
             "cpu": 32,
-            "memory": 16,
-            "command": ["sh", "-c", SCRIPT.format(file=self.file)],
+            "memory": 32,
+            "portMappings": [{"containerPort": 80}],
+            "command": ["sh", "-c", SCRIPT.format(file=self.file, command=command)],
             "stopTimeout": 5,
         }
         answer = self._until_answered(
@@ -202,7 +222,18 @@ class ControlChaos:
 
     def _harm(self) -> None:
         what = self.rng.choice(
-            ["agent", "agent", "scheduler", "scheduler", "node", "pause", "api", "schedulers"]
+            [
+                "agent",
+                "agent",
+                "scheduler",
+                "scheduler",
+                "node",
+                "pause",
+                "api",
+                "schedulers",
+                "balancer",
+                "balancer",
+            ]
         )
         match what:
             case "agent":
@@ -222,6 +253,8 @@ class ControlChaos:
                     self._kill(what, f"node-{number}", lambda: self.cluster.start_node(number), 5.0)
                 else:
                     self._pause(number)
+            case "balancer":
+                self._kill(what, f"balancer-{self.rng.randint(1, BALANCERS)}", self.cluster.start_extras, 6.0)
             case "api":
                 self._kill(what, "api", self.cluster.start_api, 1.0)
 
@@ -261,6 +294,9 @@ class ControlChaos:
         began = time.monotonic()
         self._wait_steady()
         self.report.steady_after_s = time.monotonic() - began
+        outcomes = self._load.stop() if self._load else []
+        self.report.requests = len(outcomes)
+        check_requests(outcomes)
         commits, running = self._history()
         self.report.revisions = len(commits)
         check_history(commits)
@@ -320,7 +356,18 @@ class ControlChaos:
             raise Broken(f"{alive} tasks' processes run, {len(running)} are RUNNING")
 
     def stop(self) -> None:
+        if self._load:
+            self._load.stop()
         self.cluster.stop()
+
+
+def check_requests(outcomes: Sequence[Outcome]) -> None:
+    """Raise ``Broken`` unless every request was answered in time by a task of its own service."""
+    for one in outcomes:
+        if one.is_astray:
+            raise Broken(f"a request for {one.route.service} was answered by {one.answer}")
+    if failures := Counter(f"{one.route.service}: {one.failure}" for one in outcomes if one.failure):
+        raise Broken(f"{failures.total()} of {len(outcomes)} requests failed or hung: {dict(failures)}")
 
 
 def check_history(commits: Sequence[Commit]) -> None:
@@ -436,6 +483,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
+    except LocalClusterError as error:
+        print(f"the run could not be made: {error}")
+        return 2
     finally:
         chaos.stop()
     print(f"all of it holds: {report}")

@@ -11,7 +11,8 @@ import pytest
 
 from cluster.records import LastStatus
 from journal.commits import Commit
-from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, check_history
+from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, check_history, check_requests
+from synod.chaos.traffic import Outcome, Route
 from tests.schedulers.service_world import ServiceWorld
 
 HARM_S = 25.0
@@ -27,6 +28,7 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
         chaos.stop()
     assert report.updates >= 4
     assert sum(report.harm.values()) >= 10, report.harm
+    assert report.requests
     assert report.started >= 2 * WEB_TASKS
 
 
@@ -96,3 +98,12 @@ def test_more_tasks_than_the_maximum_are_found() -> None:
     here.run_until(here.steady, 30)
     with pytest.raises(Broken, match="13 tasks of web, the maximum is 12"):
         check_history(here.history)
+
+
+def test_a_request_that_went_astray_or_hung_is_found() -> None:
+    good = Outcome(Route("127.0.0.1", 80, "web"), 0.0, 1.0, "web t1", "")
+    check_requests([good])
+    with pytest.raises(Broken, match="for web was answered by worker t2"):
+        check_requests([good, good._replace(answer="worker t2")])
+    with pytest.raises(Broken, match="1 of 2 requests failed or hung"):
+        check_requests([good, good._replace(answer="", failure="TimeoutError")])
