@@ -40,6 +40,8 @@ LOOK_S = 1.0
 """HAProxy says nothing by itself: it is asked so often how its targets are..."""
 DRAINING_LOOK_S = 0.1
 """...and so often while one drains."""
+IDLE_SHARE, LOOK_S_MAX = 0.01, 5.0
+"""With many slots it is asked less often, so that watching them takes about this share of a core."""
 RETRY_S = 2.0
 JOURNAL_S = 5.0
 """How long a round waits for the journal."""
@@ -99,8 +101,10 @@ class Balancing:
                 self._changed, began = trio.Event(), time.process_time()
                 if await self._round():
                     came_round()
-                await trio.sleep(time.process_time() - began)  # however busy the cluster: half a core at most
-                with trio.move_on_after(DRAINING_LOOK_S if self._holds.leaving else LOOK_S):
+                cost_s = time.process_time() - began
+                idle_s = min(LOOK_S_MAX, max(LOOK_S, cost_s / IDLE_SHARE))
+                await trio.sleep(cost_s)  # however busy the cluster: half a core at most
+                with trio.move_on_after(DRAINING_LOOK_S if self._holds.leaving else idle_s):
                     await self._changed.wait()
 
     def _wake(self) -> None:
@@ -303,6 +307,8 @@ class Balancing:
             with trio.move_on_after(JOURNAL_S):
                 for offer in offers:
                     await self._offer(offer)
+                if self._name not in self._feed.state.balancer_processes:
+                    self._told = None
                 if (lease := self._lease) and self._told != (lease, about):
                     put = Put(keys.balancer_process(self._name), about.pack(), lease)
                     await self._offer(Offer((put,), label=f"balancer {self._name}"))

@@ -55,6 +55,8 @@ def create(target: Target, role: str, name: str, hosts: tuple[str, ...], minutes
     access = access_of(target)
     if name or role == Role.NODE:
         identity("cluster", role, name)  # raises for what is no name
+    if role == Role.BALANCER and "." in name:
+        raise click.BadParameter("a balancer's name cannot have a dot", param_hint="'--name'")
     trusted = (access.credentials.folder / TRUSTED).read_bytes() if access is not None else None
 
     async def make(journal: Journal) -> JoinToken:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from api import ecs
+from api import ecs, elbv2
 from api.calls import Call, Service
 from api.iam import documents, ready
 from api.iam.documents import DocumentInvalid, Verdict, judge
@@ -159,3 +159,22 @@ def test_users_keep_their_policies() -> None:
     assert len(user.statements()) == len(documents.read(ready.team("web"))) + 1
     with pytest.raises(DocumentInvalid, match="it has no document"):
         User(policies=(Attached(name="gone"),)).statements()
+
+
+@pytest.mark.parametrize("owner", ["web", "db"])
+def test_a_team_routes_only_with_its_own_groups_and_certificates(owner: str) -> None:
+    def may(service: Service[Any], operation: str, /, **given: Any) -> bool:
+        return allowed(ready.team("web"), *needs_of(service, operation, ClusterState(), given))
+
+    group = arn(f"targetgroup/{owner}-a/1", "elasticloadbalancing")
+    listener = arn("listener/app/web/1/2", "elasticloadbalancing")
+    assert {
+        may(ecs.SERVICE, "UpdateService", service="a", loadBalancers=[{"targetGroupArn": group}]),
+        may(elbv2.SERVICE, "CreateRule", ListenerArn=listener, Actions=[{"TargetGroupArn": group}]),
+        may(
+            elbv2.SERVICE,
+            "ModifyListener",
+            ListenerArn=listener,
+            Certificates=[{"CertificateArn": f"{owner}-tls"}],
+        ),
+    } == {owner == "web"}

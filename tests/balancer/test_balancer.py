@@ -15,7 +15,7 @@ from cluster.records.balancing import DELAY_ATTRIBUTE
 from synod.chaos.control import steady
 from synod.chaos.traffic import Load, Route, web_command
 from synod.local.state import free_ports
-from tests.balancer.world import ask, ask_on, connection_to, fixed, forward, until
+from tests.balancer.world import WITHIN_S, ask, ask_on, connection_to, fixed, forward, until
 
 NASTY = "a'b\"c\\d$HOME${x}%[env(x)]#no{}(|)"
 
@@ -218,6 +218,38 @@ def test_certificates_come_from_secrets_and_are_renewed_without_a_reload(world):
     assert reloads(world) == before
     world.elb.delete_listener(ListenerArn=listener)
     until(lambda: not list(world.cluster.folder.glob("balancer-*/certificates/*")))
+
+
+def test_tls_ends_at_a_network_listener_and_begins_anew_towards_targets(world):
+    world.secrets.create_secret(Name="inner", SecretString=certificate("inner.example"))
+    plain = world.group(world.server("a"), Protocol="TCP")
+    _, inner = world.listener(
+        forward(plain), "network", Protocol="TLS", Certificates=[{"CertificateArn": "inner"}]
+    )
+    attributes = {"slow_start.duration_seconds": "30", "load_balancing.algorithm.type": "weighted_random"}
+    secure = world.group(Protocol="HTTPS", Port=inner, attributes=attributes)
+    world.elb.register_targets(TargetGroupArn=secure, Targets=[{"Id": "127.0.0.2"}])
+    _, port = world.listener(forward(secure))
+    world.wait("target_in_service", TargetGroupArn=secure)
+    assert ask(port) == "a"
+
+
+def test_a_target_is_told_the_client_by_the_proxy_protocol(world):
+    group = world.group(
+        Protocol="TCP", HealthCheckEnabled=False, attributes={"proxy_protocol_v2.enabled": "true"}
+    )
+    _, port = world.listener(forward(group), "network", Protocol="TCP")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(WITHIN_S)
+        world.elb.register_targets(
+            TargetGroupArn=group, Targets=[{"Id": "127.0.0.1", "Port": server.getsockname()[1]}]
+        )
+        world.wait("target_in_service", TargetGroupArn=group)
+        with (
+            socket.create_connection(("127.0.0.1", port), source_address=("127.0.0.9", 0)),
+            server.accept()[0] as taken,
+        ):
+            assert taken.recv(100)[16:20] == socket.inet_aton("127.0.0.9")
 
 
 def test_a_port_that_is_taken_stops_no_other_and_a_dead_haproxy_is_replaced(world):
