@@ -7,7 +7,7 @@ dies, consumer or API process, it comes again when its visibility timeout is ove
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -27,8 +27,11 @@ from cluster.messages import offers
 from cluster.messages.offers import Stored
 from cluster.messages.records import Message, Queue, body_key
 from cluster.offers import together
+from journal.offers import Offer
 
 PAUSE_S_MIN = 0.001
+RECEIVED_BYTES_MAX = 1024 * 1024
+"""Of one answer: well within what a node returns for one read."""
 
 _HANDLE = re.compile(r"[0-9a-f]{32}_(?P<id>.{1,255})_[0-9]{1,19}")
 
@@ -73,6 +76,8 @@ async def _take(call: Call[Arns], count: int, hidden_s: int) -> list[Entry]:
     """Hide the next messages and return them. Nothing: the queue has changed, look again."""
     (queue, _), now = queue_of(call), call.now()
     ready = list(islice(call.api.queues.store(queue.store).backlog.ready(now), count))
+    while sum(it.envelope.size for it in ready) > RECEIVED_BYTES_MAX and len(ready) > 1:
+        ready.pop()
     if not ready:
         return []
     read = await call.api.journal.get_many([body_key(queue.store, it.id) for it in ready])
@@ -139,22 +144,18 @@ def _shown(call: Call[Arns], queue: Queue, stored: Stored, message: Message) -> 
     }
 
 
-async def delete(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
-    """Delete messages, by the handle of any receive. One that is gone already is no fault."""
+async def _by_handles(
+    find: Callable[[Call[Arns], Queue, Entry], Stored | None],
+    offer_of: Callable[[Queue, Sequence[Stored]], Offer],
+    call: Call[Arns],
+    entries: Sequence[Entry],
+) -> Sequence[Outcome]:
+    """Make one offer about the messages that ``find`` returns; None from it is no fault."""
     while True:
         queue, _ = queue_of(call)
-        found = each(partial(_handled, call, queue), entries)
+        found = each(partial(find, call, queue), entries)
         messages = {it.id: it for it in found if isinstance(it, Stored)}
-        if not messages or await commit(call, offers.remove(queue, [*messages.values()])):
-            return [it if isinstance(it, ApiError) else {} for it in found]
-
-
-async def change_visibility(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
-    while True:
-        queue, _ = queue_of(call)
-        found = each(partial(_hidden_anew, call, queue), entries)
-        messages = {it.id: it for it in found if isinstance(it, Stored)}
-        if not messages or await commit(call, offers.hide(queue, [*messages.values()])):
+        if not messages or await commit(call, offer_of(queue, [*messages.values()])):
             return [it if isinstance(it, ApiError) else {} for it in found]
 
 
@@ -173,7 +174,7 @@ def _handle(queue: Queue, stored: Stored) -> str:
 
 
 def _handled(call: Call[Arns], queue: Queue, entry: Entry) -> Stored | None:
-    """Return the message of a receipt handle; None if this queue does not have it."""
+    """Return the message of the handle of any receive; None if this queue does not have it."""
     handle = _HANDLE.fullmatch(entry["ReceiptHandle"])
     if handle is None:
         raise ApiError("ReceiptHandleIsInvalid", f"{entry['ReceiptHandle'][:100]!r} is not a receipt handle.")
@@ -183,6 +184,6 @@ def _handled(call: Call[Arns], queue: Queue, entry: Entry) -> Stored | None:
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
     "ReceiveMessage": receive_message,
-    **single_and_batch("DeleteMessage", delete),
-    **single_and_batch("ChangeMessageVisibility", change_visibility),
+    **single_and_batch("DeleteMessage", partial(_by_handles, _handled, offers.remove)),
+    **single_and_batch("ChangeMessageVisibility", partial(_by_handles, _hidden_anew, offers.hide)),
 }

@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 import trio
 
+from agent.decide import model
 from api.blox import daemon, state
 from api.blox.rest import port
 from api.ecs.arns import EcsArns
@@ -33,6 +34,7 @@ class Blox:
     def __init__(self, here, app, hub):
         self.here, self.app, self.hub, self.ecs = here, app, hub, Client(app, "ecs")
         self.respond = port(app, [*state.calls(hub), *daemon.CALLS])
+        self.runtimes = {}
         self.running = []
         """How many tasks ran, after each commit."""
 
@@ -69,7 +71,8 @@ class Blox:
         )
 
     async def add(self, name, **options):
-        await self.here.start_agent(memory_runtime(), name, attrs={"rack": name}, **options)
+        self.runtimes[name] = memory_runtime()
+        await self.here.start_agent(self.runtimes[name], name, attrs={"rack": name}, **options)
 
     def look(self, _commit):
         tasks = [
@@ -119,6 +122,15 @@ async def test_every_instance_keeps_one_task_and_one_without_room_is_named(tmp_p
         assert listed["status"] == "SUCCESSFUL"
 
 
+async def test_an_instance_where_the_task_keeps_failing_is_named(tmp_path, autojump_clock):
+    async with serving(tmp_path, "ab") as blox:
+        blox.runtimes["b"].on_start = lambda *_: model.ContainerState(phase=model.Phase.STOPPED, exit_code=1)
+        await blox.deploy()
+        await blox.settled()
+        (shown,) = await blox.items(f"{E}/deployments")
+        assert (shown["status"], shown["failedInstances"]) == ("completed", [ARNS.instance(CLUSTER, "i-b")])
+
+
 @pytest.mark.parametrize(("percent", "least"), [(50, 2), (100, 3)])
 async def test_an_update_rolls_within_its_minimum_and_is_rolled_back(
     tmp_path, autojump_clock, percent, least
@@ -145,6 +157,7 @@ async def test_a_stopped_deployment_goes_no_further_and_leaves_no_instance_empty
         assert (await blox("POST", f"{E}/deployments/{deployment['id']}/stop"))["status"] == "stopped"
         await blox.add("d")
         assert sorted(task[1] for task in (await blox.settled()).split()) == ["1", "1", "2", "2"]
+        assert len(blox.here.feed.state.tasks(CLUSTER, instance="i-d")) == 1
         await blox("POST", f"{E}/rollback")
         assert await blox.settled() == "a1 b1 c1 d1"
         assert await blox.statuses() == ["completed", "stopped", "completed"]

@@ -214,11 +214,11 @@ async def test_a_dead_letter_queue_takes_the_right_to_send_to_it(queues, autojum
             await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})
 
 
-async def test_ten_messages_of_the_largest_size_come_in_one_answer(queues, autojump_clock):
+async def test_large_messages_come_a_few_at_a_time(queues, autojump_clock):
     async with queues() as (one, two):
         bodies = [str(digit) * 256 * 1024 for digit in range(10)]
         await one.send(*bodies)
-        assert await two.bodies() == bodies
+        assert [await two.bodies() for _ in range(3)] == [bodies[:4], bodies[4:8], bodies[8:]]
 
 
 async def test_what_is_wrong_is_refused_by_name(queues, autojump_clock):

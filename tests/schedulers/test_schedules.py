@@ -161,6 +161,16 @@ def test_two_that_have_not_heard_of_each_other_start_a_run_once():
     assert len(world.queue()) == 1
 
 
+def test_one_that_lags_does_not_start_a_run_again_that_has_left_the_queue():
+    world = World(2, expression="rate(1 minute)")
+    for copy in world.copies:
+        copy.hear(world.journal)
+    world.step(world.copies[0], 60.0)
+    world.place(61.0)
+    world.step(world.copies[1], 62.0)
+    assert (world.started, world.queue()) == ([60.0], {})
+
+
 def test_a_run_says_how_it_ended():
     world = World(expression="rate(1 minute)")
     world.settle(60.0)
