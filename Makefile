@@ -44,7 +44,7 @@ setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (De
 
 test: setup-tests ## Run all tests; a skipped test is a failure: WORKERS=3
 	@$(MAKE) -s --no-print-directory $(STAMP)
-	@$(BIN)/pytest --dist loadfile --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python' $(ARGS)
+	@$(BIN)/pytest --dist loadgroup --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python' $(ARGS)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)

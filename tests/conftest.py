@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psutil
@@ -18,6 +19,18 @@ from tests.dockerd import Dockerd, dockerd
 
 _skipped: list[str] = []
 _left_running: list[str] = []
+
+TOGETHER = ("api", "cli", "client", "released")
+"""Folders whose tests share a cluster: one worker runs each, in the order of its files."""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Say which tests ``--dist loadgroup`` keeps together: a folder of ``TOGETHER``, else a file."""
+    here = Path(__file__).parent
+    for item in items:
+        file = item.path.relative_to(here)
+        group = file.parts[0] if file.parts[0] in TOGETHER else file.as_posix()
+        item.add_marker(pytest.mark.xdist_group(group))
 
 
 def pytest_sessionstart() -> None:

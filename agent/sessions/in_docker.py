@@ -33,6 +33,11 @@ def in_containers(api: DockerApi) -> Start:
             "Cmd": list(wanted.command),
             "Env": [f"TERM={wanted.term}"] if wanted.has_terminal and wanted.term else [],
         }
+        if wanted.has_terminal and wanted.rows and wanted.columns:
+            config["ConsoleSize"] = [
+                wanted.rows,
+                wanted.columns,
+            ]  # engines before 23 are told after the start
         try:
             exec_id = await api.exec_create(container_name(wanted.task, wanted.container), config)
             async with api.exec_attach(exec_id, tty=wanted.has_terminal) as stream:
@@ -117,9 +122,9 @@ class _InContainer:
         """Return its first process, whose number its session has; 0 where it has ended, or is not here."""
         while True:
             found = await self._api.exec_inspect(self._id)
-            if found["Running"] or found["ExitCode"] is not None:
+            if found["Pid"] or found["ExitCode"] is not None:
                 break
-            await trio.sleep(POLL_S)  # it is being started
+            await trio.sleep(POLL_S)  # it is being started, and counts as running already
         self._container = found["ContainerID"]
         pid = int(found["Pid"] or 0)
         return pid if found["Running"] and self._is_there(pid) else 0
