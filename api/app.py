@@ -138,7 +138,7 @@ class App:
                 if not route.is_public:
                     who = await self._identify(request, Asked(JSON))
                 call = partial(self._run_named, request, who)
-                visit = Visit(api=self._api_of(who), request=request, who=who, call=call)
+                visit = Visit(api=self._api_of(who), request=request, who=who, call=call, audit=self.audit)
                 with self.gate.share(who):
                     reply = await route.respond(visit)
         except ApiError as error:

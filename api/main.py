@@ -157,7 +157,7 @@ def _bare_app(
         log=get_logger(),
     )
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
-    return App(api, (), gate, ApiAudit(audit_log, time.time))
+    return App(api, (), gate, ApiAudit(audit_log))
 
 
 async def _serve(process: Process) -> None:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import trio
 
+from api.audit import ApiAudit
 from api.calls import Api
 from api.iam.needs import Need
 from api.iam.users import Principal
@@ -31,6 +32,7 @@ class Visit:
     who: Principal
     call: Callable[[str, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
     """Runs (service, operation, parameters) with the caller's rights. Raises ``ApiError``."""
+    audit: ApiAudit = field(default_factory=ApiAudit)
 
     def may(self, need: Need) -> bool:
         return self.who.may(need)
@@ -38,6 +40,7 @@ class Visit:
     def require(self, *needs: Need) -> None:
         """Raise ``ApiError`` unless the caller may do all of it."""
         self.who.require(needs, self.api.settings.account)
+        self.audit.allowed(self.request.caller, self.who, self.request.path, needs)
 
     def in_cluster(self, action: str, cluster: str) -> Need:
         """Return the need to do something, such as ``ecs:DescribeTasks``, in the cluster of that name."""

@@ -60,8 +60,12 @@ class Audit:
 
     def login(self, caller: Caller) -> None:
         """Note that somebody came in by a certificate."""
-        if self._logins.add((caller.identity, caller.serial, _host(caller))) == 1:
-            self.write("login", caller, serial=str(caller.serial))
+        self.hourly("login", caller, serial=str(caller.serial))
+
+    def hourly(self, event: str, caller: Caller, **fields: str) -> None:
+        """Note ``event``, unless the same was noted of this caller within ``LOGIN_S``."""
+        if self._logins.add((event, caller.identity, _host(caller), *fields.values())) == 1:
+            self.write(event, caller, **fields)
 
     def write(self, event: str, caller: Caller, **fields: Any) -> None:
         """Note ``event``, such as ``refused``, and what there is to say of it."""

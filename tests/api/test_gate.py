@@ -20,7 +20,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from api.app import App
-from api.audit import REFUSALS_BURST, ApiAudit
+from api.audit import ApiAudit
 from api.aws import signature
 from api.gate import REPEAT_S, Auth, Gate
 from api.iam.users import KEY_PREFIX, AccessKey, Attached, User, secret_key, user_key
@@ -116,9 +116,7 @@ class World:
         names = ("ListClusters", "DescribeClusters", "DeleteCluster", "CreateCluster")
         app = app_of(dict.fromkeys(names, answer), allow_reset=True)
         nothing: Any = SimpleNamespace()
-        self.app = App(
-            replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit, lambda: self.now)
-        )
+        self.app = App(replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit))
 
     async def ask(self, request: Request) -> str:
         """Return "" for a good answer, else the error's name and text."""
@@ -438,10 +436,13 @@ async def test_routes_are_behind_the_gate_and_end_with_the_key(
     await reply.stream.aclose()
 
 
-async def test_a_flood_of_refusals_is_counted_and_not_written(tmp_path: Path) -> None:
+async def test_the_audit_names_who_ran_commands_in_a_task_once(tmp_path: Path) -> None:
+    async def respond(visit: Visit) -> Reply:
+        visit.require(visit.in_cluster("ecs:ExecuteCommand", "web"))
+        return Reply(b"")
+
     world = World(audit=tmp_path / "audit.log")
-    for _ in range(REFUSALS_BURST + 7):
-        await world.ask(keyless())
-    await world.ask(signed(secret="wrong"))
-    lines = (tmp_path / "audit.log").read_text().splitlines()
-    assert (len(lines), json.loads(lines[-1])["omitted"]) == (REFUSALS_BURST + 1, 7)
+    world.app.routes = [Route("/type", respond)]
+    assert [await world.ask(signed(path="/type")) for _ in range(2)] == ["", ""]
+    entries = map(json.loads, (tmp_path / "audit.log").read_text().splitlines())
+    assert [(each["event"], each["who"]) for each in entries] == [("login", "ci"), ("exec", "ci")]
