@@ -214,7 +214,7 @@ class App:
         handler = service.handlers.get(operation.name)
         if handler is None:
             raise unsupported(f"{operation.name} is not supported here.")
-        if not settings.local_reads:
+        if service.reads_state and not settings.local_reads:
             await self.api.live.latest()
         call = Call(
             api=self._api_of(who),

@@ -147,6 +147,8 @@ class Service(Generic[A]):
     """What each operation needs. One that is not here needs its action on everything."""
     errors: Mapping[str, str] = field(default_factory=dict)
     """What the service calls the errors that all share (``api.aws.errors``)."""
+    reads_state: bool = True
+    """Whether calls wait for the cluster's state to be up to date. It hears late of commits to other keys."""
     waits_s: Mapping[str, float] = field(default_factory=dict)
     """Operations that wait by design, and how much longer than others they may take."""
 

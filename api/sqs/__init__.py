@@ -13,10 +13,10 @@ from api.sqs.attributes import WAIT_S_MAX
 
 
 def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
-    """Let a handler see queues that are as new as the cluster's state."""
+    """Let a handler see all that was answered before, by any process."""
 
     async def handle(call: Call[Arns]) -> Mapping[str, Any]:
-        await call.api.queues.reached(call.state.revision)
+        await call.api.queues.reached(await call.api.journal.revision())
         return await handler(call)
 
     return handle
@@ -38,5 +38,6 @@ SERVICE = Service(
         errors.THROTTLED: "RequestThrottled",
         errors.UNSUPPORTED: "UnsupportedOperation",
     },
+    reads_state=False,
     waits_s={"ReceiveMessage": WAIT_S_MAX},
 )

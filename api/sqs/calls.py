@@ -48,7 +48,7 @@ async def commit(call: Call[Arns], offer: Offer) -> int:
         if rejected.receipt.reason is Reason.BOUNDS:
             most = f"{QUEUE_MESSAGES_MAX} messages, and {QUEUE_BYTES_MAX >> 20} MiB"
             raise ApiError(FULL, f"The queue is full: it holds at most {most}.", status=403) from None
-        await call.api.queues.reached((await call.api.live.latest()).revision)
+        await call.api.queues.reached(await call.api.journal.revision())
         return 0
     await call.api.queues.reached(revision)
     return revision
