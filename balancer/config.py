@@ -66,11 +66,14 @@ def certificate_file(name: str) -> str:
 
 
 def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
-    options = " v4v6" if bind == "::" else ""
+    options = ""
     if listener.protocol in TLS_PROTOCOLS:
         options += f" ssl ssl-min-ver {'TLSv1.3' if 'TLS13-1-3' in listener.ssl_policy else 'TLSv1.2'}"
         options += "".join(f" crt {certificate_file(name)}" for name in listener.certificates)
         options += "" if is_tcp(listener) else " alpn h2,http/1.1"
+    if bind == "::":  # two sockets: one for both would tell targets of clients as ::ffff:192.0.2.1
+        yield f"bind 0.0.0.0:{listener.port}{options}"
+        options += " v6only"
     yield f"bind {bind}:{listener.port}{options}"
     yield f"timeout client {wanted.idle_s(listener)}s"
     yield f"mode {'tcp' if is_tcp(listener) else 'http'}"

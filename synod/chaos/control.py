@@ -37,7 +37,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from synod.chaos.traffic import Load, Outcome, Route, expose, web_command
+from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.local import LocalCluster
 from synod.local.aws import client
 from synod.local.balancers import balancer_plan
@@ -139,6 +139,8 @@ class ControlChaos:
         for service in (WEB, WORKER):
             expose(cluster, service, port, "--host", service)
         routes = [Route(f"127.0.0.{n + 1}", port, name) for n in range(BALANCERS) for name in (WEB, WORKER)]
+        self._wait_steady()
+        wait_served(routes)
         self._load = Load(routes, REQUESTS_PER_S)
 
     def _until_answered(self, call: Callable[[], Any], within_s: float) -> Any:

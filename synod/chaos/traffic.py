@@ -58,6 +58,18 @@ def expose(cluster: LocalCluster, service: str, port: int, *options: str) -> Non
         raise RuntimeError(done.stderr)
 
 
+def wait_served(routes: Sequence[Route]) -> None:
+    """Return when every route answers: ``expose`` knows nothing of a balancer that is still starting."""
+    load, deadline = Load(routes, RATE_PER_CLIENT), time.monotonic() + EXPOSE_S
+    try:
+        while silent := set(routes) - {one.route for one in load.outcomes if one.answer}:
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"no answer within {EXPOSE_S:g} s: {min(silent)}")
+            time.sleep(0.1)
+    finally:
+        load.stop()
+
+
 class Load:
     """About ``rate`` requests a second, spread over the routes, from now until ``stop``."""
 

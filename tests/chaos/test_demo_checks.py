@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from synod.chaos.traffic import Outcome, Route
 from synod.history import History, Report, Rule, Violation
 from synod.history.format import Commit
 
@@ -32,7 +33,7 @@ def script() -> ModuleType:
 
 @pytest.fixture
 def demo(script: ModuleType, tmp_path: Path) -> Any:
-    made = script.Demo(tmp_path, Console(quiet=True))
+    made = script.Demo(tmp_path, Console(quiet=True), "off")
     yield made
     made.recorder.close()
 
@@ -105,3 +106,22 @@ def test_time_without_an_acknowledged_offer_is_the_longest_after_the_kill(demo: 
     second = 10**9
     demo.seen.acknowledged_at = [0, 9 * second, 10 * second, 12 * second, 13 * second]
     assert demo.seen.silence_s(after=10 * second) == 2.0
+
+
+async def test_without_haproxy_it_says_what_to_install(
+    script: ModuleType, demo: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr("balancer.haproxy._BINARIES", ())
+    demo.ecs = None
+    await script.TrafficPart(demo).run()
+    assert "apt-get install haproxy" in demo.findings[-1].result
+
+
+@pytest.mark.parametrize("began", [1.0, 4.5, 7.0])
+def test_only_a_request_in_flight_at_the_loss_may_fail(script: ModuleType, demo: Any, began: float) -> None:
+    demo.ecs = None
+    part = script.TrafficPart(demo)
+    part.loss = (5.0, 5.1)
+    part._judge([Outcome(Route("127.0.0.1", 80, "shop"), began, began + 1, "", "status 502")], {})
+    assert demo.show() == (began == 4.5)
