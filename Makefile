@@ -68,6 +68,16 @@ check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles
 	$(BIN)/python scripts/proto --check
 	$(BIN)/python scripts/reference --check
 
+.PHONY: check-console screenshots bench-console
+check-console: setup-tests ## Check the types and the format of the console's JavaScript (needs Node)
+	@npm --prefix tests/console/node run --silent check
+
+screenshots: $(STAMP) ## Take the pictures in docs/pictures/ again (needs Chromium)
+	@$(BIN)/python -m scripts.console.screenshots $(ARGS)
+
+bench-console: $(STAMP) ## Measure the console in Chromium, on 5,000 machines with 50,000 tasks
+	@$(BIN)/python -m scripts.console.bench $(ARGS)
+
 format: $(STAMP) ## Format, and mend what the linter can mend
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix

@@ -24,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.attributes import docker_capabilities, machine_attributes, process_capabilities
 from agent.cgroups import PARENT_DEFAULT, Cgroups
+from agent.decide.model import ContainerState
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
 from agent.decide.subnets import parse_subnet
 from agent.dns.listening import parse_server
@@ -60,6 +61,7 @@ from agent.task_metadata import (
     of_process,
     serve_tasks,
 )
+from agent.usage import with_usage
 from cluster.demands import FILE_SYSTEM, LINUX
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
@@ -337,8 +339,9 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         )
         agent.leaving = keeper.leave
         nursery.start_soon(keeper.prune, journal)
+        logs = answering(keeper.read, partial(_knows, agent, archive), keeper.kept)
         port = Port(
-            answering(keeper.read, partial(_knows, agent, archive), keeper.kept),
+            with_usage(logs, partial(_containers, agent), stats),
             beside_processes(folder.path) if engine is None else in_containers(engine),
             partial(_knows, agent, archive),
             access,
@@ -358,6 +361,10 @@ def _is_over(agent: Agent, task: str) -> bool:
     return task not in agent.local or (
         reported is not None and reported.record.last_status is LastStatus.STOPPED
     )
+
+
+def _containers(agent: Agent, task: str) -> list[ContainerState]:
+    return [state for (owner, _), state in agent.machine.containers.items() if owner == task]
 
 
 def _knows(agent: Agent, archive: Archive, task: str, container: str) -> bool:

@@ -18,6 +18,7 @@ from api.app import App, refusal
 from api.audit import ApiAudit
 from api.calls import Api
 from api.ecs.arns import EcsArns
+from api.console.routes import console_routes
 from api.ecs.sweep import sweep
 from api.events.dispatcher import Dispatcher
 from api.gate import OPEN, Auth, Gate
@@ -28,7 +29,7 @@ from api.settings import ApiSettings
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from api.users import follow_users
-from cluster.feed import share
+from cluster.feed import SharedFeed, share
 from journal.client import Journal, connect
 from journal.collector import calm_the_collector
 from journal.errors import JournalError
@@ -78,6 +79,7 @@ class Process:
     door: Door
     watched: Watched
     stop: trio.Event
+    feed: SharedFeed
 
 
 Serve = Callable[[Process], Awaitable[None]]
@@ -124,7 +126,7 @@ async def _run(name: str, serve: Serve, options: ApiOptions) -> None:
                 calm_the_collector()
                 watched.replica = lambda: feed.revision
                 app = _bare_app(options, journal, LiveState(journal, feed), access, gate)
-                await serve(Process(options, app, Door(access, gate.is_revoked), watched, is_stopping))
+                await serve(Process(options, app, Door(access, gate.is_revoked), watched, is_stopping, feed))
         nursery.cancel_scope.cancel()
 
 
@@ -177,6 +179,7 @@ async def _serve(process: Process) -> None:
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:
+        app.routes = [*app.routes, *console_routes(journal, process.feed, background)]
         background.start_soon(live.run)
         background.start_soon(api.queues.run, journal, api.wall, log)
         background.start_soon(hub.run)

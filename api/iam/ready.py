@@ -17,6 +17,7 @@ _READS = (
     *("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents", "sqs:Get*", "sqs:List*"),
     *("secretsmanager:DescribeSecret", "secretsmanager:List*", "ssm:DescribeParameters", "ssm:List*"),
     *("servicediscovery:Get*", "servicediscovery:List*", "servicediscovery:Discover*"),
+    "synod:DescribeJournal",
 )
 """All that changes nothing and shows no secret."""
 _SHARED = (

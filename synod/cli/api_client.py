@@ -47,7 +47,7 @@ def api_client(
     from journal.security.credentials import OWN, TRUSTED, Credentials
     from synod.local.running import identity_folder
 
-    settings = _settings(profile)
+    settings = settings_of(profile)
     url = url or settings.get("endpoint_url") or local_url(folder)
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."
@@ -78,7 +78,7 @@ def api_client(
         yield client
 
 
-def _settings(profile: str | None) -> dict[str, str]:
+def settings_of(profile: str | None) -> dict[str, str]:
     """Return key, region and so on, by their names in a profile. One of AWS itself is not meant for here."""
     from botocore.exceptions import BotoCoreError
     from botocore.session import Session

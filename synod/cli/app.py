@@ -16,7 +16,13 @@ from synod import __version__
 from synod.cli import failures
 
 SECTIONS: dict[str, dict[str, str]] = {
-    "A cluster on this machine": {"up": "cluster", "down": "cluster", "status": "status", "kill": "kill"},
+    "A cluster on this machine": {
+        "up": "cluster",
+        "down": "cluster",
+        "status": "status",
+        "kill": "kill",
+        "console": "browser",
+    },
     "The journal": {
         "put": "data",
         "get": "data",

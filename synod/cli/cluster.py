@@ -382,6 +382,8 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
         click.echo(f"  export AWS_ENDPOINT_URL=http://{cluster.api_endpoint} AWS_DEFAULT_REGION=us-east-1")
         click.echo("  export AWS_ACCESS_KEY_ID=any AWS_SECRET_ACCESS_KEY=any")
         click.echo("  aws ecs list-container-instances")
+    if cluster.api_endpoint:
+        click.echo(f"See it in the browser:  synod console{where}")
     click.echo("Ctrl-C stops the cluster; its data stays.")
 
 

@@ -157,6 +157,7 @@ def show_views(
         table(("program", "pid", "metrics", "health"), seen, right=("pid",))
     if api is not None:
         click.echo(f"\nECS API  {api.scheme}://{api.endpoint}  pid {api.pid or '-'}  {api.health}")
+        click.echo(f"Console  {api.scheme}://{api.endpoint}/console/")
 
 
 def _tls_of(view: NodeView) -> dict[str, Any]:

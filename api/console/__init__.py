@@ -1,0 +1,22 @@
+"""The console in the browser: its files, and the routes that it reads.
+
+The browser keeps a replica of one cluster as small rows, and asks for the difference between the revision
+that it has and the one that it wants. Following the present and travelling in time are that one request, and
+any API process can answer it. Changes go through the ECS API itself.
+
+=============  ==============================================================
+``routes``     the paths, and what a process keeps for them
+``files``      ``static/``, under a strict Content-Security-Policy
+``wire``       parameters in, JSON out
+``viewer``     what somebody may see (pure)
+``rows``       the rows of a state, and which of them a key touches (pure)
+``why``        why tasks wait, and what would help (pure)
+``changes``    the request for rows
+``past``       the state at any revision
+``timeline``   revisions and their times
+``details``    what a page needs beyond rows
+``nodes``      the journal's nodes, commits and conflicts
+``inside``     logs and usage, from agents
+``terminal``   commands in containers; ``screen`` is what they show
+=============  ==============================================================
+"""

@@ -1,0 +1,100 @@
+"""The request for rows: what differs between the revision that a browser has and the one that it wants.
+
+``have`` and ``epoch`` are from the last answer. ``at`` (a revision) or ``time`` (milliseconds) name a
+moment of the past; with ``wait=1`` the answer comes with the next commit. It is a head, rows, and an end.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncGenerator, Iterator
+from itertools import islice
+
+import trio
+
+from api.console import rows, wire
+from api.console.past import Past
+from api.console.rows import Json
+from api.console.timeline import Timeline
+from api.console.viewer import Viewer
+from api.routes import Visit
+from cluster.state import ClusterState
+from journal.errors import RevisionCompacted
+from journal.http import Reply
+from journal.types import Revision
+
+WAIT_S = 20.0
+PART_ROWS = 500
+
+
+async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
+    viewer = wire.viewer_of(visit)
+    visit.require(viewer.entry)
+    have, at, time_ms = (wire.number(visit, name) for name in ("have", "at", "time"))
+    # Rows of another history, cluster or set of rights are nothing to build on.
+    source = (visit.api.journal.history, viewer.cluster, visit.who.statements)
+    epoch = hashlib.sha256(repr(source).encode()).hexdigest()[:16]
+    if visit.request.query.get("epoch") != epoch:
+        have = None
+
+    async def parts() -> AsyncGenerator[Json, None]:
+        if at is None and time_ms is None:
+            head, found = await _present(past, viewer, have, waits=bool(wire.number(visit, "wait")))
+        else:
+            head, found = await _earlier(past, timeline, viewer, have, at, time_ms or 0)
+        yield {**head, "epoch": epoch}
+        for part in found:
+            yield part
+            await trio.lowlevel.checkpoint()
+        yield {"end": True}
+
+    return wire.streamed(visit, parts())
+
+
+async def _present(
+    past: Past, viewer: Viewer, have: int | None, *, waits: bool
+) -> tuple[Json, Iterator[Json]]:
+    feed, written = past.feed, None
+    if have is not None:
+        with trio.move_on_after(WAIT_S if waits else 0):
+            await feed.until(lambda state: state.revision > have)
+        then = feed.revision
+        written = await past.written(have, then)
+        meanwhile = past.written_lately(then, feed.revision)
+        written = None if written is None or meanwhile is None else written | meanwhile
+    return {"revision": feed.revision, "whole": written is None}, _parts(feed.state, viewer, written)
+
+
+async def _earlier(
+    past: Past, timeline: Timeline, viewer: Viewer, have: int | None, at: int | None, time_ms: int
+) -> tuple[Json, Iterator[Json]]:
+    within = await timeline.revisions()
+    at = await timeline.revision_at(time_ms, within) if at is None else max(at, 1)
+    if at < within.start:
+        raise RevisionCompacted(Revision(at), Revision(within.start))
+    written = None if have is None else await past.written(have, at)
+    async with past.at(at) as state:
+        found = _parts(state, viewer, written)
+    head = {
+        "revision": at,
+        "whole": written is None,
+        "time": await timeline.time_of(at) / 1000,
+        "next": await timeline.time_of(at + 1) / 1000 if at + 1 in within else None,
+    }
+    return head, found
+
+
+def _parts(state: ClusterState, viewer: Viewer, written: set[bytes] | None) -> Iterator[Json]:
+    """Return the parts of an answer, all of the revision at which the state stands now."""
+    cluster = viewer.cluster
+    named = rows.everything(state, cluster) if written is None else rows.touched(state, cluster, written)
+    taken = {kind: zip(ids, rows.rows(state, cluster, kind, ids), strict=True) for kind, ids in named.items()}
+
+    def parts() -> Iterator[Json]:
+        for kind, pairs in taken.items():
+            sees = viewer.sees(kind)
+            while some := list(islice(pairs, PART_ROWS)):
+                if seen := [row or name for name, row in some if sees(name)]:
+                    yield {"kind": kind, "rows": seen}  # a bare id: that row is gone
+
+    return parts()

@@ -1,0 +1,274 @@
+"""What pages need beyond the rows. With ``at``, each answers as of that revision, by today's rights."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from contextlib import suppress
+
+from api.aws.errors import invalid
+from api.console import rows, why, wire
+from api.console.past import Past
+from api.console.rows import Json
+from api.console.viewer import BALANCERS, JOURNAL, USERS, Viewer
+from api.elbv2.targets import health_in
+from api.iam.needs import Need
+from api.iam.users import User
+from api.routes import Visit
+from cluster import targets, task_keys
+from cluster.codec import RecordInvalid
+from cluster.records import Action, ClusterStatus, Listener
+from cluster.rollback import NothingEarlier, last_completed
+from cluster.state import ClusterState
+from journal.offers import prefix_range
+from schedulers.queue.order import task_id
+from schedulers.schedule.decide import due_after
+from schedulers.schedule.fields import ExpressionInvalid
+from schedulers.schedule.zones import zone_of
+
+RUNS_MAX = 100
+TARGETS_MAX = 200
+"""Listed of one target group; all are counted."""
+ACTIONS = {
+    "machines": ("UpdateContainerInstancesState",),
+    "tasks": ("StopTask", "ExecuteCommand"),
+    "services": ("UpdateService",),
+}
+"""What pages offer to those who may. The API decides again when it is done."""
+
+
+async def session(visit: Visit) -> Json:
+    """Say who the caller is, and where they may go."""
+    state = visit.api.live.state
+    names = [name for name, record in state.clusters.items() if record.status is not ClusterStatus.INACTIVE]
+    viewers = [wire.viewer_of(visit, name) for name in names or ["default"]]
+    return {
+        "user": visit.who.name,
+        "region": visit.api.settings.region,
+        "clusters": [
+            {"name": each.cluster, "mayRun": visit.may(each.need("ecs:RunTask", each.arns.definition("*")))}
+            for each in viewers
+            if visit.may(each.entry)
+        ],
+        "journal": visit.may(JOURNAL),
+        "balancers": all(map(visit.may, BALANCERS)),
+    }
+
+
+async def detail(past: Past, kind: str, visit: Visit) -> Json:
+    """Say more of one row."""
+    viewer, name = wire.viewer_of(visit), wire.name(visit, "id")
+    visit.require(viewer.on(kind, name))
+    async with past.at(wire.number(visit, "at")) as state:
+        found = _DETAILS[kind](state, viewer, name)
+    if found is None:
+        raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
+    may = [action for action in ACTIONS.get(kind, ()) if visit.may(viewer.on(kind, name, f"ecs:{action}"))]
+    return {**found, "may": may}
+
+
+async def rollback(visit: Visit) -> Json:
+    """Say what a service would be rolled back to."""
+    viewer, name = wire.viewer_of(visit), wire.name(visit, "id")
+    visit.require(viewer.on("services", name))
+    view = visit.api.live.state.service(viewer.cluster, name)
+    if view is None:
+        raise wire.not_found(f"service {name}")
+    try:
+        return {"definition": await last_completed(visit.api.journal, view)}
+    except NothingEarlier as error:
+        raise invalid(f"There is nothing to roll back to: {error}.") from None
+
+
+def _machine(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
+    view = state.instance(viewer.cluster, name)
+    return (
+        {"address": targets.address_of(view), "attributes": sorted(view.attributes.items())} if view else None
+    )
+
+
+def _service(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
+    view = state.service(viewer.cluster, name)
+    if view is None:
+        return None
+    deployments = []
+    for each in view.service.deployments:
+        rollout = view.rollout.deployment(each.id)
+        deployments.append(
+            {
+                "id": each.id,
+                "definition": each.task_definition,
+                "created": each.created_at,
+                "running": state.counts(viewer.cluster, started_by=each.id).running,
+                "failed": rollout.failed_tasks if rollout else 0,
+                "state": rollout.rollout_state.lower().replace("_", " ") if rollout else "in progress",
+            }
+        )
+    return {"deployments": deployments, "events": rows.events(view), "why": why.of_service(state, view)}
+
+
+def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
+    view = state.task(viewer.cluster, name)
+    if view is None:
+        return None
+    task, status = view.task, view.status
+    at = state.definition(task.task_definition)
+    is_open = viewer.who.may(Need("ecs:DescribeTaskDefinition", viewer.arns.definition(task.task_definition)))
+    reported = {each.name: each for each in status.containers} if status else {}
+    overridden = (
+        {each.name: each.command for each in task.overrides.container_overrides} if task.overrides else {}
+    )
+    containers = []
+    for each in at.record.container_definitions if at else ():
+        seen = reported.get(each.name)
+        containers.append(
+            {
+                "name": each.name,
+                "image": each.image,
+                "command": shlex.join(overridden.get(each.name) or (each.command if is_open else ())),
+                "state": seen.last_status.lower() if seen else "pending",
+                "health": (seen.health_status or "").lower() if seen else "",
+                "ports": [
+                    f"{port.host_port or port.host_port_range} → "
+                    f"{port.container_port or port.container_port_range}"
+                    for port in (seen.network_bindings if seen else ())
+                ],
+            }
+        )
+    moments = {
+        "stopped": status and status.stopped_at,
+        "was told to stop": task.stopping_at,
+        "started": status and status.started_at,
+        "had its images": status and status.pull_stopped_at,
+        "was placed": task.created_at,
+    }
+    return {
+        "containers": containers,
+        "startedBy": task.started_by,
+        "tags": [(tag.key, tag.value) for tag in task.tags],
+        "events": [{"time": time, "text": text} for text, time in moments.items() if time],
+        "why": why.of_task(state, view),
+    }
+
+
+def _job(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
+    at = state.queue(viewer.cluster).get(name)
+    return {"why": why.of_job(state, viewer.cluster, at.record)} if at else None
+
+
+def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
+    view = state.schedule(viewer.cluster, name)
+    if view is None:
+        return None
+    schedule, due = view.schedule, None
+    if schedule.enabled:
+        through = max(schedule.changed_at, view.progress.record.through if view.progress else 0)
+        with suppress(ExpressionInvalid):
+            due = due_after(schedule, zone_of(schedule.timezone), through)
+    runs = [
+        {
+            "time": run.due_at,
+            "state": run.state.lower(),
+            "ended": run.ended_at,
+            "reason": run.reason,
+            "task": task_id(run.queued, 0),
+        }
+        for run in (at.record for at in reversed(view.runs.values()[-RUNS_MAX:]))
+    ]
+    return {
+        "next": due,
+        "overlap": schedule.overlap.lower(),
+        "description": schedule.description,
+        "runs": runs,
+    }
+
+
+_DETAILS = {"machines": _machine, "services": _service, "tasks": _task, "jobs": _job, "schedules": _schedule}
+
+
+async def balancers(past: Past, visit: Visit) -> Json:
+    visit.require(*BALANCERS)
+    async with past.at(wire.number(visit, "at")) as state:
+        routes: dict[str, list[Json]] = {name: [] for name in state.balancers}
+        for listener in state.listeners.values():
+            routes.get(listener.record.balancer, []).extend(_routes(listener.record))
+        services = targets.balanced_services(state)
+        groups = [
+            _group(visit, state, n, targets.targets_of(state, n, services)) for n in state.target_groups
+        ]
+        return {
+            "balancers": [
+                {"id": n, "type": at.record.type, "routes": routes[n]} for n, at in state.balancers.items()
+            ],
+            "groups": groups,
+            "processes": [
+                {
+                    "id": n,
+                    "host": at.record.host,
+                    "address": at.record.address,
+                    "troubles": at.record.troubles,
+                }
+                for n, at in state.balancer_processes.items()
+            ],
+        }
+
+
+def _routes(listener: Listener) -> list[Json]:
+    def route(when: str, actions: tuple[Action, ...]) -> Json:
+        return {
+            "listener": f"{listener.protocol} :{listener.port}",
+            "when": when,
+            "action": ", ".join(action.type for action in actions),
+            "groups": [to.group for action in actions for to in action.forward],
+        }
+
+    ruled = [
+        route(
+            " and ".join(f"{c.name or c.field} {' or '.join(c.values)}" for c in rule.conditions),
+            rule.actions,
+        )
+        for rule in sorted(listener.rules, key=lambda rule: rule.priority)
+    ]
+    return [*ruled, route("otherwise" if ruled else "always", listener.default_actions)]
+
+
+def _group(visit: Visit, state: ClusterState, name: str, members: list[targets.Target]) -> Json:
+    health = health_in(state, name)
+    known = [(each, health[each.id, each.port]) for each in members if (each.id, each.port) in health]
+    known.sort(key=lambda pair: pair[1]["State"] == "healthy")
+    listed = []
+    for target, said in known[:TARGETS_MAX]:
+        is_seen = target.task and visit.may(wire.viewer_of(visit, target.cluster).on("tasks", target.task))
+        listed.append(
+            {
+                "address": f"{target.address}:{target.port}",
+                "cluster": target.cluster if is_seen else "",
+                "task": target.task if is_seen else "",
+                "state": said["State"],
+                "reason": said.get("Description") or "",
+            }
+        )
+    states = Counter(said["State"] for _, said in known)
+    return {"id": name, "states": sorted(states.items()), "targets": listed}
+
+
+async def teams(visit: Visit) -> Json:
+    """List users and roles with their policies: all for who may, else the caller alone."""
+    sees_all, users = visit.may(USERS), []
+    found = await visit.api.journal.scan(*prefix_range(task_keys.USERS), at=wire.number(visit, "at"))
+    for key, record in found.items:
+        name = key.removeprefix(task_keys.USERS).decode("utf-8", "replace")
+        if "/" not in name and (sees_all or name == visit.who.name):
+            with suppress(RecordInvalid):
+                user = User.unpack(record.value)
+                users.append(
+                    {
+                        "id": name,
+                        "role": user.is_role,
+                        "policies": [policy.name for policy in user.policies],
+                        "clusters": [cluster for policy in user.policies for cluster in policy.clusters],
+                        "keys": len(user.keys),
+                        "created": user.created_at,
+                    }
+                )
+    return {"users": users, "all": sees_all}

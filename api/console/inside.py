@@ -1,0 +1,97 @@
+"""What only agents know of tasks: what they write, and what they use."""
+
+from __future__ import annotations
+
+from contextlib import aclosing, suppress
+from http import HTTPStatus
+
+import trio
+
+from agent import usage as agents_usage
+from agent.ask import Agents
+from agent.logs.client import LogReader, LogsAway
+from agent.logs.lines import Wanted
+from agent.reach import AgentAway
+from api.aws.errors import ApiError, invalid
+from api.console import wire
+from api.console.past import Past
+from api.console.rows import Json
+from api.iam.needs import Need
+from api.routes import Visit
+from cluster.records import ContainerDefinition
+from cluster.records.logs import group_of
+from cluster.state import ClusterState, TaskView
+from journal.security.access import Access, find_access
+
+LINES_MAX = 500
+LINE_BYTES_MAX = 4_000
+TASKS_MAX = 20
+"""Whose usage one request asks for."""
+ASK_TIMEOUT_S = 3.0
+
+
+def container_of(visit: Visit, state: ClusterState) -> tuple[TaskView, ContainerDefinition]:
+    """Return the task and the container (else its first) that a request names. Raises ``ApiError``."""
+    viewer, task = wire.viewer_of(visit), wire.name(visit, "id")
+    visit.require(viewer.on("tasks", task))
+    view = state.task(viewer.cluster, task)
+    at = state.definition(view.task.task_definition) if view else None
+    if view is None or at is None:
+        raise wire.not_found(f"task {task}")
+    containers = at.record.container_definitions
+    name = wire.name(visit, "container", containers[0].name)
+    for container in containers:
+        if container.name == name:
+            return view, container
+    raise wire.not_found(f"container {name} in task {task}")
+
+
+async def logs(past: Past, visit: Visit) -> Json:
+    """Return the newest lines of a container behind the place ``after``, and before the time ``until``."""
+    viewer = wire.viewer_of(visit)
+    visit.require(viewer.on("tasks", wire.name(visit, "id")))
+    async with past.at(wire.number(visit, "at")) as state:
+        view, container = container_of(visit, state)
+    group = viewer.arns.arn("logs", f"log-group:{group_of(container) or view.cluster}:log-stream:")
+    visit.require(Need("logs:GetLogEvents", group))
+    after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
+    wanted = Wanted(after=after, until_ms=until, limit=LINES_MAX, newest=True)
+    try:
+        async with LogReader(ASK_TIMEOUT_S, _access(visit)) as reader:
+            found = await reader.read(visit.api.live.state, view, container.name, wanted)
+    except LogsAway as error:
+        raise ApiError("LogsAway", f"No logs: {error}.", status=HTTPStatus.BAD_GATEWAY) from None
+    lines = [{"time": line.at_ms / 1000, "text": _cut(line.data)} for line in found.lines]
+    return {"lines": lines, "next": found.lines[-1].end if found.lines else after}
+
+
+def _cut(data: bytes) -> str:
+    return data[:LINE_BYTES_MAX].decode("utf-8", "replace") + ("…" if len(data) > LINE_BYTES_MAX else "")
+
+
+async def usage(visit: Visit) -> Json:
+    """Return what the tasks in ``ids`` have used, as far as their agents say."""
+    viewer, state = wire.viewer_of(visit), visit.api.live.state
+    ids = visit.request.query.get("ids", "").split(",")
+    if len(ids) > TASKS_MAX:
+        raise invalid(f"ids can name at most {TASKS_MAX} tasks.")
+    visit.require(*(viewer.on("tasks", task) for task in ids))
+    found: Json = {}
+
+    async def ask(task: str) -> None:
+        view = state.task(viewer.cluster, task)
+        machine = state.instance(view.cluster, view.instance) if view else None
+        if machine is not None and machine.record.logs:
+            with suppress(AgentAway, ValueError, TypeError, KeyError):
+                said = (await agents.get(machine, agents_usage.PATH, {"task": task})).json()
+                found[task] = {name: float(said[name]) for name in ("time", "cpuSeconds", "memoryBytes")}
+
+    async with aclosing(Agents(ASK_TIMEOUT_S, _access(visit))) as agents, trio.open_nursery() as nursery:
+        for task in ids:
+            nursery.start_soon(ask, task)
+    return {"tasks": found}
+
+
+def _access(visit: Visit) -> Access | None:
+    own = visit.api.journal.credentials
+    return None if own is None else find_access(own)

@@ -1,0 +1,66 @@
+"""The console's paths. Those under ``DATA`` are for its own pages, and change with them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from http import HTTPStatus
+
+import trio
+
+from api.aws.errors import ApiError
+from api.console import details, files, inside, wire
+from api.console.changes import changes
+from api.console.nodes import Nodes, commits
+from api.console.past import Past
+from api.console.rows import KINDS, Json
+from api.console.terminal import Terminals
+from api.console.timeline import Timeline
+from api.routes import Route, Visit
+from cluster.feed import SharedFeed
+from journal.client import Journal
+from journal.http import Reply
+
+DATA = "/_synod/console/"
+
+
+def console_routes(journal: Journal, feed: SharedFeed, nursery: trio.Nursery) -> list[Route]:
+    """Return the routes of one process. What outlasts a request runs in ``nursery``."""
+    past, timeline, terminals = Past(journal, feed), Timeline(journal), Terminals(nursery)
+    nursery.start_soon(past.run)
+
+    async def marks(visit: Visit) -> Json:
+        visit.require(wire.viewer_of(visit).entry)
+        span_s = wire.number(visit, "span")
+        return await timeline.marks(int((visit.api.wall() - span_s) * 1000) if span_s else 0)
+
+    return [
+        Route(files.PATH, files.serve, is_public=True),
+        Route(files.PATH.rstrip("/"), files.serve, is_public=True),
+        _route("GET", "session", details.session),
+        _route("GET", "changes", partial(changes, past, timeline)),
+        _route("GET", "timeline", marks),
+        *(_route("GET", kind, partial(details.detail, past, kind)) for kind in KINDS),
+        _route("GET", "rollback", details.rollback),
+        _route("GET", "balancers", partial(details.balancers, past)),
+        _route("GET", "teams", details.teams),
+        _route("GET", "nodes", Nodes(journal).respond),
+        _route("GET", "commits", partial(commits, timeline)),
+        _route("GET", "logs", partial(inside.logs, past)),
+        _route("GET", "usage", inside.usage),
+        _route("POST", "terminal/open", terminals.open),
+        _route("GET", "terminal/screen", terminals.screen),
+        _route("POST", "terminal/type", terminals.type),
+        _route("POST", "terminal/close", terminals.close),
+    ]
+
+
+def _route(method: str, name: str, handler: Callable[[Visit], Awaitable[Json | Reply]]) -> Route:
+    async def respond(visit: Visit) -> Reply:
+        if visit.request.method != method:
+            raise ApiError("MethodNotAllowed", f"Only {method}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
+        with wire.explained():
+            said = await handler(visit)
+        return said if isinstance(said, Reply) else wire.answer(said)
+
+    return Route(DATA + name, respond)

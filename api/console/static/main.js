@@ -1,0 +1,109 @@
+// The frame around every page, and which page the address means.
+
+import { closeDialog, dialog } from "./actions.js";
+import { here, href, readAddress } from "./address.js";
+import { clusterName, get, session } from "./api.js";
+import { h, kept, mount, redraw } from "./dom.js";
+import { clock, short } from "./format.js";
+import { balancerPage, balancersPage } from "./pages/balancers.js";
+import { clusterPage } from "./pages/cluster.js";
+import { jobPage, jobsPage } from "./pages/jobs.js";
+import { journalPage } from "./pages/journal.js";
+import { machinePage, machinesPage } from "./pages/machines.js";
+import { schedulePage, schedulesPage } from "./pages/schedules.js";
+import { servicePage, servicesPage } from "./pages/services.js";
+import { signInPage, takeKeysFromAddress } from "./pages/signin.js";
+import { taskPage, tasksPage } from "./pages/tasks.js";
+import { teamsPage } from "./pages/teams.js";
+import { follow, hasArrived, isLive, moment, replica, wake } from "./replica.js";
+import { search } from "./search.js";
+import { hasKeys, signOut } from "./signing.js";
+import { timebar } from "./timebar.js";
+import { repeated } from "./watch.js";
+import { note, problem, quiet, select, title } from "./widgets.js";
+
+/** @type {{name: string, all: () => Child, one?: (id: string) => Child, needs?: "journal" | "balancers"}[]} */
+const SECTIONS = [
+  { name: "Cluster", all: clusterPage },
+  { name: "Services", all: servicesPage, one: servicePage },
+  { name: "Tasks", all: tasksPage, one: taskPage },
+  { name: "Machines", all: machinesPage, one: machinePage },
+  { name: "Jobs", all: jobsPage, one: jobPage },
+  { name: "Schedules", all: schedulesPage, one: schedulePage },
+  { name: "Balancers", all: balancersPage, one: balancerPage, needs: "balancers" },
+  { name: "Teams", all: teamsPage },
+  { name: "Journal", all: journalPage, needs: "journal" },
+];
+
+const sections = () => SECTIONS.filter(({ needs }) => !needs || session.known?.[needs]);
+const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
+
+/** @param {Answers["session"]} known */
+function header({ user, clusters }) {
+  const names = [...new Set([clusterName(), ...clusters.map(({ name }) => name)])].sort();
+  const links = sections().map(({ name }) =>
+    h("a", { href: href(name.toLowerCase()), "aria-current": name.toLowerCase() === here.section && "page" }, name));
+  const leave = () => {
+    signOut();
+    location.reload();
+  };
+  return h("header", null,
+    h("button.skip", { onclick: focusPage }, "Skip to the page"),
+    h("a.brand", { href: href("cluster") }, h("img", { src: "icon.svg", alt: "" }), "Synod"),
+    names.join() !== "default" && select("Cluster", clusterName(), names, (cluster) => (location.hash = href(here.section, "", { cluster }))),
+    h("nav", null, links),
+    search(),
+    hasKeys() && h("span.unbroken", null, quiet(user, " "), h("button.plain", { onclick: leave }, "Sign out")));
+}
+
+function page() {
+  const section = sections().find(({ name }) => name.toLowerCase() === here.section);
+  const name = [short(here.id), section?.name, "Synod"].filter(Boolean).join(" · ");
+  if (document.title !== name) document.title = name;
+  if (!section) return h("div.page", null, title("Not here"), note("There is no such page, or your policies do not allow it."));
+  if (replica.head?.cluster !== clusterName()) return h("div.page", null, !replica.trouble && note("Loading…"));
+  return here.id && section.one ? section.one(here.id) : section.all();
+}
+
+function banner() {
+  if (replica.trouble) {
+    return h("p.banner", { key: "trouble", role: "alert" }, replica.trouble, replica.head && ` This is revision ${replica.head.revision}.`);
+  }
+  return !isLive() && h("p.banner.past", null, `The cluster as it was at ${clock(moment())}`);
+}
+
+function frame() {
+  if (session.mustSignIn) return signInPage();
+  const { trouble } = repeated("session", 5000, async (_, signal) => (session.known = await get("session", {}, signal)));
+  if (!session.known) return h("main.page", null, problem(trouble));
+  kept("replica", follow);
+  return [
+    header(session.known),
+    h("main", { tabindex: -1, "aria-busy": !hasArrived() }, h("div.sheet", { key: `${here.section}/${here.id}` }, page()), banner()),
+    timebar(),
+    dialog(),
+  ];
+}
+
+addEventListener("hashchange", () => {
+  const before = { ...here };
+  readAddress();
+  closeDialog();
+  if (before.section !== here.section || before.id !== here.id) {
+    scrollTo(0, 0);
+    focusPage();
+  }
+  if (!hasArrived() || replica.trouble) wake();
+  redraw();
+});
+addEventListener("keydown", (event) => {
+  if (event.key !== "/" || document.activeElement?.matches("input:not([type=range]), textarea")) return;
+  event.preventDefault();
+  document.getElementById("search")?.focus();
+});
+addEventListener("storage", () => location.reload()); // another tab signed in or out
+document.addEventListener("visibilitychange", wake);
+setInterval(redraw, 1000);
+readAddress();
+takeKeysFromAddress();
+mount(frame);

@@ -1,0 +1,52 @@
+import { buttons, drainAction } from "../actions.js";
+import { h } from "../dom.js";
+import { count, cpu, memory, number } from "../format.js";
+import { list } from "../lists.js";
+import { measure, tasksOn, tiles, used } from "../map.js";
+import { history, machineName, machines, tasks } from "../model.js";
+import { plot } from "../plots.js";
+import { rows } from "../replica.js";
+import { watch } from "../watch.js";
+import { ago, badge, columns, facts, machineLink, meter, missing, problem, section, title } from "../widgets.js";
+import { liveFirst, taskList } from "./tasks.js";
+
+/** @param {Machine} machine */
+export const machineText = ({ id, host, zone, state }) => `${id} ${host} ${zone} ${state}`;
+
+/** @type {Column<Machine>[]} */
+const COLUMNS = [
+  ["Machine", ({ id }) => machineLink(id)],
+  ["State", ({ state }) => badge(state)],
+  ["Zone", ({ zone }) => zone, "minor"],
+  ["CPU", (machine) => [meter(used(machine, "cpu")), `${cpu(machine.left.cpu)} left`], "minor"],
+  ["Memory", (machine) => [meter(used(machine, "memory")), `${memory(machine.left.memory)} left`], "minor"],
+  ["Tasks", (machine) => number(tasksOn(machine).length), "number"],
+];
+
+export const machinesPage = () =>
+  h("div.page", null, title("Machines", count(machines().length, "container instance")), list("machines", machines(), machineText, COLUMNS));
+
+/** @param {string} id */
+export function machinePage(id) {
+  const machine = rows.machines.get(id);
+  if (!machine) return missing(`machine ${machineName(id)}`);
+  const { value: more, trouble } = watch("machines", { id });
+  const own = tasks().filter((task) => task.machine === id);
+  const attributes = more?.attributes.filter(([name]) => !name.includes(".capability.")) ?? [];
+  return h("div.page", null,
+    title(machineName(id), badge(machine.state), buttons([drainAction(machine)], more?.may)),
+    problem(trouble),
+    h("div.cards", null,
+      h("div.machine", { class: machine.state }, tiles(machine, measure(), true)),
+      plot("CPU claimed", history(own, (task) => task.cpu), cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
+      plot("Memory claimed", history(own, (task) => task.memory), memory, { remark: `of ${memory(machine.has.memory)}` })),
+    columns(section("Tasks", null, taskList(liveFirst(own), "Machine")), [
+      section("About", null, facts([
+        ["ID", h("code", null, id)],
+        ["Host", machine.host],
+        ["Address", more?.address],
+        [machine.state === "away" ? "Went away" : "Connected", machine.since ? ago(machine.since) : null],
+      ])),
+      attributes.length > 0 && section("Attributes", null, facts(attributes.map(([name, value]) => [name, value || "yes"]))),
+    ]));
+}

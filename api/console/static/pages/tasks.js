@@ -1,0 +1,82 @@
+import { buttons, runButton, stopAction } from "../actions.js";
+import { amend, here } from "../address.js";
+import { h } from "../dom.js";
+import { cpu, memory, number, quoted, short } from "../format.js";
+import { logs, usage } from "../inside.js";
+import { list, table } from "../lists.js";
+import { placed, tasks, taskState } from "../model.js";
+import { derived, isLive, rows } from "../replica.js";
+import { terminal } from "../terminal.js";
+import { watch } from "../watch.js";
+import { ago, badge, columns, command, empty, facts, feed, link, machineLink, missing, problem, quiet, section, select, swatch, synod, taskLink, title, whyBox } from "../widgets.js";
+
+/** @param {Task} task */
+export const taskText = (task) =>
+  `${task.id} ${task.name} ${task.definition} ${taskState(task)} ${task.machine} ${rows.machines.get(task.machine)?.host ?? ""}`;
+/** @param {Task[]} some */
+export const liveFirst = (some) => some.filter(({ state }) => state !== "stopped").concat(some.filter(({ state }) => state === "stopped"));
+const ordered = derived("tasks", () => liveFirst(tasks()));
+
+/** @type {Column<Task>[]} */
+export const TASK_COLUMNS = [
+  ["Task", ({ id }) => taskLink(id)],
+  ["Name", ({ name, ofService }) => [swatch(name), ofService ? link("services", name) : name]],
+  ["State", (task) => h("span", { title: task.reason }, badge(taskState(task)), Boolean(task.failed && task.exit) && quiet(` exit ${task.exit}`))],
+  ["Machine", ({ machine }) => machineLink(machine), "minor"],
+  ["Definition", ({ definition }) => definition, "minor"],
+  ["CPU", (task) => cpu(task.cpu), "number minor"],
+  ["Memory", (task) => memory(task.memory), "number minor"],
+  ["Placed", ({ created }) => ago(created), "number minor"],
+];
+
+/** @type {Column<Container>[]} */
+const CONTAINERS = [
+  ["Name", ({ name }) => h("span.unbroken", null, name)],
+  ["State", ({ state, health }) => badge(state === "running" && health.endsWith("healthy") ? health : state)],
+  ["Image", ({ image }) => image, "minor"],
+  ["Command", (container) => h("code.clipped", { title: container.command }, container.command), "minor"],
+  ["Ports", ({ ports }) => ports.join(", ")],
+];
+
+/** @param {Task[]} some @param {string} [without] a column @param {number} [size] */
+export const taskList = (some, without, size) => list("tasks", some, taskText, TASK_COLUMNS.filter(([name]) => name !== without), size);
+
+export const tasksPage = () =>
+  h("div.page", null,
+    title("Tasks", `${number(placed().length)} placed · ${number(tasks().length - placed().length)} stopped`, runButton()),
+    tasks().length ? taskList(ordered()) : empty("A task is one or more containers on one machine.", `${synod("run --count 3")} -- sleep 600`));
+
+/** @param {string} id */
+export function taskPage(id) {
+  const task = rows.tasks.get(id);
+  if (!task) return missing(`task ${short(id)}`);
+  const { value: more, trouble } = watch("tasks", { id });
+  const names = more?.containers.map(({ name }) => name) ?? [];
+  const container = names.find((name) => name === here.query.container) ?? names[0];
+  const mayExec = isLive() && task.state === "running" && more?.may.includes("ExecuteCommand");
+  const plots = usage(id, [task]);
+  return h("div.page", null,
+    title([swatch(task.name), `${task.name} ${short(id)}`], badge(taskState(task)), !task.state.startsWith("stop") && buttons([stopAction(task)], more?.may)),
+    problem(trouble),
+    whyBox(more?.why),
+    columns(
+      [
+        plots && h("div.cards", null, plots),
+        section("Containers", null, table("containers", more?.containers ?? [], CONTAINERS)),
+        container && section("Logs", names.length > 1 && select("Container", container, names, (name) => amend({ container: name })),
+          logs(id, [task], container), command(synod(`logs ${short(id)} --container ${quoted(container)} --follow`))),
+        container && mayExec && terminal(task, container),
+      ],
+      [
+        section("About", null, facts([
+          ["ID", h("code", null, id)],
+          ["Service", task.ofService && link("services", task.name)],
+          ["Machine", machineLink(task.machine)],
+          ["Definition", task.definition],
+          ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],
+          ["Started by", more?.startedBy],
+          ...(more?.tags ?? []),
+        ])),
+        section("Events", null, feed(more?.events ?? [])),
+      ]));
+}

@@ -1,0 +1,78 @@
+// What the API process sends. Times are seconds since 1970, CPU is in units of 1/1024 core, memory in MiB.
+
+type Measure = "cpu" | "memory";
+type Amounts = Record<Measure, number>;
+type Params = Record<string, string | number | null | undefined>;
+type Said = { time: number; text: string };
+type Why = { reasons: string[]; help: string[]; task?: string };
+type Point = [time: number, value: number];
+
+interface Machine { id: string; host: string; zone: string; state: string; draining: boolean; since: number | null; has: Amounts; left: Amounts }
+interface Task extends Amounts { id: string; machine: string; name: string; ofService: boolean; definition: string; state: string; created: number; ended?: number; exit?: number | null; failed?: boolean; reason?: string }
+interface Service { id: string; definition: string; daemon: boolean; deleted: boolean; wanted: number; running: number; pending: number; rollout: string; created: number; events: Said[] }
+interface Job { id: string; definition: string; waiting: number; placed: string[]; priority: number; owner: string; created: number; reason: string }
+interface Schedule { id: string; expression: string; timezone: string; definition: string; enabled: boolean; last: { time: number; state: string } | null }
+interface Rows { machines: Machine; tasks: Task; services: Service; jobs: Job; schedules: Schedule }
+type Kind = keyof Rows;
+type Head = { revision: number; epoch: string; whole: boolean; time?: number; next?: number | null };
+type Part = { kind: Kind; rows: (Rows[Kind] | string)[] };
+
+interface JournalNode { id: number; endpoint: string; role: string; health: string; revision?: number; lag?: number; ballot?: string; uptime?: number; disk?: number; bounds?: number[]; commits?: number[]; syncs?: number[] }
+type Conflict = { revision: number; who: string; label: string; lostTo: number; winner: string; why: string };
+type Commit = { revision: number; time: number; who: string; label: string; keys: string[]; changes: number };
+type Container = { name: string; image: string; command: string; state: string; health: string; ports: string[] };
+type Deployment = { id: string; definition: string; created: number; running: number; failed: number; state: string };
+type ScheduledRun = { time: number; state: string; ended: number | null; reason: string; task: string };
+type Target = { address: string; cluster: string; task: string; state: string; reason: string };
+type Route = { listener: string; when: string; action: string; groups: string[] };
+type User = { id: string; role: boolean; policies: string[]; clusters: string[]; keys: number; created: number };
+type StyledText = [text: string, colour: string, background: string, styles: string];
+
+/** By path below /_synod/console/. */
+interface Answers {
+  session: { user: string; region: string; clusters: { name: string; mayRun: boolean }[]; journal: boolean; balancers: boolean };
+  timeline: { marks: [revision: number, time: number][] };
+  machines: { may: string[]; address: string; attributes: [string, string][] };
+  services: { may: string[]; why: Why | null; events: Said[]; deployments: Deployment[] };
+  tasks: { may: string[]; why: Why | null; events: Said[]; containers: Container[]; startedBy: string; tags: [string, string][] };
+  jobs: { why: Why };
+  schedules: { next: number | null; overlap: string; description: string; runs: ScheduledRun[] };
+  rollback: { definition: string };
+  balancers: {
+    balancers: { id: string; type: string; routes: Route[] }[];
+    groups: { id: string; states: [string, number][]; targets: Target[] }[];
+    processes: { id: string; host: string; address: string; troubles: string[] }[];
+  };
+  teams: { all: boolean; users: User[] };
+  nodes: { time: number; nodes: JournalNode[]; conflicts: Conflict[] };
+  commits: { commits: Commit[] };
+  logs: { lines: Said[]; next: number };
+  usage: { tasks: Record<string, { time: number; cpuSeconds: number; memoryBytes: number }> };
+  "terminal/open": { terminal: string };
+  "terminal/screen": { lines: StyledText[][]; applicationKeys: boolean; version: number; ended: string };
+  "terminal/type": {};
+  "terminal/close": {};
+}
+
+// What pages return; see dom.js.
+
+type Child = View | string | number | false | null | undefined | Child[];
+type View = { tag: string; props: Props; children: (View | string)[] };
+interface Props {
+  /** An element is made anew when this changes. */
+  key?: string;
+  style?: Record<string, string | number>;
+  /** Called after each drawing. */
+  drawn?: (element: any) => void;
+  onclick?: (event: MouseEvent) => void;
+  onmousemove?: (event: MouseEvent) => void;
+  onmousedown?: (event: MouseEvent) => void;
+  onkeydown?: (event: KeyboardEvent) => void;
+  onsubmit?: (event: SubmitEvent & { target: HTMLFormElement }) => void;
+  oninput?: (event: InputEvent & { target: HTMLInputElement }) => void;
+  onchange?: (event: Event & { target: HTMLInputElement }) => void;
+  onscroll?: (event: Event & { target: HTMLElement }) => void;
+  [attribute: string]: unknown;
+}
+/** A minor column is left out on a phone. */
+type Column<T> = [title: string, cell: (row: T) => Child, classes?: "minor" | "number" | "number minor"];

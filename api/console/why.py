@@ -1,0 +1,110 @@
+"""Why tasks are not running, and what would help: by the schedulers' own judgement. PURE."""
+
+from __future__ import annotations
+
+import random
+
+from api.console.rows import Json, wanted
+from cluster.feasible import Need, Refusal, need_of
+from cluster.query import QueryInvalid
+from cluster.records import LastStatus, QueuedRun
+from cluster.state import ClusterState, Phase, ServiceView, TaskView
+from schedulers.dry_run import dry_run
+from schedulers.placement import Request
+
+REASONS_MAX = 5
+SCHEDULER = "if this lasts: a scheduler that runs (see `synod status`)"
+
+
+def of_service(state: ClusterState, view: ServiceView) -> Json | None:
+    """Return why a service's newest deployment lacks tasks; None: it lacks none."""
+    service, cluster = view.service, view.cluster
+    if service.primary is None:
+        return None
+    counts = state.counts(cluster, started_by=service.primary.id)
+    if counts.running + counts.pending >= wanted(state, view):
+        return None
+    at = state.definition(service.task_definition)
+    if at is None:
+        return _no_definition(service.task_definition)
+    need = need_of(at.record, group=service.group, constraints=service.placement_constraints)
+    if no_room := _no_room(state, cluster, need):
+        return no_room
+    rollout = view.rollout.deployment(service.primary.id)
+    ended = state.tasks(cluster, started_by=service.primary.id, last=LastStatus.STOPPED)
+    if rollout and rollout.failed_tasks and ended:
+        reasons = [f"Its tasks fail: {rollout.failed_tasks} so far. The last one:", *_ends(ended[-1])]
+        return {
+            "reasons": reasons,
+            "help": ["a corrected task definition, or a rollback"],
+            "task": ended[-1].id,
+        }
+    if len(service.deployments) > 1:
+        return None  # a rolling update takes its steps; its events say where it is stuck
+    return _has_room()
+
+
+def of_job(state: ClusterState, cluster: str, run: QueuedRun) -> Json:
+    at = state.definition(run.task_definition)
+    if at is None:
+        return _no_definition(run.task_definition)
+    need = need_of(at.record, overrides=run.overrides, group=run.group, constraints=run.placement_constraints)
+    return _no_room(state, cluster, need) or (
+        {"reasons": [run.reason], "help": []} if run.reason else _has_room()
+    )
+
+
+def of_task(state: ClusterState, view: TaskView) -> Json | None:
+    if view.stopped:
+        return {"reasons": _ends(view), "help": []}
+    if view.phase is not Phase.PENDING:
+        return None
+    machine = state.instance(view.cluster, view.instance)
+    if machine is None or not machine.connected:
+        return {"reasons": ["The agent of its machine is away."], "help": ["starting that agent again"]}
+    is_pulling = view.status and view.status.pull_started_at and not view.status.pull_stopped_at
+    doing = "Its images are being pulled." if is_pulling else "Its agent is starting it."
+    return {"reasons": [doing, *_ends(view)], "help": []}
+
+
+def _ends(view: TaskView) -> list[str]:
+    status = view.status
+    if status is None:
+        return []
+    said = [status.stopped_reason or view.task.stopped_reason]
+    said += [
+        f"Container {each.name}: {each.reason or f'exit code {each.exit_code}'}"
+        for each in status.containers
+        if each.reason or each.exit_code is not None
+    ]
+    return [line for line in said if line]
+
+
+def _no_room(state: ClusterState, cluster: str, need: Need) -> Json | None:
+    try:
+        tried = dry_run(state, Request(cluster=cluster, need=need), random.Random(0))
+    except QueryInvalid as error:
+        return {"reasons": [str(error)], "help": ["a corrected placement constraint"]}
+    if not tried.plan.unplaced:
+        return None
+    alike: dict[str, list[Refusal]] = {}
+    for refusal in tried.plan.refused.values():
+        alike.setdefault(refusal.code if refusal.short else refusal.reason, []).append(refusal)
+    reasons = [_told(some) for some in sorted(alike.values(), key=len, reverse=True)[:REASONS_MAX]]
+    return {"reasons": reasons or ["The cluster has no machines."], "help": list(map(str, tried.changes))}
+
+
+def _told(alike: list[Refusal]) -> str:
+    """Tell of machines that lack the same by the one that lacks least."""
+    nearest = min(alike, key=lambda refusal: refusal.short)
+    if len(alike) == 1:
+        return f"1 machine: {nearest.reason}"
+    return f"{len(alike):,} machines: {nearest.reason}{' at best' if nearest.short else ''}"
+
+
+def _has_room() -> Json:
+    return {"reasons": ["There is room, and no scheduler has placed it yet."], "help": [SCHEDULER]}
+
+
+def _no_definition(name: str) -> Json:
+    return {"reasons": [f"The task definition {name} does not exist."], "help": ["another task definition"]}

@@ -1,0 +1,91 @@
+"""Parameters in, JSON out. ``static/types.d.ts`` has the shapes."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager
+from http import HTTPStatus
+
+from api.aws.errors import ApiError, invalid, server
+from api.console.rows import Json
+from api.console.viewer import Viewer
+from api.ecs.arns import EcsArns
+from api.routes import Visit
+from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
+from journal.errors import JournalError, RevisionCompacted, RevisionInFuture
+from journal.http import Reply
+
+PRIVATE = {"cache-control": "no-store"}
+DIGITS_MAX = 18
+
+
+def number(visit: Visit, parameter: str) -> int | None:
+    """Return a parameter that is a whole number, None where it is absent. Raises ``ApiError``."""
+    given = visit.request.query.get(parameter)
+    if given is None:
+        return None
+    if not (given.isascii() and given.isdecimal() and len(given) <= DIGITS_MAX):
+        raise invalid(f"{parameter} must be a whole number, not {given[:40]!r}.")
+    return int(given)
+
+
+def name(visit: Visit, parameter: str, default: str = "") -> str:
+    """Return a parameter that is a name. Raises ``ApiError``."""
+    try:
+        return check_name(visit.request.query.get(parameter, default), parameter)
+    except NameInvalid:
+        raise invalid(f"{parameter} must be 1 to 255 letters, digits, hyphens and underscores.") from None
+
+
+def viewer_of(visit: Visit, cluster: str = "") -> Viewer:
+    arns = EcsArns(visit.api.settings.region, visit.api.settings.account)
+    return Viewer(visit.who, arns, cluster or name(visit, "cluster", DEFAULT_CLUSTER))
+
+
+def not_found(what: str) -> ApiError:
+    return ApiError("NotFound", f"There is no {what}.", status=HTTPStatus.NOT_FOUND)
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Raise the journal's errors as ``ApiError``."""
+    try:
+        yield
+    except (RevisionCompacted, RevisionInFuture) as error:
+        raise ApiError("NoSuchRevision", f"{str(error).capitalize()}.", status=HTTPStatus.NOT_FOUND) from None
+    except JournalError as error:
+        raise server(f"The journal does not answer: {error}") from None
+
+
+def answer(said: Json) -> Reply:
+    return Reply(_line(said), HTTPStatus.OK, "application/json", PRIVATE)
+
+
+def streamed(visit: Visit, parts: AsyncGenerator[Json, None]) -> Reply:
+    """Return a reply of one JSON object a line. It may wait, and is no request in flight meanwhile."""
+    is_packed = "gzip" in visit.request.headers.get("accept-encoding", "")
+
+    async def pieces() -> AsyncIterator[bytes]:
+        packer = zlib.compressobj(1, wbits=16 + zlib.MAX_WBITS)
+        pack = packer.compress if is_packed else bytes
+        try:
+            with explained():
+                async with aclosing(parts):
+                    async for part in parts:
+                        yield pack(_line(part))
+        except ApiError as error:
+            yield pack(_line({"__type": error.code, "message": error.message}))
+        if is_packed:
+            yield packer.flush()
+
+    headers = {**PRIVATE, "content-encoding": "gzip"} if is_packed else PRIVATE
+    return Reply(b"", HTTPStatus.OK, "application/x-ndjson", headers, pieces())
+
+
+def _line(said: Json) -> bytes:
+    try:
+        return json.dumps(said, separators=(",", ":"), allow_nan=False).encode() + b"\n"
+    except ValueError:  # a record may hold any float, and browsers read only finite ones
+        return _line(json.loads(json.dumps(said), parse_constant=lambda _: None))

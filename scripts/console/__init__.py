@@ -1,0 +1,1 @@
+"""Drives the console in Chromium: for its pictures, its measurement and its tests."""

@@ -1,0 +1,73 @@
+"""``synod console``: opens the console in the browser, signed in."""
+
+from __future__ import annotations
+
+import hmac
+import html
+import time
+from pathlib import Path
+from urllib.parse import urlencode
+
+import click
+
+from synod.cli.api_client import check_url, settings_of
+from synod.cli.common import dir_option, examples, load_local
+from synod.cli.failures import UNAVAILABLE, CommandFailed
+
+DAY_S = 24 * 3_600
+
+
+@click.command(
+    epilog=examples(
+        "synod console                  of the cluster of `synod up`",
+        "synod console --profile ann    as a user of `synod user create`, wherever its API is",
+    )
+)
+@dir_option
+@click.option(
+    "--endpoint-url",
+    "url",
+    envvar="AWS_ENDPOINT_URL",
+    metavar="URL",
+    help="Where the API is (env AWS_ENDPOINT_URL). Without it: the profile's, else that of --dir.",
+)
+@click.option("--profile", metavar="NAME", help="The AWS profile whose key to sign in with.")
+@click.option("--print", "prints", is_flag=True, help="Only print the link. Whoever has it is signed in.")
+def console(folder: Path, url: str | None, profile: str | None, prints: bool) -> None:
+    """Open the console in the browser, signed in with the key of the profile or the environment."""
+    import webbrowser
+
+    from api.iam.users import KEY_PREFIX
+
+    settings = settings_of(profile)
+    address = f"{check_url(url or settings.get('endpoint_url') or _local(folder)).rstrip('/')}/console/"
+    key, secret = settings.get("aws_access_key_id", ""), settings.get("aws_secret_access_key", "")
+    link = address + _sign_in(key, secret, time.time()) if key.startswith(KEY_PREFIX) else address
+    click.echo(link if prints else address)
+    if not prints and not webbrowser.open(address if link == address else _private_way_to(link)):
+        click.echo("No browser could be opened here. --print gives a link for another one.", err=True)
+
+
+def _local(folder: Path) -> str:
+    local = load_local(folder)
+    if "api" not in local.running():
+        hint = "Start it with `synod up`, or name another with --endpoint-url."
+        raise CommandFailed(f"no API process of the cluster in {folder} runs", code=UNAVAILABLE, hint=hint)
+    return f"{local.scheme}://{local.api_endpoint}"
+
+
+def _sign_in(access_key: str, secret: str, now: float) -> str:
+    """Return the fragment that signs in: not with the secret, but SigV4's keys for today and tomorrow."""
+    days = [time.strftime("%Y%m%d", time.gmtime(at)) for at in (now, now + DAY_S)]
+    derived = {day: hmac.digest(f"AWS4{secret}".encode(), day.encode(), "sha256").hex() for day in days}
+    return f"#/sign-in?{urlencode({'key': access_key, **derived})}"
+
+
+def _private_way_to(link: str) -> str:
+    """Return the URL of a file that leads to a link: all of a machine's users see a browser's arguments."""
+    file = Path(click.get_app_dir("synod"), "console.html").absolute()
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.unlink(missing_ok=True)
+    file.touch(0o600, exist_ok=False)
+    file.write_text(f'<!doctype html><meta http-equiv="refresh" content="0; url={html.escape(link)}">\n')
+    return file.as_uri()

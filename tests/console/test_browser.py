@@ -1,0 +1,337 @@
+"""What a person does and sees: Chromium, on one real cluster that requires TLS and keys."""
+
+from __future__ import annotations
+
+import re
+from configparser import ConfigParser
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Error, expect
+
+from scripts.console.stage import DEADLINE_S, chromium, staged
+from tests.api.world import register, until
+
+AXE = Path(__file__).with_name("node") / "node_modules/axe-core/axe.min.js"
+MARKUP = "<img src=x><b>bold</b>"
+PATIENCE_MS = 60_000
+
+
+@pytest.fixture(scope="module")
+def stage(tmp_path_factory):
+    with staged(tmp_path_factory.mktemp("console"), tls="require") as stage:
+        stage.cluster.start_agent(1, 2048, 2048, {"ecs.availability-zone": "north"})
+        stage.synod("user", "create", "boss", "--admin")
+        stage.cluster.wait_agents(DEADLINE_S)
+        stage.define("web", f"echo '{MARKUP}'; exec sleep 900")
+        stage.serve("web", 1)
+        yield stage
+
+
+@pytest.fixture(scope="module")
+def browser():
+    expect.set_options(timeout=PATIENCE_MS)
+    with chromium() as browser:
+        yield browser
+
+
+class Person:
+    def __init__(self, browser, stage):
+        self.url = stage.url
+        self.page = browser.new_page(ignore_https_errors=True)  # the cluster's own authority
+        self.page.set_default_timeout(PATIENCE_MS)
+        self.faults = []
+        self.page.on("pageerror", lambda error: self.faults.append(error.stack))
+        self.page.on(
+            "console", lambda said: "Content Security" in said.text and self.faults.append(said.text)
+        )
+
+    def open(self, path):
+        self.page.goto(f"{self.url}#/{path}")
+
+    def the(self, role, name):
+        return self.page.get_by_role(role, name=name, exact=True)
+
+    def sees(self, text):
+        expect(self.page.locator("main")).to_contain_text(text)
+
+    def does(self, verb, command, **fields):
+        self.the("button", verb).click()
+        dialog = self.page.get_by_role("dialog")
+        for label, value in fields.items():
+            dialog.get_by_label(label).fill(value)
+        expect(dialog).to_contain_text(command)
+        dialog.get_by_role("button", name=verb).click()
+        expect(dialog).to_have_count(0)
+
+    def opens_a_task(self, service="web"):
+        self.open(f"services/{service}?q=running")
+        self.the("table", "tasks").get_by_role("link").first.click()
+        expect(self.the("table", "containers")).to_contain_text("running")
+
+    def signs_in(self, key, secret):
+        self.page.get_by_label("Access key ID").fill(key)
+        self.page.get_by_label("Secret access key").fill(secret)
+        self.page.keyboard.press("Enter")
+
+
+@pytest.fixture(scope="module")
+def boss(browser, stage):
+    """Signed in by `synod console`, whose browser here only says what it was to open."""
+    person = Person(browser, stage)
+    opened = stage.synod("console", "--profile", "boss", BROWSER="echo").split()[-1]
+    assert Path(opened.removeprefix("file://")).stat().st_mode & 0o077 == 0
+    person.page.goto(opened)
+    expect(person.page.get_by_role("banner")).to_contain_text("boss")
+    assert person.page.url == f"{stage.url}#/cluster"
+    return person
+
+
+@pytest.fixture
+def me(boss):
+    yield boss
+    faults, boss.faults = boss.faults, []
+    assert faults == []
+
+
+@pytest.fixture
+def guest(browser, stage):
+    person = Person(browser, stage)
+    yield person
+    person.page.close()
+    assert person.faults == []
+
+
+def new_user(stage, name, *policy):
+    stage.synod("user", "create", name, *policy)
+    profiles = ConfigParser()
+    profiles.read(stage.cluster.folder / ".aws/credentials")
+    return profiles[name]["aws_access_key_id"], profiles[name]["aws_secret_access_key"]
+
+
+def test_tasks_appear_as_tiles_to_scale_and_can_be_run_and_stopped(me, stage):
+    stage.define("twice", cpu=256)
+    me.open("tasks")
+    me.does("Run", "aws ecs run-task --cluster default --task-definition twice --count 1", definition="twice")
+    me.open("cluster")
+    big, small = (
+        me.the("region", "north").get_by_title(re.compile(f"^{n} .*running")) for n in ("twice", "web")
+    )
+    assert big.bounding_box()["width"] == pytest.approx(2 * small.bounding_box()["width"], rel=0.05)
+    big.click()
+    me.does("Stop", "synod stop ")
+    expect(me.the("region", "Why it is not running")).to_contain_text("Stopped in the console")
+
+
+def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
+    def settles_at(definition):
+        expect(me.the("table", "deployments").locator("tbody tr")).to_have_text(
+            [re.compile(f"^{definition}completed")]
+        )
+
+    def deployment():
+        return stage.ecs.describe_services(services=["shop"])["services"][0]["deployments"][0]["id"]
+
+    stage.define("shop")
+    stage.serve("shop", 0)
+    me.open("services/shop")
+    settles_at("shop:1")
+    stage.define("shop")
+    stage.ecs.update_service(service="shop", taskDefinition="shop:2")
+    settles_at("shop:2")
+    me.does("Roll back", "synod service rollback shop --to shop:1")
+    settles_at("shop:1")
+    before = deployment()
+    me.does("Redeploy", "synod service restart shop")
+    assert deployment() != before
+    me.does("Scale", "synod service scale shop 1", Tasks="1")
+    me.sees("1 of 1 wanted")
+    me.open("journal?q=shop")
+    me.sees("boss: service shop")
+
+
+def test_what_waits_says_why_and_what_would_help(me, stage):
+    stage.define("huge", memory=9000)
+    me.open("cluster")
+    stage.serve("huge", 1)
+    expect(me.the("region", "What waits")).to_contain_text(re.compile(r"Would help: \d+ more MiB"))
+    me.the("region", "What waits").get_by_role("link", name="huge").click()
+    expect(me.the("region", "What would help")).to_contain_text(
+        "one more instance with 128 CPU units, 9000 MiB"
+    )
+    me.open("tasks")
+    me.the("button", "Run").click()
+    me.page.get_by_label("Task definition").fill("huge")
+    me.page.keyboard.press("Enter")
+    expect(me.page.get_by_role("alert")).to_contain_text("0 tasks started")
+    me.page.keyboard.press("Escape")
+    expect(me.the("button", "Run")).to_be_focused()
+
+
+def test_a_machine_is_drained(me, stage):
+    stage.ecs.create_cluster(clusterName="spare")
+    machine = register(stage.ecs, "spare").rpartition("/")[2]
+    me.open(f"machines/{machine}?cluster=spare")
+    me.does("Drain", f"synod instance drain {machine[:8]} --cluster-name spare")
+    me.sees("draining")
+    me.does("Activate", "synod instance activate")
+    me.sees("active")
+
+
+def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
+    (tmp_path / "said").write_text(f"{MARKUP}\n")
+    stage.define("talker", f"exec tail -f {tmp_path / 'said'}")
+    stage.serve("talker", 1)
+    me.opens_a_task("talker")
+    lines = me.the("log", "Log lines").locator("div")
+    expect(lines).to_contain_text([MARKUP])
+    with (tmp_path / "said").open("a") as file:
+        file.write("later\n")
+    expect(lines).to_have_text([re.compile(MARKUP), re.compile("later")])
+    assert me.page.locator("main img").count() == 0
+    expect(me.the("figure", "Memory")).to_contain_text(re.compile(r"\d MiB of 64 MiB"))
+    with pytest.raises(Error, match="TrustedHTML"):
+        me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
+
+
+def test_a_shell_in_the_terminal_ends_with_its_page(me):
+    me.opens_a_task()
+    me.the("button", "Exec").click()
+    expect(me.page.get_by_label("Terminal input")).to_be_focused()
+    me.page.keyboard.type("echo ä$((6*7)) $$x")
+    me.page.keyboard.press("Backspace")
+    me.page.keyboard.type("!\n")
+    screen, said = me.the("log", "Terminal output"), re.compile(r"ä42 (\d+)!")
+    expect(screen).to_contain_text(said)
+    shell = Path("/proc", said.search(screen.inner_text())[1])
+    assert shell.exists()
+    me.open("cluster")
+    until(lambda: not shell.exists())
+
+
+def test_time_travel_by_address_by_slider_and_by_replay(me, stage):
+    stage.define("brief")
+    stage.serve("brief", 0)
+    me.open("services/brief")
+    expect(me.the("button", "Scale")).to_be_visible()
+    address = me.page.get_by_role("link", name="revision").get_attribute("href")
+    stage.ecs.delete_service(service="brief")
+    me.sees("There is no service brief")
+    me.page.goto(stage.url + address)
+    me.page.reload()  # as a colleague would come
+    expect(me.the("table", "deployments")).to_contain_text("brief:1")
+    me.sees("as it was at")
+    assert me.the("button", "Scale").count() == 0
+    me.the("link", "Cluster").click()
+    me.the("slider", "Time").press("Home")
+    me.sees("No machine has joined")
+    me.page.get_by_label("Speed").select_option("60×")  # noqa: RUF001
+    me.the("button", "Play").click()
+    expect(me.the("button", "Live")).to_have_attribute("aria-pressed", "true")
+    expect(me.the("region", "north")).to_be_visible()
+    me.open("cluster?at=99999999")
+    me.sees("is in the future")
+
+
+def test_schedules_jobs_and_balancers(me, stage):
+    stage.synod(
+        "cron",
+        "add",
+        "--name",
+        "backup",
+        "--memory",
+        "9000",
+        "--overlap",
+        "forbid",
+        "rate(1 second)",
+        "--",
+        "true",
+    )
+    me.open("schedules")
+    me.the("link", "backup").click()
+    expect(me.the("table", "runs")).to_contain_text("started")
+    stage.synod("cron", "pause", "backup")
+    me.sees("synod cron resume backup")
+    me.open("jobs")
+    me.the("table", "queue").get_by_role("link").click()
+    expect(me.the("region", "What would help")).to_contain_text("9000 MiB")
+    stage.define("front", portMappings=[{"containerPort": 8000}])
+    stage.serve("front", 1)
+    stage.synod("expose", "front", "--port", "8080", "--path", "/shop/*")
+    me.open("balancers")
+    me.the("table", "balancers").get_by_role("link").click()
+    expect(me.the("table", "rules")).to_contain_text("path-pattern /shop/*")
+    expect(me.the("table", "targets")).to_contain_text("initial")
+
+
+def test_the_keyboard_finds_and_filters(me):
+    me.open("services")
+    me.page.get_by_label("Filter services").press_sequentially("WEB")
+    expect(me.the("table", "services").get_by_role("link")).to_have_text(["web"])
+    me.page.keyboard.press("Tab")
+    me.page.keyboard.type("/north\n")
+    expect(me.the("region", "Attributes")).to_contain_text("north")
+
+
+@pytest.mark.parametrize(("scheme", "width"), [("dark", 360), ("light", 1280)])
+def test_pages_fit_the_screen_and_pass_axe(me, scheme, width):
+    me.page.emulate_media(color_scheme=scheme)
+    me.page.set_viewport_size({"width": width, "height": 720})
+    me.page.evaluate(AXE.read_text())
+    for path, text in {"cluster": "leader", "services/web": MARKUP, "journal": "Offered by"}.items():
+        me.open(path)
+        me.sees(text)
+        found = me.page.evaluate("axe.run({resultTypes: ['violations']}).then((all) => all.violations)")
+        assert [(path, each["id"], each["nodes"][0]["html"]) for each in found] == []
+        assert me.page.evaluate("document.documentElement.scrollWidth") <= width, path
+
+
+def test_a_reader_signs_in_can_change_nothing_and_is_out_when_removed(guest, stage):
+    key, secret = new_user(stage, "reader", "--read-only")
+    guest.open("services/web")
+    guest.signs_in(key, "wrong")
+    guest.sees("not accepted")
+    guest.signs_in(key, secret)
+    expect(guest.the("table", "deployments")).to_contain_text("web:1")
+    assert guest.the("button", "Scale").count() == 0
+    guest.opens_a_task()
+    assert guest.page.get_by_role("button", name=re.compile("Stop|Exec")).count() == 0
+    assert secret not in guest.page.evaluate("JSON.stringify(localStorage)")
+    stage.synod("user", "rm", "reader")
+    guest.sees("no longer valid")
+
+
+def test_a_team_sees_its_own_also_with_a_wrong_clock(guest, stage):
+    stage.ecs.create_cluster(clusterName="blue")
+    guest.page.clock.set_system_time("2020-01-01")
+    guest.open("teams")
+    guest.signs_in(*new_user(stage, "dev", "--team", "blue"))
+    expect(guest.the("table", "users").locator("tbody tr")).to_have_text([re.compile("^dev.*blue")])
+    expect(guest.the("combobox", "Cluster")).to_have_text("blue")
+    assert guest.the("link", "Journal").count() == 0
+    guest.the("link", "Tasks").click()
+    expect(guest.the("button", "Run")).to_be_visible()
+    guest.open("services?cluster=default")
+    guest.sees("is not authorized")
+    guest.the("button", "Sign out").click()
+    guest.sees("Sign in to Synod")
+
+
+def test_the_page_outlives_the_api_process(me, stage):
+    me.open("services")
+    stage.cluster.kill("api")
+    me.sees("This is revision")
+    stage.cluster.start_api()
+    expect(me.the("button", "Live")).to_have_attribute("aria-pressed", "true")
+    stage.define("after")
+    stage.serve("after", 0)
+    me.sees("after:1")
+
+
+def test_the_next_leader_is_seen_to_take_over(me, stage):
+    me.open("journal")
+    leader = stage.cluster.leader()
+    expect(me.the("region", f"Node {leader}")).to_contain_text(re.compile(r"leader.*Sync[\d.,]+ ms"))
+    stage.cluster.kill_node(leader)
+    expect(me.the("region", f"Node {leader}")).to_contain_text("does not answer")
+    me.sees(f"took over from node {leader}")

@@ -1,0 +1,248 @@
+"""The console's routes on a real journal with real agents and a scheduler, in one process on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+from urllib.parse import urlencode
+
+import pytest
+import trio
+
+from api.app import App
+from api.calls import Api
+from api.console import past, rows
+from api.console.routes import DATA, console_routes
+from api.iam.users import ROOT, Attached, Principal
+from api.live import LiveState
+from api.services import SERVICES
+from api.settings import ApiSettings
+from cluster import offers
+from cluster.feed import follow, share
+from cluster.records import QueuedRun
+from cluster.state import ClusterState
+from journal.client import OfferRejected
+from journal.http import Request
+from journal.offers import Offer, Put
+from journal.program.logs import get_logger
+from schedulers.service.loop import ServiceScheduler
+from tests.agent.world import CLUSTER, memory_runtime, world
+
+
+class Console:
+    """The application, asked as ``who``; and the rows that a browser would have by now."""
+
+    def __init__(self, here, api, routes):
+        async def identify(*_):
+            return self.who
+
+        gate = SimpleNamespace(identify=identify, share=nullcontext, holds=lambda *_: True)
+        self.app = App(api, SERVICES, gate, routes=routes)
+        self.here, self.who, self.head, self.rows = here, ROOT, {}, {}
+
+    async def lines(self, name, body=b"", **query):
+        method = "POST" if name.startswith("terminal/") and name != "terminal/screen" else "GET"
+        reply = await self.app.respond(
+            Request(method, DATA + name, urlencode({"cluster": CLUSTER, **query}), {}, body)
+        )
+        data = b"".join([piece async for piece in reply.stream]) if reply.stream else reply.body
+        return [json.loads(line) for line in data.splitlines()]
+
+    async def ask(self, name, **query):
+        return (await self.lines(name, **query))[-1]
+
+    async def go(self, **where):
+        known = {"have": self.head["revision"], "epoch": self.head["epoch"]} if self.head else {}
+        self.head, *parts, end = await self.lines("changes", **known, **where)
+        assert end == {"end": True}
+        if self.head["whole"]:
+            self.rows = {}
+        for part in parts:
+            for row in part["rows"]:
+                if isinstance(row, str):
+                    self.rows.pop((part["kind"], row), None)
+                else:
+                    self.rows[part["kind"], row["id"]] = row
+        return self.rows
+
+    async def ecs(self, operation, **params):
+        headers = {"x-amz-target": f"AmazonEC2ContainerServiceV20141113.{operation}"}
+        body = json.dumps({"cluster": CLUSTER, **params}).encode()
+        reply = await self.app.respond(Request("POST", "/", "", headers, body))
+        assert reply.status == 200, reply.body
+        await trio.sleep(3)
+
+    async def task(self):
+        return next(name for kind, name in await self.go() if kind == "tasks")
+
+
+@asynccontextmanager
+async def console(path):
+    """With two machines, and a service of two tasks."""
+    async with (
+        world(path) as here,
+        share(here.journal) as feed,
+        follow(here.journal) as own,
+        trio.open_nursery() as nursery,
+    ):
+        live, parts = (
+            LiveState(here.journal, feed),
+            {"wall": trio.current_time, "rng": random.Random(1), "log": get_logger()},
+        )
+        nursery.start_soon(live.run)
+        nursery.start_soon(ServiceScheduler(here.journal, own, grace_s=5, healthy_after_s=1, **parts).run)
+        api = Api(settings=ApiSettings(), journal=here.journal, live=live, **parts)
+        made = Console(here, api, console_routes(here.journal, feed, nursery))
+        made.agents = [await here.start_agent(memory_runtime(), name) for name in "ab"]
+        await here.until_connected(2)
+        await here.define()
+        await made.ecs("CreateService", serviceName="web", taskDefinition="f", desiredCount=2)
+        yield made
+        nursery.cancel_scope.cancel()
+
+
+async def history(journal):
+    """Return (time, rows) by revision, from a fold of all commits."""
+    state, found, last = ClusterState(), {}, await journal.revision()
+    async with journal.tail(0) as tail:
+        while state.revision < last:
+            for commit in (await anext(tail)).commits:
+                state.apply(commit)
+                made = {
+                    (kind, row["id"]): json.loads(json.dumps(row))
+                    for kind, ids in rows.everything(state, CLUSTER).items()
+                    for row in filter(None, rows.rows(state, CLUSTER, kind, ids))
+                }
+                found[commit.revision] = commit.time_ms, made
+    return found
+
+
+def user(*statements):
+    document = {
+        "Statement": [dict(zip(("Effect", "Action", "Resource"), s, strict=True)) for s in statements]
+    }
+    return Principal("somebody", Attached(name="own", document=document).statements())
+
+
+@pytest.mark.parametrize(("recent", "distance"), [(10_000, 10_000), (5, 20)])
+async def test_any_walk_through_time_shows_what_was(tmp_path, autojump_clock, monkeypatch, recent, distance):
+    monkeypatch.setattr(past, "RECENT_KEYS_MAX", recent)
+    monkeypatch.setattr(past, "DISTANCE_MAX", distance)
+    monkeypatch.setattr(past, "PAGE_KEYS", 7)
+    async with console(tmp_path) as it:
+        journal = it.here.journal
+        await it.ecs("CreateService", serviceName="each", taskDefinition="f", schedulingStrategy="DAEMON")
+        queued = await journal.offer(
+            offers.enqueue(CLUSTER, "1-a", QueuedRun(task_definition="f:1", count=2))
+        )
+        await it.ecs("UpdateService", service="web", desiredCount=4, forceNewDeployment=True)
+        await journal.put(b"unrelated", b"")
+        await it.ecs("UpdateContainerInstancesState", containerInstances=["i-a"], status="DRAINING")
+        await journal.offer(offers.dequeue(CLUSTER, "1-a", queued))
+        await it.ecs("DeleteService", service="web", force=True)
+        it.agents[0].scope.cancel()
+        await trio.sleep(30)
+        was, rng = await history(journal), random.Random(0)
+        for at in [*was, *reversed(was), *rng.choices(list(was), k=40)]:
+            with trio.fail_after(0.1):
+                assert await it.go(at=at) == was[at][1], at
+            if rng.random() < 0.1:
+                assert await it.go() == was[it.head["revision"]][1]
+        for time_ms in sorted({max(0, time + off) for time, _ in was.values() for off in (-1, 0)}):
+            await it.go(time=time_ms)
+            assert it.head["revision"] == max((at for at in was if was[at][0] <= time_ms), default=1)
+
+
+async def test_a_commit_ends_the_wait_and_only_its_rows_are_sent(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        await it.go()
+
+        async def queue():
+            await trio.sleep(5)
+            await it.here.journal.offer(
+                offers.enqueue(CLUSTER, "1-a", QueuedRun(task_definition="f:1", count=1))
+            )
+
+        it.here.nursery.start_soon(queue)
+        with trio.fail_after(5.2):
+            _, part, _ = await it.lines("changes", have=it.head["revision"], epoch=it.head["epoch"], wait=1)
+        assert [row["id"] for row in part["rows"]] == ["1-a"]
+
+
+async def test_compacted_history_is_said_to_be_gone(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        await it.go(at=2)
+        oldest = await it.here.journal.revision() - 2
+        await it.here.journal.compact(oldest - 1)
+        assert "is compacted" in (await it.ask("changes", at=3))["message"]
+        assert ("services", "web") in await it.go(time=0)
+        assert it.head["revision"] == oldest == (await it.ask("timeline"))["marks"][0][0]
+        assert (await it.ask("commits"))["commits"][-1]["revision"] == oldest
+
+
+async def test_who_has_no_rights_learns_nothing_on_any_route(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        task = await it.task()
+        it.who = user(("Allow", "sts:*", "*"))
+        assert {route.path for route in it.app.routes if route.is_public} == {"/console", "/console/"}
+        names = [route.path.removeprefix(DATA) for route in it.app.routes if not route.is_public]
+        said = {name: await it.ask(name, id=task, ids=task, terminal="x", at=5) for name in names}
+        assert said.pop("session")["clusters"] == said.pop("teams")["users"] == []
+        assert {said.pop(f"terminal/{name}")["__type"] for name in ("screen", "type", "close")} == {
+            "NotFound"
+        }
+        assert {each.get("__type") for each in said.values()} == {"AccessDeniedException"}
+
+
+async def test_policies_decide_row_by_row_in_the_past_too(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        task = await it.task()
+        everything, then = set(it.rows), it.head["revision"]
+        it.who = user(("Allow", "ecs:Describe*", "*"))
+        assert "logs:GetLogEvents" in (await it.ask("logs", id=task))["message"]
+        assert "ecs:ExecuteCommand" in (await it.ask("terminal/open", id=task, body=b"sh"))["message"]
+        it.who = user(("Allow", "ecs:Describe*", "*"), ("Deny", "ecs:*", f"arn:aws:ecs:*:*:task/*/{task}"))
+        assert set(await it.go()) == set(await it.go(at=then - 1)) == everything - {("tasks", task)}
+
+
+async def test_bad_parameters_are_refused_by_name(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        task = await it.task()
+        names = [route.path.removeprefix(DATA) for route in it.app.routes if not route.is_public]
+        for name in names:
+            for parameter in ("cluster", "id", "ids", "at", "time", "have", "span", "after", "container"):
+                for value in ("", "0", "-1", "9" * 18, "9" * 5000, "²/\0"):
+                    said = await it.ask(name, **{"id": task, parameter: value})
+                    assert said.get("__type") != "InternalFailure", (name, parameter, value, said)
+        assert "at must be a whole number" in (await it.ask("changes", at="x"))["message"]
+        assert "No closing quotation" in (await it.ask("terminal/open", id=task, body=b"sh '"))["message"]
+        for path in ("/console/../files.py", "/console/types.d.ts"):
+            assert (await it.app.respond(Request("GET", path))).status == 404
+
+
+async def test_the_journal_tells_what_lost_against_whom_and_no_values(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        first, *others = (Offer((Put(b"seat", b"private"),), expect=((b"seat", 0),), label=n) for n in "abc")
+        won, _ = await it.here.journal.offer_many([first, others[0]])  # rejected by the fold
+        with pytest.raises(OfferRejected):
+            await it.here.journal.offer(others[1])  # by the early check
+        lost = (await it.ask("nodes"))["conflicts"][:2]
+        assert [(c["label"], c["winner"], c["lostTo"]) for c in lost] == [("c", "a", won), ("b", "a", won)]
+        newest = (await it.ask("commits", at=won))["commits"][0]
+        assert (newest["label"], newest["keys"]) == ("a", ["seat"])
+        assert "private" not in json.dumps([lost, newest])
+
+
+async def test_why_is_answered_as_of_the_revision(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        await it.here.define(family="big", memory=1400)
+        await it.ecs("CreateService", serviceName="big", taskDefinition="big", desiredCount=1)
+        then = await it.here.journal.revision()
+        await it.here.start_agent(memory_runtime(), "c", memory=2000)
+        await it.here.until(lambda state: state.counts(CLUSTER, group="service:big").running)
+        assert (await it.ask("services", id="big"))["why"] is None
+        assert (await it.ask("services", id="big", at=then))["why"]["help"][
+            0
+        ] == "500 more MiB on any of 2 instances"
