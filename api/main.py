@@ -17,8 +17,8 @@ import trio
 from api.app import App, refusal
 from api.audit import ApiAudit
 from api.calls import Api
-from api.ecs.arns import EcsArns
 from api.console.routes import console_routes
+from api.ecs.arns import EcsArns
 from api.ecs.sweep import sweep
 from api.events.dispatcher import Dispatcher
 from api.gate import OPEN, Auth, Gate

@@ -46,7 +46,7 @@ async def session(visit: Visit) -> Json:
         "user": visit.who.name,
         "region": visit.api.settings.region,
         "clusters": [
-            {"name": each.cluster, "mayRun": visit.may(each.need("ecs:RunTask", each.arns.definition("*")))}
+            {"name": each.cluster, "mayRun": each.may_some("ecs:RunTask")}
             for each in viewers
             if visit.may(each.entry)
         ],

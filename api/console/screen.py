@@ -38,6 +38,10 @@ class Screen(pyte.Screen):
         for number, piece in enumerate(data.split(b"\x1b")):
             with suppress(Exception):
                 self._stream.feed(b"\x1b" + piece if number else piece)
+        for line in self.buffer.values():
+            for x, cell in line.items():
+                if len(cell.data) > CELL_CHARACTERS_MAX:
+                    line[x] = cell._replace(data=cell.data[:CELL_CHARACTERS_MAX])
 
     def index(self) -> None:
         if self.cursor.y == self.lines - 1:
@@ -58,7 +62,7 @@ class Screen(pyte.Screen):
         line = self.buffer[y]
         used = range(min(self.columns, max(cursor, *line, 0) + 1))
         return [
-            ("".join(line[x].data[:CELL_CHARACTERS_MAX] for x in run), *style)
+            ("".join(line[x].data for x in run), *style)
             for style, run in groupby(used, lambda x: _style(line[x], x == cursor))
         ]
 

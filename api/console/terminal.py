@@ -33,6 +33,8 @@ COMMAND_BYTES_MAX = 4_096
 WAIT_S = 10.0
 UNWATCHED_S_MAX = 90.0
 """Browsers wake a tab in the background once a minute."""
+OUTPUT_BYTES_MAX = 16 << 20
+"""Of one command. The emulator keeps all of an escape sequence that never ends."""
 FEED_BYTES = 512
 REST = 3
 """After emulating, a terminal rests so many times as long: endless output must not take the process."""
@@ -47,6 +49,7 @@ class _Terminal:
     changed: trio.Event = field(default_factory=trio.Event)
     command: Command | None = None
     version: int = 0
+    output_bytes: int = 0
     ended: str = ""
 
     def tell(self) -> None:
@@ -56,6 +59,9 @@ class _Terminal:
 
     async def show(self, _kind: Kind, data: bytes) -> None:
         assert self.command is not None
+        self.output_bytes += len(data)
+        if self.output_bytes > OUTPUT_BYTES_MAX:
+            raise ClusterError(f"The command was ended after {OUTPUT_BYTES_MAX >> 20} MiB of output.")
         for start in range(0, len(data), FEED_BYTES):
             began = trio.current_time()
             self.screen.feed(data[start : start + FEED_BYTES])

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from api.ecs.arns import EcsArns
+from api.iam.documents import Statement, Verdict, judge
 from api.iam.needs import Need
-from api.iam.users import Principal
+from api.iam.users import ROOT, Principal
 
 JOURNAL = Need("synod:DescribeJournal")
 """Nodes, and the labels and keys of all commits, whatever cluster they are of. Never their values."""
@@ -44,14 +45,21 @@ class Viewer(NamedTuple):
 
     def sees(self, kind: str) -> Callable[[str], bool]:
         """Return whether a row may be seen, by its id. Each is judged only where policies name some."""
-        need = self.on(kind, "*")
-        if any(
-            "*" not in statement.resources and statement._replace(resources=("*",)).fits(need)
-            for statement in self.who.statements
+        short, long = self.on(kind, "*"), self.on(kind, "*" * 256)  # only a star fits both
+        about = self._about(short)
+        if self.who is ROOT or (
+            all(each.allows for each in about) and any(each.fits(short) and each.fits(long) for each in about)
         ):
-            return lambda name: self.who.may(self.on(kind, name))
-        is_allowed = self.who.may(need)
-        return lambda _name: is_allowed
+            return lambda _name: True
+        return lambda name: judge(about, self.on(kind, name)) is Verdict.ALLOWED
+
+    def may_some(self, action: str) -> bool:
+        """Whether an action is allowed on anything in the cluster."""
+        return self.who is ROOT or any(each.allows for each in self._about(self.need(action)))
+
+    def _about(self, need: Need) -> list[Statement]:
+        """Return the statements that speak of a need, on whatever resources."""
+        return [each for each in self.who.statements if each._replace(resources=("*",)).fits(need)]
 
     @property
     def entry(self) -> Need:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+import time
 from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Error, expect
 
+from cluster import offers
+from cluster.records import QueuedRun, Schedule
+from journal.sync import connect
 from scripts.console.stage import DEADLINE_S, chromium, staged
 from tests.api.world import register, until
 
@@ -234,24 +238,15 @@ def test_time_travel_by_address_by_slider_and_by_replay(me, stage):
 
 
 def test_schedules_jobs_and_balancers(me, stage):
-    stage.synod(
-        "cron",
-        "add",
-        "--name",
-        "backup",
-        "--memory",
-        "9000",
-        "--overlap",
-        "forbid",
-        "rate(1 second)",
-        "--",
-        "true",
-    )
+    stage.define("backup", memory=9000)
+    run, since = QueuedRun(task_definition="backup", count=1), time.time() - 3700
+    due = Schedule(expression="rate(1 hour)", run=run, created_at=since, changed_at=since)
+    with connect(stage.cluster.endpoints, **stage.cluster.terms) as journal:
+        journal.offer(offers.put_schedule("default", "backup", due, 0))
     me.open("schedules")
     me.the("link", "backup").click()
     expect(me.the("table", "runs")).to_contain_text("started")
-    stage.synod("cron", "pause", "backup")
-    me.sees("synod cron resume backup")
+    me.sees("synod cron pause backup")
     me.open("jobs")
     me.the("table", "queue").get_by_role("link").click()
     expect(me.the("region", "What would help")).to_contain_text("9000 MiB")

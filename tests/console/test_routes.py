@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from contextlib import asynccontextmanager, nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from urllib.parse import urlencode
 
@@ -13,17 +14,17 @@ import trio
 
 from api.app import App
 from api.calls import Api
-from api.console import past, rows
+from api.console import past, rows, terminal
 from api.console.routes import DATA, console_routes
 from api.iam.users import ROOT, Attached, Principal
 from api.live import LiveState
 from api.services import SERVICES
 from api.settings import ApiSettings
-from cluster import offers
+from cluster import keys, offers
 from cluster.feed import follow, share
 from cluster.records import QueuedRun
 from cluster.state import ClusterState
-from journal.client import OfferRejected
+from journal.client import Journal, OfferRejected
 from journal.http import Request
 from journal.offers import Offer, Put
 from journal.program.logs import get_logger
@@ -205,6 +206,14 @@ async def test_policies_decide_row_by_row_in_the_past_too(tmp_path, autojump_clo
         assert "ecs:ExecuteCommand" in (await it.ask("terminal/open", id=task, body=b"sh"))["message"]
         it.who = user(("Allow", "ecs:Describe*", "*"), ("Deny", "ecs:*", f"arn:aws:ecs:*:*:task/*/{task}"))
         assert set(await it.go()) == set(await it.go(at=then - 1)) == everything - {("tasks", task)}
+        it.who = user(
+            (
+                "Allow",
+                "ecs:*",
+                [f"arn:aws:ecs:*:*:{end}" for end in ("cluster/*", "service/*/web", "task/*/?")],
+            )
+        )
+        assert set(await it.go()) == {("services", "web")}
 
 
 async def test_bad_parameters_are_refused_by_name(tmp_path, autojump_clock):
@@ -246,3 +255,38 @@ async def test_why_is_answered_as_of_the_revision(tmp_path, autojump_clock):
         assert (await it.ask("services", id="big", at=then))["why"]["help"][
             0
         ] == "500 more MiB on any of 2 instances"
+
+
+async def test_terminals_are_their_owners_are_few_and_end_unwatched(tmp_path, autojump_clock, monkeypatch):
+    running = []
+
+    @asynccontextmanager
+    async def start(wanted):
+        running.append(wanted)
+        try:
+            yield SimpleNamespace(run=lambda _say: trio.Event().wait())
+        finally:
+            running.remove(wanted)
+
+    async with console(tmp_path) as it:
+        for name in "ab":
+            record = replace(it.here.instance(name).record, logs="unused:1")
+            await it.here.journal.put(keys.instance(CLUSTER, f"i-{name}"), record.pack())
+        await it.app.api.live.latest()
+        task = await it.task()
+        assert "--identity" in (await it.ask("terminal/open", id=task, body=b"sh"))["message"]
+        monkeypatch.setattr(Journal, "credentials", object())
+        monkeypatch.setattr(terminal, "at_agent", lambda *_: start)
+        monkeypatch.setattr(terminal, "UNWATCHED_S_MAX", 3)
+        owner = it.who = user(("Allow", "ecs:*", "*"))
+        first, *_, last = [await it.ask("terminal/open", id=task, body=b"sh") for _ in range(9)]
+        assert "at most 8 a user" in last["message"]
+        it.who = owner._replace(name="another")
+        assert (await it.ask("terminal/screen", **first))["__type"] == "NotFound"
+        it.who = user(("Allow", "ecs:Describe*", "*"))
+        assert (await it.ask("terminal/type", **first))["__type"] == "AccessDeniedException"
+        it.who = owner
+        for _ in range(2):
+            await trio.sleep(2)
+            assert (await it.ask("terminal/screen", **first))["ended"] == ""
+        assert len(running) == 1

@@ -50,7 +50,8 @@ export function serviceActions({ id, wanted, daemon }) {
     {
       ...common,
       verb: "Roll back",
-      effect: "A rolling update to an earlier version; by default the last one that was rolled out completely.",
+      effect:
+        "A rolling update to an earlier version; by default the last one that was rolled out completely.",
       fields: { [DEFINITION]: {} },
       suggest: async () => [(await get("rollback", { id })).definition],
       params: (values) => ({ service: id, taskDefinition: values[DEFINITION] }),
@@ -73,7 +74,9 @@ export const stopAction = ({ id, ofService }) => ({
 export const drainAction = ({ id, draining }) => ({
   verb: draining ? "Activate" : "Drain",
   subject: machineName(id),
-  effect: draining ? "It takes new tasks again." : "It takes no new tasks, and those of services move elsewhere.",
+  effect: draining
+    ? "It takes new tasks again."
+    : "It takes no new tasks, and those of services move elsewhere.",
   operation: "UpdateContainerInstancesState",
   params: () => ({ containerInstances: [id], status: draining ? "ACTIVE" : "DRAINING" }),
   line: () => synod(`instance ${draining ? "activate" : "drain"} ${short(id)}`),
@@ -87,17 +90,25 @@ const RUN = {
   operation: "RunTask",
   fields: { [DEFINITION]: {}, Tasks: { type: "number", min: 1, max: 10, value: 1 } },
   suggest: async () => (await ecs("ListTaskDefinitionFamilies", { status: "ACTIVE" })).families,
-  params: (values) => ({ taskDefinition: values[DEFINITION], count: Number(values.Tasks), startedBy: "console" }),
+  params: (values) => ({
+    taskDefinition: values[DEFINITION],
+    count: Number(values.Tasks),
+    startedBy: "console",
+  }),
   line: (values) =>
     `aws ecs run-task --cluster ${quoted(clusterName())} --task-definition ${quoted(values[DEFINITION])} --count ${quoted(values.Tasks)}`,
 };
 
 export const runButton = () =>
-  session.known?.clusters.some(({ name, mayRun }) => mayRun && name === clusterName()) && buttons([RUN], [RUN.operation]);
+  session.known?.clusters.some(({ name, mayRun }) => mayRun && name === clusterName()) &&
+  buttons([RUN], [RUN.operation]);
 
 /** The past cannot be changed. @param {Action[]} actions @param {string[]} [may] operations */
 export const buttons = (actions, may = []) =>
-  actions.map((action) => isLive() && may.includes(action.operation) && h("button", { onclick: () => ask(action) }, action.verb));
+  actions.map(
+    (action) =>
+      isLive() && may.includes(action.operation) && h("button", { onclick: () => ask(action) }, action.verb),
+  );
 
 /** @param {Action} action */
 async function ask(action) {
@@ -141,23 +152,47 @@ export function dialog() {
   if (!asked) return null;
   const { action, values } = asked;
   const fields = Object.entries(action.fields ?? {}).map(([label, props], place) =>
-    h("label", null, label,
-      h("input", { ...props, required: true, list: place === 0 && action.suggest && "suggested", value: values[label], oninput: (event) => (values[label] = event.target.value) })));
+    h(
+      "label",
+      null,
+      label,
+      h("input", {
+        ...props,
+        required: true,
+        list: place === 0 && action.suggest && "suggested",
+        value: values[label],
+        oninput: (event) => (values[label] = event.target.value),
+      }),
+    ),
+  );
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
     event.preventDefault();
     if (!asked.isBusy) perform(asked);
   };
   const drawn = (/** @type {HTMLDialogElement} */ box) => box.open || box.showModal();
-  return h("dialog", { "aria-labelledby": "asked", oncancel: closeDialog, drawn },
-    h("form.stack", { onsubmit },
+  return h(
+    "dialog",
+    { "aria-labelledby": "asked", oncancel: closeDialog, drawn },
+    h(
+      "form.stack",
+      { onsubmit },
       h("h2", { id: "asked" }, `${action.verb} ${action.subject}`),
       note(action.effect),
       fields,
-      h("datalist", { id: "suggested" }, asked.suggested.map((value) => h("option", { value }))),
+      h(
+        "datalist",
+        { id: "suggested" },
+        asked.suggested.map((value) => h("option", { value })),
+      ),
       h("div", null, quiet("The same on the command line"), command(action.line(values))),
       problem(asked.trouble),
-      h("div.buttons", null,
+      h(
+        "div.buttons",
+        null,
         h("button", { type: "button", onclick: closeDialog }, "Cancel"),
-        h("button.primary", { "aria-disabled": asked.isBusy }, action.verb))));
+        h("button.primary", { "aria-disabled": asked.isBusy }, action.verb),
+      ),
+    ),
+  );
 }

@@ -15,9 +15,15 @@ export function readAddress() {
 export function queryOf(params) {
   /** @param {unknown} text */
   const encoded = (text) =>
-    encodeURIComponent(String(text)).replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
+    encodeURIComponent(String(text)).replace(
+      /[!'()*]/g,
+      (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`,
+    );
   const names = Object.keys(params).filter((name) => (params[name] ?? "") !== "");
-  return names.sort().map((name) => `${encoded(name)}=${encoded(params[name])}`).join("&");
+  return names
+    .sort()
+    .map((name) => `${encoded(name)}=${encoded(params[name])}`)
+    .join("&");
 }
 
 /** Return a page's address, in this cluster and at this revision. @param {string} section @param {Params} [params] */

@@ -61,7 +61,8 @@ function sendOwn(method, name, params, options, body = "") {
  * @param {N} name @param {Params} [params] @param {AbortSignal} [signal]
  * @returns {Promise<Answers[N]>}
  */
-export const get = async (name, params = {}, signal) => (await sendOwn("GET", name, params, { signal })).json();
+export const get = async (name, params = {}, signal) =>
+  (await sendOwn("GET", name, params, { signal })).json();
 
 /**
  * @template {keyof Answers} N
@@ -81,7 +82,7 @@ export async function getChanges(params, signal) {
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   const found = [];
   let rest = "";
-  for (let piece; (piece = await reader?.read().catch(() => null))?.value; ) {
+  for (let piece; (piece = await reader?.read().catch(() => null))?.value;) {
     const lines = (rest + piece?.value).split("\n");
     rest = lines.pop() ?? "";
     found.push(...lines.map((line) => JSON.parse(line)));

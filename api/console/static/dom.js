@@ -110,7 +110,9 @@ function asText(node, text) {
 function asElement(node, view, hooks) {
   const space = SVG.has(view.tag) ? "2000/svg" : "1999/xhtml";
   const element = /** @type {HTMLElement} */ (
-    node && shown.get(node)?.tag === view.tag ? node : document.createElementNS(`http://www.w3.org/${space}`, view.tag)
+    node && shown.get(node)?.tag === view.tag
+      ? node
+      : document.createElementNS(`http://www.w3.org/${space}`, view.tag)
   );
   const before = shown.get(element)?.props ?? {};
   const { props } = view;

@@ -24,7 +24,11 @@ async function readOn(tasks, container, before, signal) {
   const log = { until, next: { ...old?.next }, lines: [...(old?.lines ?? [])], trouble: "" };
   for (const { id } of tasks) {
     try {
-      const { lines, next } = await get("logs", { id, container, until, after: log.next[id], at: pastRevision() }, signal);
+      const { lines, next } = await get(
+        "logs",
+        { id, container, until, after: log.next[id], at: pastRevision() },
+        signal,
+      );
       log.lines.push(...lines.map((line, place) => ({ ...line, task: id, key: `${id} ${next} ${place}` })));
       log.next[id] = next;
     } catch (error) {
@@ -36,12 +40,26 @@ async function readOn(tasks, container, before, signal) {
 
 /** The last lines of some tasks, up to the moment shown. @param {string} key @param {Task[]} tasks */
 export function logs(key, tasks, container = "") {
-  const { value: log } = repeated(`logs ${key} ${container}`, 1000, (/** @type {Log | undefined} */ before, signal) =>
-    readOn(tasks.slice(0, FOLLOWED_MAX), container, before, signal));
+  const { value: log } = repeated(
+    `logs ${key} ${container}`,
+    1000,
+    (/** @type {Log | undefined} */ before, signal) =>
+      readOn(tasks.slice(0, FOLLOWED_MAX), container, before, signal),
+  );
   const lines = (log?.lines ?? []).map(({ key, time, task, text }) =>
-    h("div", { key }, quiet(clock(time), " ", tasks.length > 1 && `${short(task)} `), text.replace(COLOUR_CODES, "")));
-  return h("div.output", { role: "log", "aria-label": "Log lines", "aria-live": "off", tabindex: 0, ...stickToEnd(key) },
-    lines, log && note(log.trouble || (!lines.length && "Nothing was written.")));
+    h(
+      "div",
+      { key },
+      quiet(clock(time), " ", tasks.length > 1 && `${short(task)} `),
+      text.replace(COLOUR_CODES, ""),
+    ),
+  );
+  return h(
+    "div.output",
+    { role: "log", "aria-label": "Log lines", "aria-live": "off", tabindex: 0, ...stickToEnd(key) },
+    lines,
+    log && note(log.trouble || (!lines.length && "Nothing was written.")),
+  );
 }
 
 /** @typedef {{last: Answers["usage"]["tasks"], cpu: Point[], memory: Point[]}} Usage */
@@ -51,7 +69,9 @@ async function sample(tasks, before = { last: {}, cpu: [], memory: [] }, signal)
   const { tasks: last } = await get("usage", { ids: tasks.map(({ id }) => id).join(",") }, signal);
   const rates = Object.entries(last).flatMap(([id, { time, cpuSeconds }]) => {
     const then = before.last[id];
-    return then && time > then.time ? [(Math.max(0, cpuSeconds - then.cpuSeconds) / (time - then.time)) * 1024] : [];
+    return then && time > then.time
+      ? [(Math.max(0, cpuSeconds - then.cpuSeconds) / (time - then.time)) * 1024]
+      : [];
   });
   /** @param {Point[]} points @param {number[]} values @returns {Point[]} */
   const withMean = (points, values) =>
@@ -64,7 +84,9 @@ async function sample(tasks, before = { last: {}, cpu: [], memory: [] }, signal)
 export function usage(key, tasks) {
   const running = tasks.filter(({ state }) => state === "running").slice(0, MEASURED_MAX);
   if (!isLive() || !running.length) return null;
-  const { value } = repeated(`usage ${key}`, 2000, (/** @type {Usage | undefined} */ before, signal) => sample(running, before, signal));
+  const { value } = repeated(`usage ${key}`, 2000, (/** @type {Usage | undefined} */ before, signal) =>
+    sample(running, before, signal),
+  );
   const each = rows.tasks.has(key) ? "" : " per task";
   return [
     plot(`CPU${each}`, value?.cpu ?? [], cpu, { remark: `of ${cpu(running[0].cpu)}` }),

@@ -34,8 +34,17 @@ export function searchText(row, textOf) {
 export function table(label, some, columns) {
   const head = columns.map(([name, , classes]) => h("th", { scope: "col", class: classes }, name));
   const body = some.map((row) =>
-    h("tr", { key: "id" in row ? String(row.id) : undefined }, columns.map(([, cell, classes]) => h("td", { class: classes }, cell(row)))));
-  return h("div.table", null, h("table", { "aria-label": label }, h("thead", null, h("tr", null, head)), h("tbody", null, body)));
+    h(
+      "tr",
+      { key: "id" in row ? String(row.id) : undefined },
+      columns.map(([, cell, classes]) => h("td", { class: classes }, cell(row))),
+    ),
+  );
+  return h(
+    "div.table",
+    null,
+    h("table", { "aria-label": label }, h("thead", null, h("tr", null, head)), h("tbody", null, body)),
+  );
 }
 
 /**
@@ -49,10 +58,13 @@ export function paged(key, all, size) {
   const last = Math.max(0, Math.ceil(all.length / size) - 1);
   const page = Math.min(state.page, last);
   const some = all.slice(page * size, (page + 1) * size);
-  const pager = h("div.pager", null,
+  const pager = h(
+    "div.pager",
+    null,
     quiet(`${number(page * size + 1)}–${number(page * size + some.length)} of ${number(all.length)}`),
     h("button", { disabled: page === 0, onclick: () => (state.page = page - 1) }, "Previous"),
-    h("button", { disabled: page === last, onclick: () => (state.page = page + 1) }, "Next"));
+    h("button", { disabled: page === last, onclick: () => (state.page = page + 1) }, "Next"),
+  );
   return [some, last > 0 && pager];
 }
 
@@ -62,15 +74,27 @@ export const filterWords = () => here.query.q ?? "";
 /** @param {string} label @param {number} found @param {number} all */
 export function filter(label, found, all) {
   const name = `Filter ${label}`;
-  return h("div.filter", null,
-    h("input", { type: "search", "aria-label": name, placeholder: name, value: filterWords(), oninput: (event) => amend({ q: event.target.value }) }),
-    h("span.quiet", { role: "status" }, filterWords() && `${number(found)} of ${number(all)}`));
+  return h(
+    "div.filter",
+    null,
+    h("input", {
+      type: "search",
+      "aria-label": name,
+      placeholder: name,
+      value: filterWords(),
+      oninput: (event) => amend({ q: event.target.value }),
+    }),
+    h("span.quiet", { role: "status" }, filterWords() && `${number(found)} of ${number(all)}`),
+  );
 }
 
 /** @template {object} T @param {string} label @param {T[]} found @param {Column<T>[]} columns */
 export function pagedTable(label, found, columns, size = PAGE_ROWS) {
   const [some, pager] = paged(`${label} ${filterWords()}`, found, size);
-  return [some.length ? table(label, some, columns) : note(filterWords() ? "Nothing matches." : "None."), pager];
+  return [
+    some.length ? table(label, some, columns) : note(filterWords() ? "Nothing matches." : "None."),
+    pager,
+  ];
 }
 
 /**

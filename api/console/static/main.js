@@ -42,44 +42,80 @@ const focusPage = () => document.querySelector("main")?.focus({ preventScroll: t
 function header({ user, clusters }) {
   const names = [...new Set([clusterName(), ...clusters.map(({ name }) => name)])].sort();
   const links = sections().map(({ name }) =>
-    h("a", { href: href(name.toLowerCase()), "aria-current": name.toLowerCase() === here.section && "page" }, name));
+    h(
+      "a",
+      { href: href(name.toLowerCase()), "aria-current": name.toLowerCase() === here.section && "page" },
+      name,
+    ),
+  );
   const leave = () => {
     signOut();
     location.reload();
   };
-  return h("header", null,
+  return h(
+    "header",
+    null,
     h("button.skip", { onclick: focusPage }, "Skip to the page"),
     h("a.brand", { href: href("cluster") }, h("img", { src: "icon.svg", alt: "" }), "Synod"),
-    names.join() !== "default" && select("Cluster", clusterName(), names, (cluster) => (location.hash = href(here.section, "", { cluster }))),
+    names.join() !== "default" &&
+      select(
+        "Cluster",
+        clusterName(),
+        names,
+        (cluster) => (location.hash = href(here.section, "", { cluster })),
+      ),
     h("nav", null, links),
     search(),
-    hasKeys() && h("span.unbroken", null, quiet(user, " "), h("button.plain", { onclick: leave }, "Sign out")));
+    hasKeys() &&
+      h("span.unbroken", null, quiet(user, " "), h("button.plain", { onclick: leave }, "Sign out")),
+  );
 }
 
 function page() {
   const section = sections().find(({ name }) => name.toLowerCase() === here.section);
   const name = [short(here.id), section?.name, "Synod"].filter(Boolean).join(" · ");
   if (document.title !== name) document.title = name;
-  if (!section) return h("div.page", null, title("Not here"), note("There is no such page, or your policies do not allow it."));
-  if (replica.head?.cluster !== clusterName()) return h("div.page", null, !replica.trouble && note("Loading…"));
+  if (!section)
+    return h(
+      "div.page",
+      null,
+      title("Not here"),
+      note("There is no such page, or your policies do not allow it."),
+    );
+  if (replica.head?.cluster !== clusterName())
+    return h("div.page", null, !replica.trouble && note("Loading…"));
   return here.id && section.one ? section.one(here.id) : section.all();
 }
 
 function banner() {
   if (replica.trouble) {
-    return h("p.banner", { key: "trouble", role: "alert" }, replica.trouble, replica.head && ` This is revision ${replica.head.revision}.`);
+    return h(
+      "p.banner",
+      { key: "trouble", role: "alert" },
+      replica.trouble,
+      replica.head && ` This is revision ${replica.head.revision}.`,
+    );
   }
   return !isLive() && h("p.banner.past", null, `The cluster as it was at ${clock(moment())}`);
 }
 
 function frame() {
   if (session.mustSignIn) return signInPage();
-  const { trouble } = repeated("session", 5000, async (_, signal) => (session.known = await get("session", {}, signal)));
+  const { trouble } = repeated(
+    "session",
+    5000,
+    async (_, signal) => (session.known = await get("session", {}, signal)),
+  );
   if (!session.known) return h("main.page", null, problem(trouble));
   kept("replica", follow);
   return [
     header(session.known),
-    h("main", { tabindex: -1, "aria-busy": !hasArrived() }, h("div.sheet", { key: `${here.section}/${here.id}` }, page()), banner()),
+    h(
+      "main",
+      { tabindex: -1, "aria-busy": !hasArrived() },
+      h("div.sheet", { key: `${here.section}/${here.id}` }, page()),
+      banner(),
+    ),
     timebar(),
     dialog(),
   ];

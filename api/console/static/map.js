@@ -36,7 +36,9 @@ export const tasksOn = ({ id }) => placedByMachine().get(id) ?? [];
  */
 export function tiles(machine, by, isLarge) {
   const { only } = here.query;
-  const tasks = [...tasksOn(machine)].sort((a, b) => b[by] - a[by] || (a.name + a.id < b.name + b.id ? -1 : 1));
+  const tasks = [...tasksOn(machine)].sort(
+    (a, b) => b[by] - a[by] || (a.name + a.id < b.name + b.id ? -1 : 1),
+  );
   /** @param {Task} task */
   const share = (task) => Math.max(SHARE_MIN, task[by] / machine.has[by] || 0);
   const scale = ROWS / Math.max(1, sum(tasks, share));
@@ -54,7 +56,9 @@ export function tiles(machine, by, isLarge) {
       const row = Math.floor(at + 1e-6);
       const length = Math.min(end, row + 1) - at;
       const style = { ...hue(task.name), "--row": row, "--start": at - row, "--length": length };
-      pieces.push(h("a.tile", { ...props, key: `${task.id} ${piece}`, style }, isLarge && length > 0.11 && task.name));
+      pieces.push(
+        h("a.tile", { ...props, key: `${task.id} ${piece}`, style }, isLarge && length > 0.11 && task.name),
+      );
       at += length;
     }
   }
@@ -65,11 +69,20 @@ export function tiles(machine, by, isLarge) {
 function card(machine, by, isLarge) {
   const { id, state, left } = machine;
   const [name, full] = [machineName(id), percent(used(machine, by))];
-  const label = `${name}, ${state}, ${count(tasksOn(machine).length, "task")}, ${full} of its ${by} claimed`;
-  return h("div.machine", { key: id, class: state },
-    h("a.name", { href: href("machines", id), "aria-label": label }, h("span", null, name), h("span", null, state === "active" ? full : state)),
+  const rest = `${state === "active" ? ` of its ${by} claimed` : ""}, ${count(tasksOn(machine).length, "task")}`;
+  return h(
+    "div.machine",
+    { key: id, class: state },
+    h(
+      "a.name",
+      { href: href("machines", id) },
+      h("span", null, name),
+      h("span", null, state === "active" ? full : state),
+      h("span.unseen", null, rest),
+    ),
     tiles(machine, by, isLarge),
-    isLarge && h("p", null, `${cpu(left.cpu)} and ${memory(left.memory)} left`));
+    isLarge && h("p", null, `${cpu(left.cpu)} and ${memory(left.memory)} left`),
+  );
 }
 
 /** All machines of a large zone, a cell each: the fuller, the stronger. @param {Machine[]} all @param {Measure} by */
@@ -94,7 +107,12 @@ function overview(all, by) {
       const isFaded = only && !tasksOn(machine).some(({ name }) => name === only);
       pen.fillStyle = isActive ? "#3a9c74" : "#e0702a";
       pen.globalAlpha = isFaded ? 0.06 : isActive ? 0.15 + 0.85 * used(machine, by) : 1;
-      pen.fillRect((place % across) * CELL_PX, Math.floor(place / across) * CELL_PX, CELL_PX - 3, CELL_PX - 3);
+      pen.fillRect(
+        (place % across) * CELL_PX,
+        Math.floor(place / across) * CELL_PX,
+        CELL_PX - 3,
+        CELL_PX - 3,
+      );
     });
   }
   return h("canvas.overview", {
@@ -112,27 +130,54 @@ function legend(by) {
   const { only } = here.query;
   const names = [...placedByName()].sort((a, b) => b[1].length - a[1].length).map(([name]) => name);
   const shown = new Set([...names.slice(0, LEGEND_MAX), ...(only ? [only] : [])].sort());
-  return h("div.legend", null,
+  return h(
+    "div.legend",
+    null,
     [...shown].map((name) =>
-      h("button.plain", { key: name, "aria-pressed": String(name === only), onclick: () => amend({ only: name === only ? null : name }) }, swatch(name), name)),
+      h(
+        "button.plain",
+        {
+          key: name,
+          "aria-pressed": String(name === only),
+          onclick: () => amend({ only: name === only ? null : name }),
+        },
+        swatch(name),
+        name,
+      ),
+    ),
     names.length > shown.size && quiet(`and ${number(names.length - shown.size)} more`),
     names.length > 0 && quiet(h("i.swatch.hollow"), "starting or stopping"),
-    h("span.by", { key: "sized by" }, quiet("A tile is a task, sized by "),
-      select("Size tiles by", by === "cpu" ? "CPU" : by, ["CPU", "memory"], (value) => amend({ by: value.toLowerCase() }))));
+    h(
+      "span.by",
+      { key: "sized by" },
+      quiet("A tile is a task, sized by "),
+      select("Size tiles by", by === "cpu" ? "CPU" : by, ["CPU", "memory"], (value) =>
+        amend({ by: value.toLowerCase() }),
+      ),
+    ),
+  );
 }
 
 export function map() {
   const by = measure();
   const isLarge = machines().length <= LARGE_CARDS_MAX;
   const [someZones, zonePager] = paged("zones", zones(), ZONES_MAX);
-  const size = machines().length <= CARDS_MAX ? CARDS_MAX : CARDS_BELOW_OVERVIEW * (zones().length > 1 ? 1 : 3);
+  const size =
+    machines().length <= CARDS_MAX ? CARDS_MAX : CARDS_BELOW_OVERVIEW * (zones().length > 1 ? 1 : 3);
   const shown = someZones.map(([zone, all]) => {
     const [some, pager] = paged(`zone ${zone}`, all, size);
     const tasks = sum(all, (machine) => tasksOn(machine).length);
-    return section(zone || (zones().length > 1 ? "No zone" : "Machines"), `${count(all.length, "machine")} · ${count(tasks, "task")}`,
+    return section(
+      zone || (zones().length > 1 ? "No zone" : "Machines"),
+      `${count(all.length, "machine")} · ${count(tasks, "task")}`,
       pager && overview(all, by),
-      h("div.machines", { class: isLarge && "large" }, some.map((machine) => card(machine, by, isLarge))),
-      pager);
+      h(
+        "div.machines",
+        { class: isLarge && "large" },
+        some.map((machine) => card(machine, by, isLarge)),
+      ),
+      pager,
+    );
   });
   return [h("div.zones", null, shown), zonePager, legend(by)];
 }

@@ -30,7 +30,9 @@ export const services = derived("services", () => [...rows.services.values()].so
 export const schedules = derived("schedules", () => [...rows.schedules.values()].sort(byId));
 export const jobs = derived("jobs", () => [...rows.jobs.values()].sort(byId));
 /** The newest first. */
-export const tasks = derived("tasks", () => [...rows.tasks.values()].sort((a, b) => a.created - b.created).reverse());
+export const tasks = derived("tasks", () =>
+  [...rows.tasks.values()].sort((a, b) => a.created - b.created).reverse(),
+);
 export const placed = derived("tasks", () => tasks().filter((task) => task.state !== "stopped"));
 export const placedByMachine = derived("tasks", () => grouped(placed(), (task) => task.machine));
 export const placedByName = derived("tasks", () => grouped(placed(), (task) => task.name));
@@ -39,7 +41,9 @@ export const machines = derived("machines", () => {
   rows.machines = new Map(sorted.map((machine) => [machine.id, machine])); // the next sort has little to do
   return sorted;
 });
-export const zones = derived("machines", () => [...grouped(machines(), ({ zone }) => zone)].sort(([a], [b]) => natural(a, b)));
+export const zones = derived("machines", () =>
+  [...grouped(machines(), ({ zone }) => zone)].sort(([a], [b]) => natural(a, b)),
+);
 const hosts = derived("machines", () => grouped(machines(), ({ host }) => host));
 
 /** Its host's name, where that tells it from others. @param {string} id */
@@ -59,7 +63,8 @@ export function room(measure) {
 export function hue(name) {
   const byAge = () => [...services()].sort((a, b) => a.created - b.created).map(({ id }) => id);
   for (const each of hues.has(name) ? [] : [...byAge(), name]) {
-    if (!hues.has(each)) hues.set(each, HUES[hues.size % HUES.length] + Math.floor(hues.size / HUES.length) * 11);
+    if (!hues.has(each))
+      hues.set(each, HUES[hues.size % HUES.length] + Math.floor(hues.size / HUES.length) * 11);
   }
   return { "--hue": hues.get(name) ?? 0 };
 }

@@ -43,7 +43,12 @@ export function latencyPlot(name, what) {
   const all = samples();
   /** @param {number} place @param {number} share */
   const at = (place, share) => quantile(leaderOf(all[place]), what, share, all[place - WINDOW_SAMPLES]);
-  const points = all.map(({ time }, place) => /** @type {Point} */ ([time, at(place, 0.5) ?? 0])).filter(([, value]) => value);
+  const points = all
+    .map(({ time }, place) => /** @type {Point} */ ([time, at(place, 0.5) ?? 0]))
+    .filter(([, value]) => value);
   const last = all.length - 1;
-  return plot(name, points, latency, { value: latency(at(last, 0.5)), remark: `p50 · ${latency(at(last, 0.99))} p99` });
+  return plot(name, points, latency, {
+    value: latency(at(last, 0.5)),
+    remark: `p50 · ${latency(at(last, 0.99))} p99`,
+  });
 }

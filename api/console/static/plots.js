@@ -19,21 +19,39 @@ export function plot(name, points, format, { value, remark, isBad } = {}) {
   const peak = Math.max(0, ...points.map((point) => point[1]));
   /** @param {Point} point */
   const x = ([time]) => (first && last && last[0] > first[0] ? (time - first[0]) / (last[0] - first[0]) : 0);
-  const line = points.map((point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / (peak || 1)) * 100).toFixed(1)}`);
+  const line = points.map(
+    (point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / (peak || 1)) * 100).toFixed(1)}`,
+  );
   const pointed = points.find((point) => x(point) >= pointer.share);
   /** @param {MouseEvent} event */
   function onmousemove(event) {
     const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
     pointer.share = (event.clientX - box.left) / box.width;
   }
-  return h("figure.plot", { "aria-label": name, class: isBad && "bad" },
+  return h(
+    "figure.plot",
+    { "aria-label": name, class: isBad && "bad" },
     h("figcaption", null, name),
-    h("p", null,
+    h(
+      "p",
+      null,
       h("b", null, pointed ? format(pointed[1]) : (value ?? (last ? format(last[1]) : "–"))),
-      " ", quiet(pointed ? `at ${clock(pointed[0])}` : remark)),
-    h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true, onmousemove, onmouseleave: () => (pointer.share = NaN) },
+      " ",
+      quiet(pointed ? `at ${clock(pointed[0])}` : remark),
+    ),
+    h(
+      "svg",
+      {
+        viewBox: "0 0 100 100",
+        preserveAspectRatio: "none",
+        "aria-hidden": true,
+        onmousemove,
+        onmouseleave: () => (pointer.share = NaN),
+      },
       last && h("path.area", { d: `M0,100 ${line.join(" ")} H100 V100` }),
       last && h("path.line", { d: `M${line.join(" ")} H100` }),
-      pointed && h("path.rule", { d: `M${x(pointed) * 100},0 V100` })),
-    h("p.axis", null, quiet(first && `since ${clock(first[0])}`), quiet(first && `peak ${format(peak)}`)));
+      pointed && h("path.rule", { d: `M${x(pointed) * 100},0 V100` }),
+    ),
+    h("p.axis", null, quiet(first && `since ${clock(first[0])}`), quiet(first && `peak ${format(peak)}`)),
+  );
 }

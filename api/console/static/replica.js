@@ -9,7 +9,13 @@ const PACE_MS = 50;
 const RETRY_MS = 1000;
 
 /** @type {{[K in Kind]: Map<string, Rows[K]>}} */
-export const rows = { machines: new Map(), tasks: new Map(), services: new Map(), jobs: new Map(), schedules: new Map() };
+export const rows = {
+  machines: new Map(),
+  tasks: new Map(),
+  services: new Map(),
+  jobs: new Map(),
+  schedules: new Map(),
+};
 
 export const replica = {
   /** What the rows are of. @type {(Head & {cluster: string}) | null} */
@@ -32,7 +38,9 @@ export const isLive = () => pastRevision() === undefined;
 export const moment = () => (isLive() ? nowMs() / 1000 : (replica.sought ?? replica.head?.time ?? 0));
 /** Whether the rows are those that were asked for. */
 export const hasArrived = () =>
-  !replica.isSeeking && replica.head?.cluster === clusterName() && here.query.at === pastRevision()?.toString();
+  !replica.isSeeking &&
+  replica.head?.cluster === clusterName() &&
+  here.query.at === pastRevision()?.toString();
 /** Have the replica look at the address again. */
 export const wake = () => waiting.abort();
 
@@ -96,7 +104,10 @@ async function step(waits, signal) {
   const { at } = here.query;
   const time = replica.isSeeking ? replica.sought : null;
   const target = time === null ? { at, wait: Number(waits) } : { time: Math.max(0, Math.round(time * 1000)) };
-  const [head, parts] = await getChanges({ ...target, have: replica.head?.revision, epoch: replica.head?.epoch }, signal);
+  const [head, parts] = await getChanges(
+    { ...target, have: replica.head?.revision, epoch: replica.head?.epoch },
+    signal,
+  );
   apply(head, parts);
   replica.head = { ...head, cluster };
   if (time !== null && replica.isSeeking) {

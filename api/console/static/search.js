@@ -19,7 +19,9 @@ const state = { query: "", chosen: 0 };
  * @param {string} kind @param {T[]} all @param {(row: T) => string} textOf @param {(row: T) => string} nameOf
  */
 const some = (kind, all, textOf, nameOf) =>
-  matching(all, state.query, textOf).slice(0, OF_A_KIND).map((row) => ({ kind, name: nameOf(row), address: href(`${kind}s`, row.id) }));
+  matching(all, state.query, textOf)
+    .slice(0, OF_A_KIND)
+    .map((row) => ({ kind, name: nameOf(row), address: href(`${kind}s`, row.id) }));
 
 const results = () => [
   ...some("service", services(), serviceText, ({ id }) => id),
@@ -42,8 +44,21 @@ function onkeydown(event) {
 export function search() {
   const isOpen = state.query !== "";
   const options = (isOpen ? results() : []).map(({ kind, name, address }, place) =>
-    h("li", { role: "option", id: `found-${place}`, "aria-selected": String(place === state.chosen), onmousedown: () => (location.hash = address) }, name, quiet(kind)));
-  return h("div.search", { role: "search" },
+    h(
+      "li",
+      {
+        role: "option",
+        id: `found-${place}`,
+        "aria-selected": String(place === state.chosen),
+        onmousedown: () => (location.hash = address),
+      },
+      name,
+      quiet(kind),
+    ),
+  );
+  return h(
+    "div.search",
+    { role: "search" },
     h("input", {
       id: "search",
       role: "combobox",
@@ -59,6 +74,10 @@ export function search() {
       onkeydown,
     }),
     h("kbd.minor", { "aria-hidden": true }, "/"),
-    h("ul", { id: "found", role: "listbox", "aria-label": "Found", hidden: !isOpen },
-      options.length ? options : h("li.quiet", { role: "option", "aria-disabled": true }, "Nothing matches.")));
+    h(
+      "ul",
+      { id: "found", role: "listbox", "aria-label": "Found", hidden: !isOpen },
+      options.length ? options : h("li.quiet", { role: "option", "aria-disabled": true }, "Nothing matches."),
+    ),
+  );
 }

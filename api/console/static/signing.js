@@ -19,7 +19,9 @@ const stamp = (ms) => new Date(ms).toISOString().replace(/[-:]|\.\d+/g, "");
 
 /** @param {BufferSource} key @param {string} text */
 async function hmac(key, text) {
-  const usable = await crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["sign"]);
+  const usable = await crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, [
+    "sign",
+  ]);
   return hex(await crypto.subtle.sign("HMAC", usable, bytes(text)));
 }
 
@@ -62,5 +64,8 @@ export async function signed({ method, path, query, body, headers }, region, ser
   let signature = keys.days[scope[0]] ?? "00"; // run out: it is refused, and the form is shown
   for (const part of [...scope.slice(1), text]) signature = await hmac(unhex(signature), part);
   const credential = `Credential=${keys.accessKey}/${scope.join("/")}`;
-  return { ...sent, authorization: `AWS4-HMAC-SHA256 ${credential}, SignedHeaders=${names}, Signature=${signature}` };
+  return {
+    ...sent,
+    authorization: `AWS4-HMAC-SHA256 ${credential}, SignedHeaders=${names}, Signature=${signature}`,
+  };
 }

@@ -8,7 +8,18 @@ import { command, section, stickToEnd, synod } from "./widgets.js";
 
 const FRAME_MS = 50;
 /** As TERM=linux has them. @type {Record<string, string | undefined>} */
-const KEYS = { Enter: "\r", Backspace: "\x7f", Tab: "\t", Escape: "\x1b", Home: "\x1b[1~", Insert: "\x1b[2~", Delete: "\x1b[3~", End: "\x1b[4~", PageUp: "\x1b[5~", PageDown: "\x1b[6~" };
+const KEYS = {
+  Enter: "\r",
+  Backspace: "\x7f",
+  Tab: "\t",
+  Escape: "\x1b",
+  Home: "\x1b[1~",
+  Insert: "\x1b[2~",
+  Delete: "\x1b[3~",
+  End: "\x1b[4~",
+  PageUp: "\x1b[5~",
+  PageDown: "\x1b[6~",
+};
 /** @type {Record<string, string | undefined>} */
 const ARROWS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: "D" };
 
@@ -30,7 +41,11 @@ class Session {
       this.type("");
       while (!this.ended) {
         const paced = pause(FRAME_MS);
-        this.screen = await get("terminal/screen", { terminal: this.#id, version: this.screen?.version }, signal);
+        this.screen = await get(
+          "terminal/screen",
+          { terminal: this.#id, version: this.screen?.version },
+          signal,
+        );
         this.ended ||= this.screen.ended;
         redraw();
         await paced;
@@ -51,7 +66,10 @@ class Session {
       do {
         const sent = this.#unsent;
         this.#unsent = "";
-        await Promise.all([post("terminal/type", { terminal: this.#id, columns: this.columns }, sent), pause(FRAME_MS)]);
+        await Promise.all([
+          post("terminal/type", { terminal: this.#id, columns: this.columns }, sent),
+          pause(FRAME_MS),
+        ]);
       } while (this.#unsent);
     } catch (error) {
       this.ended ||= messageOf(error);
@@ -62,7 +80,8 @@ class Session {
 
 /** Return what a key sends, unless it is plain text or the browser's. @param {KeyboardEvent} event */
 function sequenceOf({ key, ctrlKey, altKey, shiftKey, metaKey, isComposing }, applicationKeys = false) {
-  if (metaKey || isComposing || (shiftKey && (ctrlKey || key === "Tab" || key === "Insert"))) return undefined;
+  if (metaKey || isComposing || (shiftKey && (ctrlKey || key === "Tab" || key === "Insert")))
+    return undefined;
   if (ctrlKey && !altKey && /^[a-uw-z[\\\]]$/.test(key)) return String.fromCharCode(key.charCodeAt(0) & 0x1f);
   return ARROWS[key] ? `\x1b${applicationKeys ? "O" : "["}${ARROWS[key]}` : KEYS[key];
 }
@@ -92,20 +111,46 @@ function screen(key, where, line) {
   /** @param {HTMLElement} keys which is one character wide */
   function drawn(keys) {
     const before = session.columns;
-    session.columns = Math.max(20, Math.floor((keys.parentElement?.clientWidth ?? 0) / keys.getBoundingClientRect().width) - 6);
+    session.columns = Math.max(
+      20,
+      Math.floor((keys.parentElement?.clientWidth ?? 0) / keys.getBoundingClientRect().width) - 6,
+    );
     if (!before) {
       session.run(where, line, signal);
       keys.focus();
     } else if (session.columns !== before) session.type("");
   }
   const lines = (session.screen?.lines ?? []).map((runs) =>
-    h("div", null, runs.map(([text, front, back, styles]) => h("span", { class: styles, style: { "--front": colour(front), "--back": colour(back) } }, text))));
+    h(
+      "div",
+      null,
+      runs.map(([text, front, back, styles]) =>
+        h("span", { class: styles, style: { "--front": colour(front), "--back": colour(back) } }, text),
+      ),
+    ),
+  );
   const onclick = () => getSelection()?.isCollapsed && document.getElementById("keys")?.focus();
   return [
-    h("div.terminal", { key, onclick },
-      h("textarea", { id: "keys", "aria-label": "Terminal input", autocapitalize: "off", spellcheck: "false", oninput, oncompositionend: oninput, onkeydown, drawn }),
-      h("div.screen", { role: "log", "aria-label": "Terminal output", ...stickToEnd(key) }, lines)),
-    h("p.quiet", { role: "status" }, session.ended || "Shift+Tab leaves the terminal. Leaving the page ends the command."),
+    h(
+      "div.terminal",
+      { key, onclick },
+      h("textarea", {
+        id: "keys",
+        "aria-label": "Terminal input",
+        autocapitalize: "off",
+        spellcheck: "false",
+        oninput,
+        oncompositionend: oninput,
+        onkeydown,
+        drawn,
+      }),
+      h("div.screen", { role: "log", "aria-label": "Terminal output", ...stickToEnd(key) }, lines),
+    ),
+    h(
+      "p.quiet",
+      { role: "status" },
+      session.ended || "Shift+Tab leaves the terminal. Leaving the page ends the command.",
+    ),
   ];
 }
 
@@ -118,10 +163,21 @@ export function terminal({ id }, container) {
     event.preventDefault();
     state.opened++;
   };
-  return section("Terminal", null,
-    h("form.filter", { onsubmit },
-      h("input", { "aria-label": "Command", required: true, value: state.line, oninput: (event) => (state.line = event.target.value) }),
-      h("button", null, "Exec")),
+  return section(
+    "Terminal",
+    null,
+    h(
+      "form.filter",
+      { onsubmit },
+      h("input", {
+        "aria-label": "Command",
+        required: true,
+        value: state.line,
+        oninput: (event) => (state.line = event.target.value),
+      }),
+      h("button", null, "Exec"),
+    ),
     state.opened > 0 && screen(`${key} ${state.opened}`, { id, container }, state.line),
-    command(`${synod(`exec ${short(id)} --container ${quoted(container)}`)} -- ${state.line}`));
+    command(`${synod(`exec ${short(id)} --container ${quoted(container)}`)} -- ${state.line}`),
+  );
 }

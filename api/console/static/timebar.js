@@ -27,7 +27,8 @@ function timeline() {
   const seconds = SPANS[span()];
   const params = { span: Number.isFinite(seconds) ? seconds : null };
   /** @type {Answers["timeline"]["marks"]} */
-  const marks = repeated(`timeline ${seconds}`, 2000, (_, signal) => get("timeline", params, signal)).value?.marks ?? [];
+  const marks =
+    repeated(`timeline ${seconds}`, 2000, (_, signal) => get("timeline", params, signal)).value?.marks ?? [];
   const end = nowMs() / 1000;
   return { marks, start: Math.min(end - 1, Math.max(marks[0]?.[1] ?? 0, end - seconds)), end };
 }
@@ -78,7 +79,8 @@ function stopAtTime(time) {
 
 /** @param {number} time */
 function timeField(time) {
-  if (!state.isTyping) return h("button.time", { title: "Go to a time", onclick: () => (state.isTyping = true) }, clock(time));
+  if (!state.isTyping)
+    return h("button.time", { title: "Go to a time", onclick: () => (state.isTyping = true) }, clock(time));
   return h("input", {
     type: "datetime-local",
     step: 1,
@@ -97,18 +99,36 @@ export function timebar() {
   const revision = replica.head?.revision ?? 0;
   const rates = commitRates(BARS, end).map(([, rate]) => Math.sqrt(rate));
   const peak = Math.max(...rates) || 1;
-  const bars = rates.map((rate, place) => `M${place},100 h0.6 V${(95 - (rate / peak) * 95).toFixed(0)} h-0.6z`);
+  const bars = rates.map(
+    (rate, place) => `M${place},100 h0.6 V${(95 - (rate / peak) * 95).toFixed(0)} h-0.6z`,
+  );
   if (state.isPlaying) kept("replay", play);
   const toggle = () => {
     state.isPlaying = !state.isPlaying;
     if (isLive()) travelTo(start);
   };
   const pinned = hrefWith({ at: revision, cluster: clusterName() });
-  return h("footer", { class: !isLive() && "past" },
-    h("div.moment", null, timeField(time),
-      h("a", { href: pinned, title: "This page at this revision: an address to send" }, `revision ${number(revision)}`)),
-    h("div.slider", null,
-      h("svg", { viewBox: `0 0 ${BARS} 100`, preserveAspectRatio: "none", "aria-hidden": true }, h("path", { d: bars.join("") })),
+  return h(
+    "footer",
+    { class: !isLive() && "past" },
+    h(
+      "div.moment",
+      null,
+      timeField(time),
+      h(
+        "a",
+        { href: pinned, title: "This page at this revision: an address to send" },
+        `revision ${number(revision)}`,
+      ),
+    ),
+    h(
+      "div.slider",
+      null,
+      h(
+        "svg",
+        { viewBox: `0 0 ${BARS} 100`, preserveAspectRatio: "none", "aria-hidden": true },
+        h("path", { d: bars.join("") }),
+      ),
       h("input", {
         type: "range",
         max: POSITIONS,
@@ -119,12 +139,33 @@ export function timebar() {
           const share = target.valueAsNumber / POSITIONS;
           stopAtTime(share === 1 ? Infinity : start + share * (end - start));
         },
-      })),
-    h("div.buttons.minor", null,
+      }),
+    ),
+    h(
+      "div.buttons.minor",
+      null,
       select("Span of the slider", span(), Object.keys(SPANS), (value) => (state.span = value)),
-      h("button", { "aria-label": "Previous commit", disabled: revision <= 1, onclick: () => stopAt(revision - 1) }, "‹"),
-      h("button", { "aria-label": "Next commit", disabled: isLive(), onclick: () => stopAt(replica.head?.next ? revision + 1 : null) }, "›"),
-      select("Speed", state.speed, ["1×", "10×", "60×"], (value) => (state.speed = value))),
+      h(
+        "button",
+        { "aria-label": "Previous commit", disabled: revision <= 1, onclick: () => stopAt(revision - 1) },
+        "‹",
+      ),
+      h(
+        "button",
+        {
+          "aria-label": "Next commit",
+          disabled: isLive(),
+          onclick: () => stopAt(replica.head?.next ? revision + 1 : null),
+        },
+        "›",
+      ),
+      select("Speed", state.speed, ["1×", "10×", "60×"], (value) => (state.speed = value)),
+    ),
     h("button.play", { disabled: !revision, onclick: toggle }, state.isPlaying ? "Pause" : "Play"),
-    h("button.live", { "aria-pressed": String(isLive() && !replica.trouble), onclick: () => stopAt(null) }, "Live"));
+    h(
+      "button.live",
+      { "aria-pressed": String(isLive() && !replica.trouble), onclick: () => stopAt(null) },
+      "Live",
+    ),
+  );
 }

@@ -7,34 +7,135 @@ type Said = { time: number; text: string };
 type Why = { reasons: string[]; help: string[]; task?: string };
 type Point = [time: number, value: number];
 
-interface Machine { id: string; host: string; zone: string; state: string; draining: boolean; since: number | null; has: Amounts; left: Amounts }
-interface Task extends Amounts { id: string; machine: string; name: string; ofService: boolean; definition: string; state: string; created: number; ended?: number; exit?: number | null; failed?: boolean; reason?: string }
-interface Service { id: string; definition: string; daemon: boolean; deleted: boolean; wanted: number; running: number; pending: number; rollout: string; created: number; events: Said[] }
-interface Job { id: string; definition: string; waiting: number; placed: string[]; priority: number; owner: string; created: number; reason: string }
-interface Schedule { id: string; expression: string; timezone: string; definition: string; enabled: boolean; last: { time: number; state: string } | null }
-interface Rows { machines: Machine; tasks: Task; services: Service; jobs: Job; schedules: Schedule }
+interface Machine {
+  id: string;
+  host: string;
+  zone: string;
+  state: string;
+  draining: boolean;
+  since: number | null;
+  has: Amounts;
+  left: Amounts;
+}
+interface Task extends Amounts {
+  id: string;
+  machine: string;
+  name: string;
+  ofService: boolean;
+  definition: string;
+  state: string;
+  created: number;
+  ended?: number;
+  exit?: number | null;
+  failed?: boolean;
+  reason?: string;
+}
+interface Service {
+  id: string;
+  definition: string;
+  daemon: boolean;
+  deleted: boolean;
+  wanted: number;
+  running: number;
+  pending: number;
+  rollout: string;
+  created: number;
+  events: Said[];
+}
+interface Job {
+  id: string;
+  definition: string;
+  waiting: number;
+  placed: string[];
+  priority: number;
+  owner: string;
+  created: number;
+  reason: string;
+}
+interface Schedule {
+  id: string;
+  expression: string;
+  timezone: string;
+  definition: string;
+  enabled: boolean;
+  last: { time: number; state: string } | null;
+}
+interface Rows {
+  machines: Machine;
+  tasks: Task;
+  services: Service;
+  jobs: Job;
+  schedules: Schedule;
+}
 type Kind = keyof Rows;
 type Head = { revision: number; epoch: string; whole: boolean; time?: number; next?: number | null };
 type Part = { kind: Kind; rows: (Rows[Kind] | string)[] };
 
-interface JournalNode { id: number; endpoint: string; role: string; health: string; revision?: number; lag?: number; ballot?: string; uptime?: number; disk?: number; bounds?: number[]; commits?: number[]; syncs?: number[] }
+interface JournalNode {
+  id: number;
+  endpoint: string;
+  role: string;
+  health: string;
+  revision?: number;
+  lag?: number;
+  ballot?: string;
+  uptime?: number;
+  disk?: number;
+  bounds?: number[];
+  commits?: number[];
+  syncs?: number[];
+}
 type Conflict = { revision: number; who: string; label: string; lostTo: number; winner: string; why: string };
 type Commit = { revision: number; time: number; who: string; label: string; keys: string[]; changes: number };
-type Container = { name: string; image: string; command: string; state: string; health: string; ports: string[] };
-type Deployment = { id: string; definition: string; created: number; running: number; failed: number; state: string };
+type Container = {
+  name: string;
+  image: string;
+  command: string;
+  state: string;
+  health: string;
+  ports: string[];
+};
+type Deployment = {
+  id: string;
+  definition: string;
+  created: number;
+  running: number;
+  failed: number;
+  state: string;
+};
 type ScheduledRun = { time: number; state: string; ended: number | null; reason: string; task: string };
 type Target = { address: string; cluster: string; task: string; state: string; reason: string };
 type Route = { listener: string; when: string; action: string; groups: string[] };
-type User = { id: string; role: boolean; policies: string[]; clusters: string[]; keys: number; created: number };
+type User = {
+  id: string;
+  role: boolean;
+  policies: string[];
+  clusters: string[];
+  keys: number;
+  created: number;
+};
 type StyledText = [text: string, colour: string, background: string, styles: string];
 
 /** By path below /_synod/console/. */
 interface Answers {
-  session: { user: string; region: string; clusters: { name: string; mayRun: boolean }[]; journal: boolean; balancers: boolean };
+  session: {
+    user: string;
+    region: string;
+    clusters: { name: string; mayRun: boolean }[];
+    journal: boolean;
+    balancers: boolean;
+  };
   timeline: { marks: [revision: number, time: number][] };
   machines: { may: string[]; address: string; attributes: [string, string][] };
   services: { may: string[]; why: Why | null; events: Said[]; deployments: Deployment[] };
-  tasks: { may: string[]; why: Why | null; events: Said[]; containers: Container[]; startedBy: string; tags: [string, string][] };
+  tasks: {
+    may: string[];
+    why: Why | null;
+    events: Said[];
+    containers: Container[];
+    startedBy: string;
+    tags: [string, string][];
+  };
   jobs: { why: Why };
   schedules: { next: number | null; overlap: string; description: string; runs: ScheduledRun[] };
   rollback: { definition: string };

@@ -44,22 +44,37 @@ export const title = (name, remark, ...actions) =>
 
 /** @param {string} name @param {Child} remark @param {Child[]} content */
 export const section = (name, remark, ...content) =>
-  h("section", { key: name, "aria-label": name }, h("div.heading", null, h("h2", null, name), quiet(remark)), content);
+  h(
+    "section",
+    { key: name, "aria-label": name },
+    h("div.heading", null, h("h2", null, name), quiet(remark)),
+    content,
+  );
 
 /** @param {Child} main @param {Child} aside */
-export const columns = (main, aside) => h("div.columns", null, h("div", null, main), h("div.aside", null, aside));
+export const columns = (main, aside) =>
+  h("div.columns", null, h("div", null, main), h("div.aside", null, aside));
 
 /** @param {[string, Child][]} pairs those without a value are left out */
 export const facts = (pairs) =>
-  h("dl.facts", null, pairs.map(([name, value]) => value && h("div", null, h("dt", null, name), h("dd", null, value))));
+  h(
+    "dl.facts",
+    null,
+    pairs.map(([name, value]) => value && h("div", null, h("dt", null, name), h("dd", null, value))),
+  );
 
 /** Return a command line for the cluster shown. @param {string} words */
-export const synod = (words) => `synod ${words}${clusterName() === "default" ? "" : ` --cluster-name ${quoted(clusterName())}`}`;
+export const synod = (words) =>
+  `synod ${words}${clusterName() === "default" ? "" : ` --cluster-name ${quoted(clusterName())}`}`;
 
 /** @param {string} label @param {string} text */
 export function copyButton(label, text) {
   const state = kept(`copy ${label} ${text}`, () => ({ isCopied: false }));
-  const onclick = () => navigator.clipboard.writeText(text).then(() => (state.isCopied = true), () => {});
+  const onclick = () =>
+    navigator.clipboard.writeText(text).then(
+      () => (state.isCopied = true),
+      () => {},
+    );
   return isSecureContext && h("button.plain", { type: "button", onclick }, state.isCopied ? "Copied" : label);
 }
 
@@ -69,47 +84,76 @@ export const command = (line) => h("div.command", null, h("code", null, line), c
 export const empty = (text, ...lines) => h("div.empty", null, note(text), isLive() && lines.map(command));
 /** @param {string} what */
 export const missing = (what) =>
-  h("div.page", null, title("Not here"), note(`There is no ${what} at this moment. The slider below goes to other times.`));
+  h(
+    "div.page",
+    null,
+    title("Not here"),
+    note(`There is no ${what} at this moment. The slider below goes to other times.`),
+  );
 
 /** @param {{time: number, text: Child}[]} events */
 export const feed = (events) =>
   events.length
-    ? h("ol.feed", null, events.map(({ time, text }) => h("li", null, h("time", null, clock(time)), h("div", null, text))))
+    ? h(
+        "ol.feed",
+        null,
+        events.map(({ time, text }) => h("li", null, h("time", null, clock(time)), h("div", null, text))),
+      )
     : note("Nothing yet.");
 
 /** Return a text with links to the tasks and machines that it names. @param {string} text */
 export const withLinks = (text) =>
-  text.replace(/\(task ([\w-]+)\)/g, "$1").split(/\b([0-9a-f]{32})\b/).map((part, place) => {
-    if (place % 2 === 0) return part;
-    return rows.machines.has(part) ? machineLink(part) : taskLink(part);
-  });
+  text
+    .replace(/\(task ([\w-]+)\)/g, "$1")
+    .split(/\b([0-9a-f]{32})\b/)
+    .map((part, place) => {
+      if (place % 2 === 0) return part;
+      return rows.machines.has(part) ? machineLink(part) : taskLink(part);
+    });
 
 /** Return a service's event in fewer words than ECS has for it; its reasons are folded away. @param {string} text */
 export function serviceEvent(text) {
-  const [what, ...reasons] = text.replace(/^\(deployment \S+\) |^has |\.$/g, "").replace(/\b1 (running )?tasks/, "a task").split(" because ");
-  return reasons.length ? h("details", null, h("summary", null, what), note(short(`because ${reasons.join(" because ")}`))) : withLinks(what);
+  const [what, ...reasons] = text
+    .replace(/^\(deployment \S+\) |^has |\.$/g, "")
+    .replace(/\b1 (running )?tasks/, "a task")
+    .split(" because ");
+  return reasons.length
+    ? h("details", null, h("summary", null, what), note(short(`because ${reasons.join(" because ")}`)))
+    : withLinks(what);
 }
 
 /** @param {Why | null | undefined} why */
 export function whyBox(why, heading = "Why it is not running") {
   /** @param {string[]} lines */
-  const list = (lines) => h("ul", null, lines.map((line) => h("li", null, withLinks(line))));
+  const list = (lines) =>
+    h(
+      "ul",
+      null,
+      lines.map((line) => h("li", null, withLinks(line))),
+    );
   if (!why?.reasons.length) return null;
-  return h("div.why", { class: !why.help.length && "calm" },
+  return h(
+    "div.why",
+    { class: !why.help.length && "calm" },
     section(heading, null, list(why.reasons), why.task && link("tasks", why.task, "See its logs")),
-    why.help.length > 0 && section("What would help", null, list(why.help)));
+    why.help.length > 0 && section("What would help", null, list(why.help)),
+  );
 }
 
 /** @param {string} label @param {string} value @param {string[]} options @param {(value: string) => void} choose */
 export const select = (label, value, options, choose) =>
-  h("select", { "aria-label": label, value, onchange: (event) => choose(event.target.value) },
-    options.map((option) => h("option", { key: option }, option)));
+  h(
+    "select",
+    { "aria-label": label, value, onchange: (event) => choose(event.target.value) },
+    options.map((option) => h("option", { key: option }, option)),
+  );
 
 /** Return what keeps a box scrolled to its end, until somebody scrolls up. @param {string} key @returns {Props} */
 export function stickToEnd(key) {
   const state = kept(`end of ${key}`, () => ({ sticks: true }));
   return {
-    onscroll: ({ target }) => (state.sticks = target.scrollHeight - target.scrollTop - target.clientHeight < 8),
+    onscroll: ({ target }) =>
+      (state.sticks = target.scrollHeight - target.scrollTop - target.clientHeight < 8),
     drawn: (/** @type {HTMLElement} */ box) => state.sticks && (box.scrollTop = box.scrollHeight),
   };
 }

@@ -8,10 +8,13 @@ import { badge, empty, link, missing, problem, quiet, section, synod, title } fr
 /** @typedef {Answers["balancers"]} Balancing */
 
 /** @param {Balancing} all @param {Route[]} routes */
-const groupsOf = (all, routes) => all.groups.filter(({ id }) => routes.some(({ groups }) => groups.includes(id)));
+const groupsOf = (all, routes) =>
+  all.groups.filter(({ id }) => routes.some(({ groups }) => groups.includes(id)));
 /** @param {Balancing["groups"][number]} group */
 const health = ({ states }) =>
-  states.length ? states.map(([state, some]) => [badge(state, `${number(some)} ${state}`), " "]) : badge("down", "no targets");
+  states.length
+    ? states.map(([state, some]) => [badge(state, `${number(some)} ${state}`), " "])
+    : badge("down", "no targets");
 /** @param {Route[]} routes */
 const listeners = (routes) => [...new Set(routes.map(({ listener }) => listener))].join(", ");
 
@@ -25,7 +28,11 @@ const ROUTES = [
 /** @type {Column<Target>[]} */
 const TARGETS = [
   ["Address", ({ address }) => h("code", null, address)],
-  ["Task", ({ task, cluster }) => task && h("code", null, h("a", { href: href("tasks", task, { cluster }) }, short(task)))],
+  [
+    "Task",
+    ({ task, cluster }) =>
+      task && h("code", null, h("a", { href: href("tasks", task, { cluster }) }, short(task))),
+  ],
   ["Health", ({ state, reason }) => [badge(state), " ", quiet(reason)]],
 ];
 
@@ -33,27 +40,49 @@ const TARGETS = [
 const PROCESSES = [
   ["Host", ({ host, id }) => host || id],
   ["Address", ({ address }) => address],
-  ["State", ({ troubles }) => (troubles.length ? h("span.warning", null, troubles.join("; ")) : badge("running"))],
+  [
+    "State",
+    ({ troubles }) => (troubles.length ? h("span.warning", null, troubles.join("; ")) : badge("running")),
+  ],
 ];
 
 /** @param {Balancing} all */
 function overview(all) {
-  if (!all.balancers.length) return empty("A load balancer sends requests to the healthy tasks of a service.", synod("expose web --port 8080"));
+  if (!all.balancers.length)
+    return empty(
+      "A load balancer sends requests to the healthy tasks of a service.",
+      synod("expose web --port 8080"),
+    );
   return [
     list("balancers", all.balancers, ({ id, type, routes }) => `${id} ${type} ${listeners(routes)}`, [
       ["Balancer", ({ id }) => link("balancers", id)],
       ["Type", ({ type }) => type, "minor"],
       ["Listeners", ({ routes }) => listeners(routes)],
-      ["Targets", ({ routes }) => groupsOf(all, routes).map((group) => h("div", null, quiet(`${group.id} `), health(group)))],
+      [
+        "Targets",
+        ({ routes }) =>
+          groupsOf(all, routes).map((group) => h("div", null, quiet(`${group.id} `), health(group))),
+      ],
     ]),
-    section("Processes", "each serves every balancer",
-      all.processes.length ? table("processes", all.processes, PROCESSES) : empty("No balancer process runs, so no request is served.", "synod balancer")),
+    section(
+      "Processes",
+      "each serves every balancer",
+      all.processes.length
+        ? table("processes", all.processes, PROCESSES)
+        : empty("No balancer process runs, so no request is served.", "synod balancer"),
+    ),
   ];
 }
 
 export function balancersPage() {
   const { value: all, trouble } = watch("balancers");
-  return h("div.page", null, title("Balancers", all && count(all.balancers.length, "load balancer")), problem(trouble), all && overview(all));
+  return h(
+    "div.page",
+    null,
+    title("Balancers", all && count(all.balancers.length, "load balancer")),
+    problem(trouble),
+    all && overview(all),
+  );
 }
 
 /** @param {string} id */
@@ -62,8 +91,13 @@ export function balancerPage(id) {
   if (!all) return h("div.page", null, problem(trouble));
   const balancer = all.balancers.find((each) => each.id === id);
   if (!balancer) return missing(`balancer ${id}`);
-  return h("div.page", null,
+  return h(
+    "div.page",
+    null,
     title(id, `${balancer.type} load balancer`),
     section("Rules", null, table("rules", balancer.routes, ROUTES)),
-    groupsOf(all, balancer.routes).map((group) => section(`Target group ${group.id}`, health(group), table("targets", group.targets, TARGETS))));
+    groupsOf(all, balancer.routes).map((group) =>
+      section(`Target group ${group.id}`, health(group), table("targets", group.targets, TARGETS)),
+    ),
+  );
 }

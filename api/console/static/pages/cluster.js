@@ -4,12 +4,35 @@ import { session } from "../api.js";
 import { h, kept } from "../dom.js";
 import { count, duration, number, percent } from "../format.js";
 import { map, measure } from "../map.js";
-import { history, jobs, machines, placed, room, services, serviceState, sum, tasks, unplaced } from "../model.js";
+import {
+  history,
+  jobs,
+  machines,
+  placed,
+  room,
+  services,
+  serviceState,
+  sum,
+  tasks,
+  unplaced,
+} from "../model.js";
 import { latencyPlot, leaderOf, samples, syncLatency } from "../nodes.js";
 import { plot, SAMPLES_MAX } from "../plots.js";
 import { derived, isLive, moment } from "../replica.js";
 import { watch } from "../watch.js";
-import { badge, empty, feed, link, machineLink, note, quiet, section, serviceEvent, synod, withLinks } from "../widgets.js";
+import {
+  badge,
+  empty,
+  feed,
+  link,
+  machineLink,
+  note,
+  quiet,
+  section,
+  serviceEvent,
+  synod,
+  withLinks,
+} from "../widgets.js";
 import { commitsPlot, conflicts, lost, NO_LEADER } from "./journal.js";
 
 const EVENTS_MAX = 8;
@@ -20,14 +43,27 @@ const pending = derived("tasks", () => sum(placed(), ({ state }) => Number(state
 
 /** @template T @param {T[]} all @param {(item: T) => number} timeOf */
 const latest = (all, timeOf) => [...all].sort((a, b) => timeOf(b) - timeOf(a)).slice(0, EVENTS_MAX);
-const latestAlone = derived("tasks", () => latest(tasks().filter((task) => !task.ofService), (task) => task.ended ?? task.created));
-const latestMachines = derived("machines", () => latest(machines().filter(({ since }) => since), ({ since }) => since ?? 0));
+const latestAlone = derived("tasks", () =>
+  latest(
+    tasks().filter((task) => !task.ofService),
+    (task) => task.ended ?? task.created,
+  ),
+);
+const latestMachines = derived("machines", () =>
+  latest(
+    machines().filter(({ since }) => since),
+    ({ since }) => since ?? 0,
+  ),
+);
 
 /** Return the course of a value while this page showed it. @param {number} value */
 function observed(value) {
   const state = kept("waiting", () => ({ points: /** @type {Point[]} */ ([]) }));
   const time = Math.floor(moment());
-  return (state.points = [...state.points.filter(([then]) => then < time).slice(-SAMPLES_MAX), [time, value]]);
+  return (state.points = [
+    ...state.points.filter(([then]) => then < time).slice(-SAMPLES_MAX),
+    [time, value],
+  ]);
 }
 
 function figures() {
@@ -36,37 +72,75 @@ function figures() {
   const { has, left } = room(by);
   const claimed = history(tasks(), (task) => task[by]);
   const unclaimed = left + (claimed.at(-1)?.[1] ?? 0);
-  const other = by === "cpu" ? `CPU · ${percent(room("memory").share)} RAM` : `RAM · ${percent(room("cpu").share)} CPU`;
-  return h("div.figures", null,
-    plot("Tasks", history(tasks(), () => 1), number, { value: number(running()), remark: `of ${number(running() + pending() + waiting)} wanted` }),
-    plot("Room left", claimed.map(([time, value]) => [time, has && Math.min(1, Math.max(0, unclaimed - value) / has)]), percent, { remark: other }),
+  const other =
+    by === "cpu" ? `CPU · ${percent(room("memory").share)} RAM` : `RAM · ${percent(room("cpu").share)} CPU`;
+  return h(
+    "div.figures",
+    null,
+    plot(
+      "Tasks",
+      history(tasks(), () => 1),
+      number,
+      { value: number(running()), remark: `of ${number(running() + pending() + waiting)} wanted` },
+    ),
+    plot(
+      "Room left",
+      claimed.map(([time, value]) => [time, has && Math.min(1, Math.max(0, unclaimed - value) / has)]),
+      percent,
+      { remark: other },
+    ),
     plot("Waiting", observed(waiting), number, { isBad: waiting > 0, remark: "for a place" }),
     commitsPlot(),
-    session.known?.journal && isLive() && latencyPlot("Commit latency", "commits"));
+    session.known?.journal && isLive() && latencyPlot("Commit latency", "commits"),
+  );
 }
 
 /** @param {"services" | "jobs"} kind @param {string} id @param {string} name @param {string} lack */
 function waiter(kind, id, name, lack) {
   const why = watch(kind, { id }, 2000).value?.why;
-  const hint = why?.task ? "Its tasks keep failing." : why?.help.length ? `Would help: ${why.help[0]}` : why?.reasons[0];
-  return h("li", { key: id }, h("b", null, link(kind, id, name)), " ", h("span.warning", null, lack), note(withLinks(hint ?? "")));
+  const hint = why?.task
+    ? "Its tasks keep failing."
+    : why?.help.length
+      ? `Would help: ${why.help[0]}`
+      : why?.reasons[0];
+  return h(
+    "li",
+    { key: id },
+    h("b", null, link(kind, id, name)),
+    " ",
+    h("span.warning", null, lack),
+    note(withLinks(hint ?? "")),
+  );
 }
 
 function waitingList() {
   const short = services().filter((service) => ["waiting", "failed"].includes(serviceState(service)));
   const items = [
-    ...short.slice(0, WAITING_MAX).map(({ id, running, wanted }) => waiter("services", id, id, `runs ${running} of ${count(wanted, "task")}`)),
-    ...jobs().slice(0, WAITING_MAX).map(({ id, definition, created }) => waiter("jobs", id, definition, `queued for ${duration(moment() - created)}`)),
+    ...short
+      .slice(0, WAITING_MAX)
+      .map(({ id, running, wanted }) =>
+        waiter("services", id, id, `runs ${running} of ${count(wanted, "task")}`),
+      ),
+    ...jobs()
+      .slice(0, WAITING_MAX)
+      .map(({ id, definition, created }) =>
+        waiter("jobs", id, definition, `queued for ${duration(moment() - created)}`),
+      ),
   ];
   const more = short.length + jobs().length - items.length;
-  return items.length > 0 && section("What waits", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items));
+  return (
+    items.length > 0 &&
+    section("What waits", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items))
+  );
 }
 
 /** @param {Task} task */
 function outcome({ ended, created, failed, exit, machine }) {
   if (ended === undefined) return ["was placed on ", machineLink(machine)];
   const after = `after ${duration(ended - created)}`;
-  return failed ? h("span.warning", null, `failed ${after}`) : `${exit === 0 ? "finished" : "was stopped"} ${after}`;
+  return failed
+    ? h("span.warning", null, `failed ${after}`)
+    : `${exit === 0 ? "finished" : "was stopped"} ${after}`;
 }
 
 function happening() {
@@ -76,10 +150,20 @@ function happening() {
   const gist = (text) => serviceEvent(text.split(/: \(task| because |\.$|\. /)[0]);
   const events = [
     ...latest(services(), ({ events }) => events[0]?.time ?? 0).flatMap(({ id, events }) =>
-      events.filter(({ text }) => !text.endsWith("deployment completed.")).map(({ time, text }) => event(time, link("services", id), gist(text)))),
-    ...latestAlone().map((task) => event(task.ended ?? task.created, link("tasks", task.id, task.name), outcome(task))),
+      events
+        .filter(({ text }) => !text.endsWith("deployment completed."))
+        .map(({ time, text }) => event(time, link("services", id), gist(text))),
+    ),
+    ...latestAlone().map((task) =>
+      event(task.ended ?? task.created, link("tasks", task.id, task.name), outcome(task)),
+    ),
     ...latestMachines().map(({ id, since, state }) =>
-      event(since ?? 0, machineLink(id), state === "away" ? h("span.warning", null, "lost its agent") : "connected")),
+      event(
+        since ?? 0,
+        machineLink(id),
+        state === "away" ? h("span.warning", null, "lost its agent") : "connected",
+      ),
+    ),
   ];
   return section("Happening", null, feed(latest(events, ({ time }) => time)));
 }
@@ -87,8 +171,22 @@ function happening() {
 function journal() {
   const sample = samples().at(-1);
   const nodes = sample?.nodes.map((node) =>
-    h("li", null, badge(node.role, `node ${node.id}`), quiet(node.role === "leader" ? h("b", null, "leader") : node.role, node.syncs && ` · sync ${syncLatency(node)}`)));
-  return section("Journal", !isLive() && "as it is now", h("ul.nodes", null, nodes), sample && !leaderOf(sample) && NO_LEADER);
+    h(
+      "li",
+      null,
+      badge(node.role, `node ${node.id}`),
+      quiet(
+        node.role === "leader" ? h("b", null, "leader") : node.role,
+        node.syncs && ` · sync ${syncLatency(node)}`,
+      ),
+    ),
+  );
+  return section(
+    "Journal",
+    !isLive() && "as it is now",
+    h("ul.nodes", null, nodes),
+    sample && !leaderOf(sample) && NO_LEADER,
+  );
 }
 
 export function clusterPage() {
@@ -98,15 +196,32 @@ export function clusterPage() {
   return [
     h("h1.unseen", null, "Cluster"),
     figures(),
-    h("div.board", null,
-      h("div.map", null,
-        machines().length ? map() : empty("No machine has joined this cluster. Each one runs an agent.", "synod agent --help"),
-        machines().length > 0 && !tasks().length && isLive() &&
-          empty("Nothing runs yet. Start some tasks and watch them arrive. Then kill the journal's leader: they keep running. Every change is a commit, so the slider below can replay it all.", first, "synod kill leader")),
-      h("div.side", null,
+    h(
+      "div.board",
+      null,
+      h(
+        "div.map",
+        null,
+        machines().length
+          ? map()
+          : empty("No machine has joined this cluster. Each one runs an agent.", "synod agent --help"),
+        machines().length > 0 &&
+          !tasks().length &&
+          isLive() &&
+          empty(
+            "Nothing runs yet. Start some tasks and watch them arrive. Then kill the journal's leader: they keep running. Every change is a commit, so the slider below can replay it all.",
+            first,
+            "synod kill leader",
+          ),
+      ),
+      h(
+        "div.side",
+        null,
         hasJournal && journal(),
         waitingList(),
         happening(),
-        conflict && section("Last conflict", link("journal", "", "all"), note(lost(conflict))))),
+        conflict && section("Last conflict", link("journal", "", "all"), note(lost(conflict))),
+      ),
+    ),
   ];
 }

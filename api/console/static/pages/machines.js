@@ -7,7 +7,18 @@ import { history, machineName, machines, tasks } from "../model.js";
 import { plot } from "../plots.js";
 import { rows } from "../replica.js";
 import { watch } from "../watch.js";
-import { ago, badge, columns, facts, machineLink, meter, missing, problem, section, title } from "../widgets.js";
+import {
+  ago,
+  badge,
+  columns,
+  facts,
+  machineLink,
+  meter,
+  missing,
+  problem,
+  section,
+  title,
+} from "../widgets.js";
 import { liveFirst, taskList } from "./tasks.js";
 
 /** @param {Machine} machine */
@@ -24,7 +35,12 @@ const COLUMNS = [
 ];
 
 export const machinesPage = () =>
-  h("div.page", null, title("Machines", count(machines().length, "container instance")), list("machines", machines(), machineText, COLUMNS));
+  h(
+    "div.page",
+    null,
+    title("Machines", count(machines().length, "container instance")),
+    list("machines", machines(), machineText, COLUMNS),
+  );
 
 /** @param {string} id */
 export function machinePage(id) {
@@ -33,20 +49,41 @@ export function machinePage(id) {
   const { value: more, trouble } = watch("machines", { id });
   const own = tasks().filter((task) => task.machine === id);
   const attributes = more?.attributes.filter(([name]) => !name.includes(".capability.")) ?? [];
-  return h("div.page", null,
+  return h(
+    "div.page",
+    null,
     title(machineName(id), badge(machine.state), buttons([drainAction(machine)], more?.may)),
     problem(trouble),
-    h("div.cards", null,
+    h(
+      "div.cards",
+      null,
       h("div.machine", { class: machine.state }, tiles(machine, measure(), true)),
-      plot("CPU claimed", history(own, (task) => task.cpu), cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
-      plot("Memory claimed", history(own, (task) => task.memory), memory, { remark: `of ${memory(machine.has.memory)}` })),
+      plot(
+        "CPU claimed",
+        history(own, (task) => task.cpu),
+        cpu,
+        { remark: `of ${cpu(machine.has.cpu)}` },
+      ),
+      plot(
+        "Memory claimed",
+        history(own, (task) => task.memory),
+        memory,
+        { remark: `of ${memory(machine.has.memory)}` },
+      ),
+    ),
     columns(section("Tasks", null, taskList(liveFirst(own), "Machine")), [
-      section("About", null, facts([
-        ["ID", h("code", null, id)],
-        ["Host", machine.host],
-        ["Address", more?.address],
-        [machine.state === "away" ? "Went away" : "Connected", machine.since ? ago(machine.since) : null],
-      ])),
-      attributes.length > 0 && section("Attributes", null, facts(attributes.map(([name, value]) => [name, value || "yes"]))),
-    ]));
+      section(
+        "About",
+        null,
+        facts([
+          ["ID", h("code", null, id)],
+          ["Host", machine.host],
+          ["Address", more?.address],
+          [machine.state === "away" ? "Went away" : "Connected", machine.since ? ago(machine.since) : null],
+        ]),
+      ),
+      attributes.length > 0 &&
+        section("Attributes", null, facts(attributes.map(([name, value]) => [name, value || "yes"]))),
+    ]),
+  );
 }

@@ -4,14 +4,30 @@ import { list } from "../lists.js";
 import { schedules } from "../model.js";
 import { rows } from "../replica.js";
 import { watch } from "../watch.js";
-import { ago, badge, columns, command, empty, facts, link, missing, problem, quiet, section, synod, taskLink, title } from "../widgets.js";
+import {
+  ago,
+  badge,
+  columns,
+  command,
+  empty,
+  facts,
+  link,
+  missing,
+  problem,
+  quiet,
+  section,
+  synod,
+  taskLink,
+  title,
+} from "../widgets.js";
 
 /** @param {Schedule} schedule */
 const stateOf = ({ enabled }) => (enabled ? "enabled" : "paused");
 /** @param {Schedule} schedule */
 const when = ({ expression, timezone }) => [h("code", null, expression), quiet(` ${timezone}`)];
 /** @param {Schedule} schedule */
-export const scheduleText = (schedule) => `${schedule.id} ${schedule.definition} ${stateOf(schedule)} ${schedule.last?.state ?? ""}`;
+export const scheduleText = (schedule) =>
+  `${schedule.id} ${schedule.definition} ${stateOf(schedule)} ${schedule.last?.state ?? ""}`;
 
 /** @type {Column<Schedule>[]} */
 const COLUMNS = [
@@ -31,22 +47,35 @@ const RUNS = [
 ];
 
 export const schedulesPage = () =>
-  h("div.page", null,
+  h(
+    "div.page",
+    null,
     title("Schedules", count(schedules().length, "schedule")),
-    schedules().length ? list("schedules", schedules(), scheduleText, COLUMNS)
-      : empty("A schedule runs a task at given times.", `${synod('cron add "0 3 * * *"')} -- ./backup.sh`));
+    schedules().length
+      ? list("schedules", schedules(), scheduleText, COLUMNS)
+      : empty("A schedule runs a task at given times.", `${synod('cron add "0 3 * * *"')} -- ./backup.sh`),
+  );
 
 /** @param {string} id */
 export function schedulePage(id) {
   const schedule = rows.schedules.get(id);
   if (!schedule) return missing(`schedule ${id}`);
   const { value: more, trouble } = watch("schedules", { id });
-  return h("div.page", null,
+  return h(
+    "div.page",
+    null,
     title(id, badge(stateOf(schedule))),
     problem(trouble),
     columns(
-      section("Runs", null, more && list("runs", more.runs, ({ time, state, reason }) => `${clock(time)} ${state} ${reason}`, RUNS)),
-      section("About", null,
+      section(
+        "Runs",
+        null,
+        more &&
+          list("runs", more.runs, ({ time, state, reason }) => `${clock(time)} ${state} ${reason}`, RUNS),
+      ),
+      section(
+        "About",
+        null,
         facts([
           ["When", when(schedule)],
           ["Next", more?.next && clock(more.next)],
@@ -54,5 +83,8 @@ export function schedulePage(id) {
           ["Overlap", more?.overlap],
           ["Description", more?.description],
         ]),
-        command(synod(`cron ${schedule.enabled ? "pause" : "resume"} ${id}`)))));
+        command(synod(`cron ${schedule.enabled ? "pause" : "resume"} ${id}`)),
+      ),
+    ),
+  );
 }

@@ -7,7 +7,24 @@ import { history, services, serviceState, tasks } from "../model.js";
 import { plot } from "../plots.js";
 import { rows } from "../replica.js";
 import { watch } from "../watch.js";
-import { ago, badge, columns, command, empty, feed, link, meter, missing, problem, section, serviceEvent, swatch, synod, title, whyBox } from "../widgets.js";
+import {
+  ago,
+  badge,
+  columns,
+  command,
+  empty,
+  feed,
+  link,
+  meter,
+  missing,
+  problem,
+  section,
+  serviceEvent,
+  swatch,
+  synod,
+  title,
+  whyBox,
+} from "../widgets.js";
 import { liveFirst, taskList } from "./tasks.js";
 
 /** @param {Service} service */
@@ -32,10 +49,17 @@ const DEPLOYMENTS = [
 ];
 
 export const servicesPage = () =>
-  h("div.page", null,
+  h(
+    "div.page",
+    null,
     title("Services", count(services().length, "service")),
-    services().length ? list("services", services(), serviceText, COLUMNS)
-      : empty("A service keeps a number of tasks running, and replaces them in rolling updates.", synod("apply compose.yaml")));
+    services().length
+      ? list("services", services(), serviceText, COLUMNS)
+      : empty(
+          "A service keeps a number of tasks running, and replaces them in rolling updates.",
+          synod("apply compose.yaml"),
+        ),
+  );
 
 /** @param {string} id */
 export function servicePage(id) {
@@ -45,18 +69,45 @@ export function servicePage(id) {
   const own = tasks().filter((task) => task.ofService && task.name === id);
   const ordered = liveFirst(own);
   const [events, pager] = paged("events", more?.events ?? [], 15);
-  return h("div.page", null,
-    title([swatch(id), id], [badge(serviceState(service)), ` · ${service.definition}`, service.daemon && " · one on each machine"], buttons(serviceActions(service), more?.may)),
+  return h(
+    "div.page",
+    null,
+    title(
+      [swatch(id), id],
+      [badge(serviceState(service)), ` · ${service.definition}`, service.daemon && " · one on each machine"],
+      buttons(serviceActions(service), more?.may),
+    ),
     problem(trouble),
     whyBox(more?.why, "Why tasks are missing"),
-    h("div.cards", null,
-      plot("Running", history(own, () => 1), number, { value: number(service.running), remark: `of ${number(service.wanted)} wanted` }),
-      usage(id, own)),
+    h(
+      "div.cards",
+      null,
+      plot(
+        "Running",
+        history(own, () => 1),
+        number,
+        { value: number(service.running), remark: `of ${number(service.wanted)} wanted` },
+      ),
+      usage(id, own),
+    ),
     columns(
       [
         section("Deployments", null, table("deployments", more?.deployments ?? [], DEPLOYMENTS)),
-        own.length > 0 && section("Logs", own.length > FOLLOWED_MAX && `of the ${FOLLOWED_MAX} newest tasks`, logs(id, ordered)),
+        own.length > 0 &&
+          section(
+            "Logs",
+            own.length > FOLLOWED_MAX && `of the ${FOLLOWED_MAX} newest tasks`,
+            logs(id, ordered),
+          ),
         section("Tasks", null, taskList(ordered, "Name", 10)),
       ],
-      section("Events", null, feed(events.map(({ time, text }) => ({ time, text: serviceEvent(text) }))), pager, command(synod(`service show ${id}`)))));
+      section(
+        "Events",
+        null,
+        feed(events.map(({ time, text }) => ({ time, text: serviceEvent(text) }))),
+        pager,
+        command(synod(`service show ${id}`)),
+      ),
+    ),
+  );
 }

@@ -11,7 +11,8 @@ let trouble = "";
 export function takeKeysFromAddress() {
   const { key, ...days } = here.query;
   if (here.section !== "sign-in") return;
-  const isWhole = key && /^\w+$/.test(key) && Object.values(days).every((day) => /^[0-9a-f]{64}$/.test(day ?? ""));
+  const isWhole =
+    key && /^\w+$/.test(key) && Object.values(days).every((day) => /^[0-9a-f]{64}$/.test(day ?? ""));
   if (isWhole) keep({ accessKey: key, days: /** @type {Record<string, string>} */ (days) });
   history.replaceState(null, "", "#/cluster");
   readAddress();
@@ -27,7 +28,9 @@ async function onsubmit(event) {
     location.reload();
   } catch (error) {
     signOut();
-    trouble = /signature|token/i.test(messageOf(error)) ? "That access key and secret were not accepted." : messageOf(error);
+    trouble = /signature|token/i.test(messageOf(error))
+      ? "That access key and secret were not accepted."
+      : messageOf(error);
     redraw();
   }
 }
@@ -38,12 +41,37 @@ function forget() {
 }
 
 export const signInPage = () =>
-  h("main.signin", { key: "sign in" },
-    h("form.stack", { onsubmit },
+  h(
+    "main.signin",
+    { key: "sign in" },
+    h(
+      "form.stack",
+      { onsubmit },
       h("h1.brand", null, h("img", { src: "icon.svg", alt: "" }), "Sign in to Synod"),
-      hasKeys() && note("The keys in this browser are no longer valid. ", h("button.plain", { type: "button", onclick: forget }, "Forget them")),
-      h("label", null, "Access key ID", h("input", { name: "key", required: true, pattern: "\\s*\\w+\\s*", autocomplete: "username" })),
-      h("label", null, "Secret access key", h("input", { name: "secret", type: "password", required: true, autocomplete: "current-password" })),
+      hasKeys() &&
+        note(
+          "The keys in this browser are no longer valid. ",
+          h("button.plain", { type: "button", onclick: forget }, "Forget them"),
+        ),
+      h(
+        "label",
+        null,
+        "Access key ID",
+        h("input", { name: "key", required: true, pattern: "\\s*\\w+\\s*", autocomplete: "username" }),
+      ),
+      h(
+        "label",
+        null,
+        "Secret access key",
+        h("input", { name: "secret", type: "password", required: true, autocomplete: "current-password" }),
+      ),
       problem(trouble),
       h("button.primary", null, "Sign in"),
-      h("div", null, note("The same keys as for aws-cli. An operator makes them:"), command("synod user create NAME --read-only"))));
+      h(
+        "div",
+        null,
+        note("The same keys as for aws-cli. An operator makes them:"),
+        command("synod user create NAME --read-only"),
+      ),
+    ),
+  );

@@ -8,20 +8,50 @@ import { placed, tasks, taskState } from "../model.js";
 import { derived, isLive, rows } from "../replica.js";
 import { terminal } from "../terminal.js";
 import { watch } from "../watch.js";
-import { ago, badge, columns, command, empty, facts, feed, link, machineLink, missing, problem, quiet, section, select, swatch, synod, taskLink, title, whyBox } from "../widgets.js";
+import {
+  ago,
+  badge,
+  columns,
+  command,
+  empty,
+  facts,
+  feed,
+  link,
+  machineLink,
+  missing,
+  problem,
+  quiet,
+  section,
+  select,
+  swatch,
+  synod,
+  taskLink,
+  title,
+  whyBox,
+} from "../widgets.js";
 
 /** @param {Task} task */
 export const taskText = (task) =>
   `${task.id} ${task.name} ${task.definition} ${taskState(task)} ${task.machine} ${rows.machines.get(task.machine)?.host ?? ""}`;
 /** @param {Task[]} some */
-export const liveFirst = (some) => some.filter(({ state }) => state !== "stopped").concat(some.filter(({ state }) => state === "stopped"));
+export const liveFirst = (some) =>
+  some.filter(({ state }) => state !== "stopped").concat(some.filter(({ state }) => state === "stopped"));
 const ordered = derived("tasks", () => liveFirst(tasks()));
 
 /** @type {Column<Task>[]} */
 export const TASK_COLUMNS = [
   ["Task", ({ id }) => taskLink(id)],
   ["Name", ({ name, ofService }) => [swatch(name), ofService ? link("services", name) : name]],
-  ["State", (task) => h("span", { title: task.reason }, badge(taskState(task)), Boolean(task.failed && task.exit) && quiet(` exit ${task.exit}`))],
+  [
+    "State",
+    (task) =>
+      h(
+        "span",
+        { title: task.reason },
+        badge(taskState(task)),
+        Boolean(task.failed && task.exit) && quiet(` exit ${task.exit}`),
+      ),
+  ],
   ["Machine", ({ machine }) => machineLink(machine), "minor"],
   ["Definition", ({ definition }) => definition, "minor"],
   ["CPU", (task) => cpu(task.cpu), "number minor"],
@@ -39,12 +69,28 @@ const CONTAINERS = [
 ];
 
 /** @param {Task[]} some @param {string} [without] a column @param {number} [size] */
-export const taskList = (some, without, size) => list("tasks", some, taskText, TASK_COLUMNS.filter(([name]) => name !== without), size);
+export const taskList = (some, without, size) =>
+  list(
+    "tasks",
+    some,
+    taskText,
+    TASK_COLUMNS.filter(([name]) => name !== without),
+    size,
+  );
 
 export const tasksPage = () =>
-  h("div.page", null,
-    title("Tasks", `${number(placed().length)} placed · ${number(tasks().length - placed().length)} stopped`, runButton()),
-    tasks().length ? taskList(ordered()) : empty("A task is one or more containers on one machine.", `${synod("run --count 3")} -- sleep 600`));
+  h(
+    "div.page",
+    null,
+    title(
+      "Tasks",
+      `${number(placed().length)} placed · ${number(tasks().length - placed().length)} stopped`,
+      runButton(),
+    ),
+    tasks().length
+      ? taskList(ordered())
+      : empty("A task is one or more containers on one machine.", `${synod("run --count 3")} -- sleep 600`),
+  );
 
 /** @param {string} id */
 export function taskPage(id) {
@@ -55,28 +101,45 @@ export function taskPage(id) {
   const container = names.find((name) => name === here.query.container) ?? names[0];
   const mayExec = isLive() && task.state === "running" && more?.may.includes("ExecuteCommand");
   const plots = usage(id, [task]);
-  return h("div.page", null,
-    title([swatch(task.name), `${task.name} ${short(id)}`], badge(taskState(task)), !task.state.startsWith("stop") && buttons([stopAction(task)], more?.may)),
+  return h(
+    "div.page",
+    null,
+    title(
+      [swatch(task.name), `${task.name} ${short(id)}`],
+      badge(taskState(task)),
+      !task.state.startsWith("stop") && buttons([stopAction(task)], more?.may),
+    ),
     problem(trouble),
     whyBox(more?.why),
     columns(
       [
         plots && h("div.cards", null, plots),
         section("Containers", null, table("containers", more?.containers ?? [], CONTAINERS)),
-        container && section("Logs", names.length > 1 && select("Container", container, names, (name) => amend({ container: name })),
-          logs(id, [task], container), command(synod(`logs ${short(id)} --container ${quoted(container)} --follow`))),
+        container &&
+          section(
+            "Logs",
+            names.length > 1 && select("Container", container, names, (name) => amend({ container: name })),
+            logs(id, [task], container),
+            command(synod(`logs ${short(id)} --container ${quoted(container)} --follow`)),
+          ),
         container && mayExec && terminal(task, container),
       ],
       [
-        section("About", null, facts([
-          ["ID", h("code", null, id)],
-          ["Service", task.ofService && link("services", task.name)],
-          ["Machine", machineLink(task.machine)],
-          ["Definition", task.definition],
-          ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],
-          ["Started by", more?.startedBy],
-          ...(more?.tags ?? []),
-        ])),
+        section(
+          "About",
+          null,
+          facts([
+            ["ID", h("code", null, id)],
+            ["Service", task.ofService && link("services", task.name)],
+            ["Machine", machineLink(task.machine)],
+            ["Definition", task.definition],
+            ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],
+            ["Started by", more?.startedBy],
+            ...(more?.tags ?? []),
+          ]),
+        ),
         section("Events", null, feed(more?.events ?? [])),
-      ]));
+      ],
+    ),
+  );
 }

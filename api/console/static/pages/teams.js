@@ -20,18 +20,37 @@ const COLUMNS = [
 /** @param {string} cluster @param {User[]} users */
 function team(cluster, users) {
   const members = users.filter(({ clusters }) => clusters.includes(cluster)).map(({ id }) => id);
-  const way = !cluster.includes("*") && h("a", { href: href("cluster", "", { cluster }) }, "open the cluster");
-  return h("div.node", null, section(`Team ${cluster}`, way, note(`${count(members.length, "member")}: ${members.join(", ")}`)));
+  const way =
+    !cluster.includes("*") && h("a", { href: href("cluster", "", { cluster }) }, "open the cluster");
+  return h(
+    "div.node",
+    null,
+    section(`Team ${cluster}`, way, note(`${count(members.length, "member")}: ${members.join(", ")}`)),
+  );
 }
 
 export function teamsPage() {
   const { value, trouble } = watch("teams", {}, 2000);
   const users = value?.users ?? [];
   const teams = [...new Set(users.flatMap(({ clusters }) => clusters))].sort();
-  return h("div.page", null,
-    title("Teams", value?.all === false ? "Your policies show only yourself." : "A team may do everything in its clusters, and nothing in others."),
+  return h(
+    "div.page",
+    null,
+    title(
+      "Teams",
+      value?.all === false
+        ? "Your policies show only yourself."
+        : "A team may do everything in its clusters, and nothing in others.",
+    ),
     problem(trouble),
-    teams.length > 0 && h("div.cards", null, teams.map((cluster) => team(cluster, users))),
-    users.length ? list("users", users, ({ id, policies, clusters }) => `${id} ${policies} ${clusters}`, COLUMNS)
-      : value && empty("There are no users yet.", "synod user create NAME --team CLUSTER"));
+    teams.length > 0 &&
+      h(
+        "div.cards",
+        null,
+        teams.map((cluster) => team(cluster, users)),
+      ),
+    users.length
+      ? list("users", users, ({ id, policies, clusters }) => `${id} ${policies} ${clusters}`, COLUMNS)
+      : value && empty("There are no users yet.", "synod user create NAME --team CLUSTER"),
+  );
 }
