@@ -72,14 +72,15 @@ class Puts:
 
 async def with_puts(bench: Bench, keys: Iterator[bytes], use: Callable[[Puts], Any]) -> Any:
     """Await ``use`` of workers on the leader's connection."""
-    connector = new_connector(cluster=bench.cluster.cluster_id)
-    connection = await leader_connection(connector, bench.cluster.endpoints)
-    try:
-        base = (await connection.get([], at=None, consistency=LINEARIZABLE)).revision
-        return await use(Puts(connection, keys, bench.value, base))
-    finally:
-        await connection.aclose()
-        await connector.aclose()
+    with bench.cluster.as_operator():
+        connector = new_connector(cluster=bench.cluster.cluster_id)
+        connection = await leader_connection(connector, bench.cluster.endpoints)
+        try:
+            base = (await connection.get([], at=None, consistency=LINEARIZABLE)).revision
+            return await use(Puts(connection, keys, bench.value, base))
+        finally:
+            await connection.aclose()
+            await connector.aclose()
 
 
 async def fill(bench: Bench, revisions: int, keys: int) -> None:

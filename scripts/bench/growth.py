@@ -105,5 +105,4 @@ async def _cluster(bench: Bench, name: str) -> AsyncIterator[Bench]:
     """Start a cluster of its own that compacts; give a ``Bench`` of it."""
     arguments = ("--retain-revisions", str(RETAIN_REVISIONS))
     async with bench.another(name, bench.cluster.tls, arguments) as found:
-        with found.cluster.as_operator():
-            yield found
+        yield found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import ssl
@@ -150,8 +151,19 @@ def test_a_node_that_lost_its_folder_rejoins_and_the_cluster_grows(
     assert synod("member", "remove", "5").code == 0
 
 
+def test_the_commands_of_the_readme(synod: Synod) -> None:
+    section = (
+        (Path(__file__).parents[2] / "README.md").read_text().partition("$ synod put")[2].partition("```")[0]
+    )
+    commands = re.findall(r"^\$ synod (.*)", f"$ synod put{section}", re.MULTILINE)
+    assert len(commands) > 1
+    for words in [*(shlex.split(command, comments=True) for command in commands), UP]:
+        done = synod(*words)
+        assert done.code == 0, (words, done)
+
+
 OPERATORS = {"operator"}
-READERS = {"operator", "api", "scheduler", "reader"}
+READERS = {"operator", "api", "scheduler", "balancer", "reader"}
 COMMANDS = {
     "member list": READERS | {"agent"},
     "get mine": READERS,
@@ -164,7 +176,7 @@ COMMANDS = {
     "instance list": READERS,
     "ca list": READERS,
     "snapshot save {new}": {"operator", "reader"},
-    "lease grant 5": {"operator", "api", "scheduler", "agent"},
+    "lease grant 5": {"operator", "api", "scheduler", "balancer", "agent"},
     "secret put other -": {"operator", "api"},
     "put mine again": OPERATORS,
     "token create operator": OPERATORS,
