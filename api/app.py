@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import formatdate
-from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -29,7 +28,6 @@ from api.aws.errors import (
     malformed,
     server,
     throttled,
-    unknown_operation,
     unsupported,
 )
 from api.aws.model import Model, Operation, load
@@ -137,8 +135,7 @@ class App:
             with self._bounded(request_id):
                 if not route.is_public:
                     who = await self._identify(request, Asked(JSON))
-                call = partial(self._run_named, request, who)
-                visit = Visit(api=self._api_of(who), request=request, who=who, call=call, audit=self.audit)
+                visit = Visit(api=self._api_of(who), request=request, who=who, audit=self.audit)
                 with self.gate.share(who):
                     reply = await route.respond(visit)
         except ApiError as error:
@@ -195,14 +192,6 @@ class App:
         shown = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
         return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
-
-    async def _run_named(
-        self, request: Request, who: Principal, service: str, operation: str, params: Mapping[str, Any]
-    ) -> Mapping[str, Any]:
-        model = next((each for each in self._models if each.name == service), None)
-        if model is None or operation not in model.operations:
-            raise unknown_operation(f"{service[:60]}:{operation[:60]} is not served here.")
-        return await self._run(request, who, model, model.operations[operation], params)
 
     async def _run(
         self, request: Request, who: Principal, model: Model, operation: Operation, params: Mapping[str, Any]

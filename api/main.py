@@ -17,7 +17,6 @@ import trio
 from api.app import App, refusal
 from api.audit import ApiAudit
 from api.calls import Api
-from api.console.routes import console_routes
 from api.ecs.arns import EcsArns
 from api.ecs.sweep import sweep
 from api.events.dispatcher import Dispatcher
@@ -168,7 +167,7 @@ async def _serve(process: Process) -> None:
     journal, live, log = api.journal, api.live, api.log
     hub = Hub(journal, EcsArns(api.settings.region, api.settings.account), log)
     stream, dispatcher = Stream(hub), Dispatcher(api)
-    app = replace(process.app, services=SERVICES, routes=[*routes(api), stream.route])
+    app = replace(process.app, services=SERVICES)
     if options.http_listen:
         from api.metrics import metrics_of, metrics_of_events
 
@@ -179,7 +178,7 @@ async def _serve(process: Process) -> None:
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:
-        app.routes = [*app.routes, *console_routes(journal, process.feed, background)]
+        app.routes = routes(api, process.feed, stream, background)
         background.start_soon(live.run)
         background.start_soon(api.queues.run, journal, api.wall, log)
         background.start_soon(hub.run)

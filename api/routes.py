@@ -6,21 +6,14 @@ audited. The handler says what it needs with ``visit.require``, or filters what 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
-
-import trio
 
 from api.audit import ApiAudit
 from api.calls import Api
 from api.iam.needs import Need
 from api.iam.users import Principal
 from journal.http import Reply, Request
-
-RECHECK_S = 1.0
-"""How often the rights behind an upgraded connection are looked at again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,8 +23,6 @@ class Visit:
     api: Api
     request: Request
     who: Principal
-    call: Callable[[str, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
-    """Runs (service, operation, parameters) with the caller's rights. Raises ``ApiError``."""
     audit: ApiAudit = field(default_factory=ApiAudit)
 
     def may(self, need: Need) -> bool:
@@ -64,24 +55,9 @@ class Route:
 
 
 def while_allowed(reply: Reply, holds: Callable[[], bool]) -> Reply:
-    """Return a reply whose stream, or upgraded connection, ends when the caller's rights do."""
-
-    async def upgrade(connection: Any) -> None:
-        assert reply.upgrade is not None
-
-        async def watch() -> None:
-            while holds():  # noqa: ASYNC110  # keys, tasks and certificates end, and share no event
-                await trio.sleep(RECHECK_S)
-            nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch)
-            with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                await reply.upgrade(connection)
-            nursery.cancel_scope.cancel()
-
-    stream = None if reply.stream is None else _Guarded(reply.stream, holds)
-    return replace(reply, stream=stream, upgrade=upgrade if reply.upgrade else None)
+    """Return a reply whose stream ends when the caller's rights do."""
+    assert reply.upgrade is None, "nothing would end an upgraded connection"
+    return reply if reply.stream is None else replace(reply, stream=_Guarded(reply.stream, holds))
 
 
 @dataclass(frozen=True, slots=True)

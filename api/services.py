@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+import trio
+
 from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.calls import Api, Service
+from api.console.routes import console_routes
 from api.routes import Route
+from api.stream.route import Stream
+from cluster.feed import SharedFeed
 
 SERVICES: tuple[Service[Any], ...] = (
     ec2.SERVICE,
@@ -23,7 +28,6 @@ SERVICES: tuple[Service[Any], ...] = (
 )
 
 
-def routes(api: Api) -> list[Route]:
+def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
-    found: list[Route] = []
-    return found
+    return [stream.route, *console_routes(api.journal, feed, background)]

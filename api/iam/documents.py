@@ -54,7 +54,7 @@ class Statement(NamedTuple):
 
     def fits(self, need: Need) -> bool:
         return (
-            any(_matcher(action.lower()).fullmatch(need.action.lower()) for action in self.actions)
+            _is_among(need.action, self.actions)
             and any(self._covers(resource, need.resource) for resource in self.resources)
             and all(
                 key in need.context and any(self._covers(pattern, need.context[key]) for pattern in patterns)
@@ -79,6 +79,11 @@ def judge(statements: Iterable[Statement], need: Need) -> Verdict:
                 return Verdict.DENIED
             verdict = Verdict.ALLOWED
     return verdict
+
+
+@lru_cache(maxsize=10_000)
+def _is_among(action: str, patterns: tuple[str, ...]) -> bool:
+    return any(_matcher(pattern.lower()).fullmatch(action.lower()) for pattern in patterns)
 
 
 def _arn_fits(pattern: str, arn: str) -> bool:

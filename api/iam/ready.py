@@ -56,16 +56,18 @@ def ready(name: str) -> dict[str, Any]:
     return _document(_allow(("*",) if name == ADMIN else _READS))
 
 
-def team(cluster: str) -> dict[str, Any]:
+def team(cluster: str, others: Sequence[str] = ()) -> dict[str, Any]:
     """Return what lets a team do everything in a cluster, and nothing in others. Its name may have a ``*``.
 
     What is in no cluster is a team's by its name: ``web``, ``web-api`` and ``web/api`` belong to ``web``.
     That goes for task definitions too: whoever adds a revision to a family decides what its users run next.
+    ``others``: further clusters of the same user, where these families may run as well.
     """
-    inside = {"Condition": {"ArnLike": {"ecs:cluster": f"arn:aws:ecs:*:*:cluster/{cluster}"}}}
+    inside = _inside(cluster)
     families = list(_named("ecs", ("task-definition/",), cluster))
     return _document(
-        _allow(("ecs:*",), *(f"arn:aws:ecs:*:*:{kind}*" for kind in _IN_CLUSTER), *families) | inside,
+        _allow(("ecs:*",), *(f"arn:aws:ecs:*:*:{kind}*" for kind in _IN_CLUSTER)) | inside,
+        _allow(("ecs:RunTask", "ecs:StartTask"), *families) | _inside(cluster, *others),
         _allow(("ecs:List*", "ecs:Describe*", "ecs:DiscoverPollEndpoint")) | inside,
         _names(cluster),
         _schedules(cluster),
@@ -76,6 +78,12 @@ def team(cluster: str) -> dict[str, Any]:
             for action, starts in _NAMED.items()
         ),
     )
+
+
+def _inside(*clusters: str) -> dict[str, Any]:
+    return {
+        "Condition": {"ArnLike": {"ecs:cluster": [f"arn:aws:ecs:*:*:cluster/{name}" for name in clusters]}}
+    }
 
 
 def _named(service: str, starts: Sequence[str], cluster: str) -> Iterator[str]:

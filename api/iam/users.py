@@ -51,7 +51,8 @@ class Attached(Record):
         if self.document:
             return documents.read(self.document)
         if self.name == ready.TEAM:
-            return tuple(one for cluster in self.clusters for one in documents.read(ready.team(cluster)))
+            of_each = (documents.read(ready.team(cluster, self.clusters)) for cluster in self.clusters)
+            return tuple(statement for statements in of_each for statement in statements)
         if self.name in ready.READY:
             return documents.read(ready.ready(self.name))
         raise DocumentInvalid(f"{self.name}: it has no document")

@@ -406,19 +406,14 @@ async def test_operators_and_readers_are_known_by_their_certificates() -> None:
     assert world.gate.is_revoked(of("operator")) and not world.gate.is_revoked(of("reader"))
 
 
-async def test_routes_are_behind_the_gate_and_end_with_the_key(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_routes_are_behind_the_gate_and_end_with_the_key() -> None:
     async def pieces() -> AsyncIterator[bytes]:
         while True:
             yield b"more"
 
-    async def talk(_connection: object) -> None:
-        await trio.sleep_forever()
-
     async def respond(visit: Visit) -> Reply:
         visit.require(visit.in_cluster("ecs:ListTasks", visit.request.path.rpartition("/")[2]))
-        return Reply(b"", stream=pieces(), upgrade=talk)
+        return Reply(b"", stream=pieces())
 
     world = World()
     world.app.routes = [Route("/of/", respond), Route("/of/all/", respond, is_public=True)]
@@ -426,12 +421,8 @@ async def test_routes_are_behind_the_gate_and_end_with_the_key(
     assert (await world.ask(signed(path="/of/db"))).startswith("403 AccessDeniedException")
     assert "(anonymous) is not authorized" in await world.ask(signed(path="/of/all/web"))
     reply: Any = await world.app.respond(signed(path="/of/web"))
-    with trio.move_on_after(60) as lasted:
-        await reply.upgrade(None)
-    assert lasted.cancelled_caught and await anext(reply.stream) == b"more"
+    assert await anext(reply.stream) == b"more"
     world.copy.put(user_key("ci"), None)
-    with trio.fail_after(60):
-        await reply.upgrade(None)
     assert await anext(reply.stream, None) is None
     await reply.stream.aclose()
 

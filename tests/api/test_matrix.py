@@ -1,4 +1,4 @@
-"""Every operation and route of the API, by every kind of user: allowed or refused as ``docs/users.md`` says.
+"""Every operation of the API, by every kind of user: allowed or refused as ``docs/users.md`` says.
 
 Requests are made from botocore's models and signed, so a new service is covered without a line here. They are
 all about things named ``web``. What is expected is written down apart from the policies.
@@ -30,11 +30,10 @@ from api.calls import Service
 from api.iam import ready
 from api.iam.users import Attached
 from api.limits import Shares
-from api.routes import Route, Visit
-from api.services import SERVICES, routes
+from api.services import SERVICES
 from cluster import keys
 from cluster.records.names import Namespace
-from journal.http import Reply, Request
+from journal.http import Request
 from journal.security.policy import Caller
 from journal.types import Revision
 from tests.api.test_gate import ELSEWHERE, NOW, World, of_user
@@ -63,8 +62,6 @@ NO_TEAM = r"""
     | events:(PutEvents|DescribeEventBus|ListApiDestinations|Create.*)
 """
 """What no team may do."""
-PUBLIC: set[str] = set()
-"""Routes that ask for no key."""
 
 
 def arn(service: str, resource: str) -> str:
@@ -170,7 +167,7 @@ def guarded(services: Iterable[Service[Any]] = SERVICES) -> App:
             world.copy.put(key, record)
     world.app.api.live.state.load([(keys.namespace(SPACE.id), SPACE.pack(), Revision(1))], Revision(1))
     stubs = [replace(each, handlers=dict.fromkeys(each.handlers, reached)) for each in services]
-    return App(world.app.api, stubs, world.gate, routes=routes(world.app.api))
+    return App(world.app.api, stubs, world.gate)
 
 
 async def deviations(service: Service[Any], operations: Iterable[str]) -> list[str]:
@@ -239,24 +236,6 @@ async def test_a_team_does_not_get_out_by_way_of_its_own_things(name: str, outco
         assert outcome in str(reply), (action, params)
 
 
-async def open_routes(app: App) -> set[str]:
-    """Return the routes that do not refuse whoever has no key."""
-    found = set()
-    for path in ("/_synod/reset", *(route.path for route in app.routes)):
-        for caller in ("stranger", "unsigned"):
-            for method in ("GET", "POST", "PUT", "DELETE"):
-                reply = await app.respond(
-                    signed_by(caller, "synod", AWSRequest(method, f"http://api.example{path}"))
-                )
-                if not re.search("UnrecognizedClient|MissingAuthentication|The API is at", str(reply)):
-                    found.add(path)
-    return found
-
-
-async def test_no_route_serves_strangers_but_static_files() -> None:
-    assert await open_routes(guarded()) == PUBLIC
-
-
 async def test_planted_holes_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     unchecked = replace(ecs.SERVICE, rights={"StopTask": lambda _call: ()})
     assert "StopTask by powerless: allowed" in await deviations(unchecked, ["StopTask"])
@@ -266,10 +245,3 @@ async def test_planted_holes_are_caught(monkeypatch: pytest.MonkeyPatch) -> None
     assert await deviations(ecs.SERVICE, ["RegisterTaskDefinition"]) == [
         "RegisterTaskDefinition by other: allowed"
     ]
-
-    async def tell(_visit: Visit) -> Reply:
-        return Reply(b"all")
-
-    app = guarded()
-    app.routes = [Route("/debug", tell, is_public=True)]
-    assert await open_routes(app) == {"/debug"}

@@ -33,7 +33,7 @@ async def streaming(path):
 
 async def get(here, query="", headers=None, who=ROOT):
     request = Request("GET", PATH, query, headers or {})
-    return await here.stream.route.respond(Visit(api=here.api, request=request, who=who, call=None))
+    return await here.stream.route.respond(Visit(api=here.api, request=request, who=who))
 
 
 async def whole(reply):
