@@ -136,7 +136,8 @@ class Socket:
         try:
             return tunnel.received(data)
         finally:  # whoever is not trusted is told so
-            self._write(tunnel.unsent)
+            if unsent := tunnel.unsent:
+                self._write(unsent)
             if tunnel.is_open and not was_open:
                 self.caller.begin()
 

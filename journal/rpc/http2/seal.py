@@ -32,7 +32,7 @@ class Seal:
             if not self.is_open:
                 self.tls.do_handshake()
                 self.is_open = True
-            while self._incoming.pending or self.tls.pending():
+            while self._incoming.pending:  # OpenSSL takes a record at a time, and each is read whole
                 part = self.tls.read(RECORD_BYTES)
                 if not part:
                     break  # it takes leave

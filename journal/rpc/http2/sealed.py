@@ -71,6 +71,10 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
         except (OSError, JournalError) as error:
             self._give_up(error)
             return
+        if self._has_begun and said:  # what TLS itself may have to answer goes with the next write
+            if not self._transport.is_closing():
+                self._speaker.data_received(said)
+            return
         if unsent := seal.unsent:
             self._transport.write(unsent)
         if seal.is_open and not self._has_begun:
