@@ -80,8 +80,8 @@ class Report:
     calls_failed: int = 0
     started: int = 0
     revisions: int = 0
-    requests: int = 0
     steady_after_s: float = 0.0
+    requests: int = 0
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
