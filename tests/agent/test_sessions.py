@@ -179,7 +179,7 @@ async def input_outputs_and_exit_code(there: There) -> None:
 async def terminal_with_size_and_ctrl_c(there: There) -> None:
     script = (
         "trap 'echo caught; exit 7' INT; until stty size | grep '33 80'; do :; done; "
-        "read x; stty size; while :; do sleep 0.1; done"
+        "read x; until stty size | grep '40 100'; do :; done; while :; do sleep 0.1; done"
     )
     async with there.start()(there.wanted("sh", "-c", script, terminal=True)) as running:
         said = bytearray()

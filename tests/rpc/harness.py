@@ -299,7 +299,7 @@ class FakeNode:
         self.config = SimpleNamespace(cluster=CLUSTER, node=NodeId(1), limits=limits or Limits())
         self.history = ""
         self.space = SimpleNamespace(revision=Revision(0), get=lambda key, at=None: None)
-        self.tails = SimpleNamespace(watch=lambda *_: None, unwatch=lambda _: None)
+        self.tails = SimpleNamespace(mentions={})
         self.leader_endpoint = (NodeId(1), "127.0.0.1:1")
         self.counters = Counters()
         self.submitted: list[tuple[bytes, Callable[[list[Verdict] | JournalError], None]]] = []
