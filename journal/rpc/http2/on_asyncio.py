@@ -49,6 +49,7 @@ class Dialed(asyncio.Protocol):
                 shaken.set_result(None)
             else:
                 shaken.set_exception(error)
+                shaken.exception()  # so that nobody misses it where the dial was given up
 
         dialed = cls()
         host, port = host_of(endpoint), int(endpoint.rpartition(":")[2])

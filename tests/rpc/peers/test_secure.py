@@ -6,6 +6,7 @@ That the transport's laws hold by TLS as well is in ``test_transport``.
 from __future__ import annotations
 
 import asyncio
+import gc
 from contextlib import asynccontextmanager
 
 import grpc
@@ -88,6 +89,7 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             for each in found:
                 await until(lambda links=each.transport.links: all(to.connected for to in links().values()))
             assert set(ways(one)) == {"TLS"}
+            gc.collect()  # gRPC keeps a connection for as long as the object of its call is there
             await until(lambda: not (two.server.plain_callers or three.server.plain_callers))
 
     run()
