@@ -1,7 +1,7 @@
 """The cluster's state at any revision that the journal still has.
 
-A process keeps at most one state beside the live one, however many people travel. It is loaded once, then
-moved by reading only the keys that were written in between, and dropped when nobody looks any more.
+A process keeps at most one state beside the live one, however many people travel. It is forked from the live
+one, moved by reading only the keys that were written in between, and dropped when nobody looks any more.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ RECENT_KEYS_MAX = 20_000
 """Writes of the live state that are remembered, so that following it asks nothing of the journal."""
 DISTANCE_MAX = 50_000
 """Revisions. From further away it is cheaper to load everything."""
+FORK_WORTH = 2_000
+"""Revisions of travel that a new fork must save."""
 PAGE_KEYS = 500
 """Decoded at once, while other requests wait."""
 TRAVEL_TIMEOUT_S = 120.0
@@ -105,10 +107,11 @@ class Past:
                 self._state = None
 
     async def _travel(self, to: Revision) -> ClusterState:
-        state = self._state
-        written = await self.written(state.revision, to) if state else None
-        self._state = None  # cancelled half-way, it would be of no revision
-        if state is None or written is None:
+        state, self._state = self._state, None  # cancelled half-way, it would be of no revision
+        if state is None or abs(state.revision - to) > abs(self.feed.revision - to) + FORK_WORTH:
+            state = self.feed.state.fork()
+        written = await self.written(state.revision, to)
+        if written is None:
             return await self._load(to)
         ordered = sorted(written)
         for start in range(0, len(ordered), PAGE_KEYS):

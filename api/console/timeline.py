@@ -18,7 +18,7 @@ from journal.errors import Unavailable
 TIMES_KEPT = 50_000
 READ_AHEAD = 256
 """Times that are noted with the one that was asked for: a bisection ends among them, and a replay goes on."""
-MARKS_MAX = 128
+MARKS_MAX = 96
 READ_TIMEOUT_S = 10.0
 
 
@@ -49,7 +49,8 @@ class Timeline:
     async def time_of(self, revision: int) -> int:
         if revision not in self._times:
             commits = await commits_between(self._journal, revision, revision)
-            self._times.update((commit.revision, commit.time_ms) for commit in commits[:READ_AHEAD])
+            noted = commits[:READ_AHEAD] + commits[-revision % READ_AHEAD :: READ_AHEAD]  # marks are round
+            self._times.update((commit.revision, commit.time_ms) for commit in noted)
         self._times.move_to_end(revision)
         while len(self._times) > TIMES_KEPT:
             self._times.popitem(last=False)

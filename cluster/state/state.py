@@ -36,6 +36,7 @@ from cluster.records import (
     TaskDefinition,
     Token,
 )
+from cluster.state.fork import forked
 from cluster.state.indexes import Label, Page
 from cluster.state.names import NameTable
 from cluster.state.tables import ALL, LIVE, ClusterTables, Tables
@@ -108,6 +109,12 @@ class ClusterState:
         for change in commit.changes:
             self._tables.put(change.key, change.value, commit.revision)
         self.revision = commit.revision
+
+    def fork(self) -> ClusterState:
+        """Return the same state, to be changed apart from this one."""
+        twin = ClusterState()
+        twin._tables, twin.revision = forked(self._tables), self.revision
+        return twin
 
     def jump(self, items: Iterable[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
         """Go to any revision, an earlier one too, given (key, value, modification revision) there of all keys

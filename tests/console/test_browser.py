@@ -172,6 +172,17 @@ def test_what_waits_says_why_and_what_would_help(me, stage):
     expect(me.the("button", "Run")).to_be_focused()
 
 
+def test_a_service_whose_tasks_fail_leads_to_their_logs(me, stage):
+    stage.define("broken", "echo no config; exit 3")
+    stage.serve("broken", 1)
+    me.open("services/broken")
+    expect(me.the("region", "Why tasks are missing")).to_contain_text("exit code 3")
+    me.the("link", "See its logs").click()
+    expect(me.the("region", "Why it is not running")).to_contain_text("exit code 3")
+    expect(me.the("log", "Log lines")).to_contain_text("no config")
+    stage.ecs.delete_service(service="broken", force=True)
+
+
 def test_a_machine_is_drained(me, stage):
     stage.ecs.create_cluster(clusterName="spare")
     machine = register(stage.ecs, "spare").rpartition("/")[2]

@@ -4,7 +4,7 @@ const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const CORES = new Intl.NumberFormat("en", { maximumFractionDigits: 3 });
 
 /** @param {number} value */
-export const number = (value) => NUMBER.format(value);
+export const number = (value) => NUMBER.format(value < 100 ? value : Math.round(value));
 /** @param {number} value @param {string} noun */
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 /** @param {number} share */

@@ -5,29 +5,26 @@ import { h, kept } from "./dom.js";
 import { number } from "./format.js";
 import { note, quiet } from "./widgets.js";
 
-const PAGE_ROWS = 50;
-/** Rows never change, so what is searched of one is made once. @type {WeakMap<object, string>} */
-const searched = new WeakMap();
+const PAGE_ROWS = 25;
+/** The last search of each list: one more letter only narrows it. @type {WeakMap<object, {query: string, found: any[]}>} */
+const searches = new WeakMap();
 
 /**
- * Return the rows that have all the words.
+ * Return the rows that have each word in one of their texts.
  * @template {object} T
- * @param {T[]} all @param {string} query @param {(row: T) => string} textOf
+ * @param {T[]} all @param {string} query @param {(row: T) => string[]} textsOf
  */
-export function matching(all, query, textOf) {
-  const words = query.toLowerCase().split(/\s+/).filter(Boolean);
-  if (!words.length) return all;
-  return all.filter((row) => {
-    const text = searchText(row, textOf);
-    return words.every((word) => text.includes(word));
-  });
-}
-
-/** @template {object} T @param {T} row @param {(row: T) => string} textOf */
-export function searchText(row, textOf) {
-  let text = searched.get(row);
-  if (text === undefined) searched.set(row, (text = textOf(row).toLowerCase()));
-  return text;
+export function matching(all, query, textsOf) {
+  const last = searches.get(all);
+  /** @type {T[]} */
+  let found = last && query.startsWith(last.query) ? last.found : all;
+  for (const word of last?.query === query ? [] : query.split(/\s+/).filter(Boolean)) {
+    const pattern = new RegExp(word.replace(/\W/g, "\\$&"), "i");
+    const has = (/** @type {string} */ text) => pattern.test(text);
+    found = found.filter((row) => textsOf(row).some(has));
+  }
+  searches.set(all, { query, found });
+  return found;
 }
 
 /** @template {object} T @param {string} label @param {T[]} some @param {Column<T>[]} columns */
@@ -100,9 +97,9 @@ export function pagedTable(label, found, columns, size = PAGE_ROWS) {
 /**
  * Return a table with its filter.
  * @template {object} T
- * @param {string} label @param {T[]} all @param {(row: T) => string} textOf @param {Column<T>[]} columns
+ * @param {string} label @param {T[]} all @param {(row: T) => string[]} textsOf @param {Column<T>[]} columns
  */
-export function list(label, all, textOf, columns, size = PAGE_ROWS) {
-  const found = matching(all, filterWords(), textOf);
+export function list(label, all, textsOf, columns, size = PAGE_ROWS) {
+  const found = matching(all, filterWords(), textsOf);
   return h("div", null, filter(label, found.length, all.length), pagedTable(label, found, columns, size));
 }

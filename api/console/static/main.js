@@ -35,6 +35,8 @@ const SECTIONS = [
   { name: "Journal", all: journalPage, needs: "journal" },
 ];
 
+const SLOW_MS = 500;
+
 const sections = () => SECTIONS.filter(({ needs }) => !needs || session.known?.[needs]);
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
 
@@ -96,6 +98,11 @@ function banner() {
       replica.head && ` This is revision ${replica.head.revision}.`,
     );
   }
+  const isSlow =
+    replica.head &&
+    !hasArrived() &&
+    Date.now() - kept(`leaving ${replica.head.revision}`, Date.now) > SLOW_MS;
+  if (isSlow) return h("p.banner.past", null, "Loading…");
   return !isLive() && h("p.banner.past", null, `The cluster as it was at ${clock(moment())}`);
 }
 

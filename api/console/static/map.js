@@ -4,7 +4,7 @@ import { amend, here, href } from "./address.js";
 import { h, kept } from "./dom.js";
 import { count, cpu, memory, number, percent, short } from "./format.js";
 import { paged } from "./lists.js";
-import { hue, machineName, machines, placedByMachine, placedByName, room, sum, zones } from "./model.js";
+import { hue, machineName, machines, placedByMachine, room, sum, tally, zones } from "./model.js";
 import { quiet, section, select, swatch } from "./widgets.js";
 
 const ROWS = 4;
@@ -15,7 +15,7 @@ const CARDS_BELOW_OVERVIEW = 9;
 const LARGE_CARDS_MAX = 9;
 const ZONES_MAX = 9;
 const LEGEND_MAX = 16;
-const CELL_PX = 16;
+const CELL_PX = 8;
 
 /** What tiles are sized by: unless the address says, by what is scarcer. @returns {Measure} */
 export function measure() {
@@ -76,7 +76,7 @@ function card(machine, by, isLarge) {
     h(
       "a.name",
       { href: href("machines", id) },
-      h("span", null, name),
+      h("span", { title: name }, h("bdi", null, name)),
       h("span", null, state === "active" ? full : state),
       h("span.unseen", null, rest),
     ),
@@ -110,8 +110,8 @@ function overview(all, by) {
       pen.fillRect(
         (place % across) * CELL_PX,
         Math.floor(place / across) * CELL_PX,
-        CELL_PX - 3,
-        CELL_PX - 3,
+        CELL_PX - 1,
+        CELL_PX - 1,
       );
     });
   }
@@ -128,7 +128,7 @@ function overview(all, by) {
 /** @param {Measure} by */
 function legend(by) {
   const { only } = here.query;
-  const names = [...placedByName()].sort((a, b) => b[1].length - a[1].length).map(([name]) => name);
+  const names = [...tally().byName].sort((a, b) => b[1] - a[1]).map(([name]) => name);
   const shown = new Set([...names.slice(0, LEGEND_MAX), ...(only ? [only] : [])].sort());
   return h(
     "div.legend",

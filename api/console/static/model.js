@@ -35,7 +35,15 @@ export const tasks = derived("tasks", () =>
 );
 export const placed = derived("tasks", () => tasks().filter((task) => task.state !== "stopped"));
 export const placedByMachine = derived("tasks", () => grouped(placed(), (task) => task.machine));
-export const placedByName = derived("tasks", () => grouped(placed(), (task) => task.name));
+/** How many are placed: in each state, and of each name. */
+export const tally = derived("tasks", () => {
+  const found = { running: 0, pending: 0, byName: /** @type {Map<string, number>} */ (new Map()) };
+  for (const { state, name } of placed()) {
+    if (state === "running" || state === "pending") found[state]++;
+    found.byName.set(name, (found.byName.get(name) ?? 0) + 1);
+  }
+  return found;
+});
 export const machines = derived("machines", () => {
   const sorted = [...rows.machines.values()].sort((a, b) => natural(a.host, b.host) || byId(a, b));
   rows.machines = new Map(sorted.map((machine) => [machine.id, machine])); // the next sort has little to do
@@ -53,7 +61,11 @@ export function machineName(id) {
 }
 
 /** What the machines that take tasks have, and have left. @param {Measure} measure */
-export function room(measure) {
+export const room = (measure) => rooms()[measure];
+const rooms = derived("machines", () => ({ cpu: roomOf("cpu"), memory: roomOf("memory") }));
+
+/** @param {Measure} measure */
+function roomOf(measure) {
   const active = machines().filter(({ state }) => state === "active");
   const [has, left] = [sum(active, (each) => each.has[measure]), sum(active, (each) => each.left[measure])];
   return { has, left, share: has ? left / has : 0 };
@@ -85,23 +97,37 @@ export function serviceState(service) {
   return service.running === service.wanted ? "steady" : "scaling";
 }
 
+/** @typedef {Record<Measure | "tasks", Point[]>} Courses */
+/** @type {WeakMap<Task[], {end: number, courses: Courses}>} */
+const histories = new WeakMap();
+
 /**
  * Return what tasks added up to during the hour before the moment shown, by when each was placed and ended.
  * @param {Task[]} some the newest first
- * @param {(task: Task) => number} weight
- * @returns {Point[]}
+ * @returns {Courses}
  */
-export function history(some, weight) {
+export function history(some) {
   const end = moment();
   const span = Math.min(HISTORY_S, Math.max(10, (end - (some.at(-1)?.created ?? 0)) * 1.05));
   const step = span / HISTORY_STEPS;
-  const changes = new Float64Array(HISTORY_STEPS + 1);
-  /** @param {number} time */
-  const place = (time) => Math.max(0, Math.min(HISTORY_STEPS, Math.ceil((time - end + span) / step)));
-  for (const task of some) {
-    changes[place(task.created)] += weight(task);
-    if (task.ended !== undefined) changes[place(task.ended)] -= weight(task);
+  const last = histories.get(some);
+  if (last && Math.abs(end - last.end) < Math.max(step, 5)) return last.courses;
+  const changes = Array.from({ length: HISTORY_STEPS + 1 }, () => ({ tasks: 0, cpu: 0, memory: 0 }));
+  /** @param {Task} task @param {number} time @param {number} sign */
+  function add(task, time, sign) {
+    const change = changes[Math.max(0, Math.min(HISTORY_STEPS, Math.ceil((time - end + span) / step)))];
+    change.tasks += sign;
+    change.cpu += sign * task.cpu;
+    change.memory += sign * task.memory;
   }
-  let total = 0;
-  return Array.from(changes, (change, index) => [end - span + index * step, (total += change)]);
+  for (const task of some) {
+    add(task, task.created, 1);
+    if (task.ended !== undefined) add(task, task.ended, -1);
+  }
+  /** @param {keyof Courses} what @returns {Point[]} */
+  const course = (what, total = 0) =>
+    changes.map((change, index) => [end - span + index * step, (total += change[what])]);
+  const courses = { tasks: course("tasks"), cpu: course("cpu"), memory: course("memory") };
+  histories.set(some, { end, courses });
+  return courses;
 }

@@ -6,6 +6,8 @@ import { redraw } from "./dom.js";
 import { messageOf } from "./format.js";
 
 const PACE_MS = 50;
+/** A large, busy cluster is drawn less often, to leave time for input. */
+const TASKS_PER_MS = 500;
 const RETRY_MS = 1000;
 
 /** @type {{[K in Kind]: Map<string, Rows[K]>}} */
@@ -84,7 +86,7 @@ export async function follow(signal) {
       await woken;
       continue;
     }
-    const paced = pause(PACE_MS);
+    const paced = pause(Math.max(PACE_MS, isLive() ? rows.tasks.size / TASKS_PER_MS : 0));
     const waits = hasArrived() && !replica.trouble;
     const stop = waits ? waiting.signal : signal;
     try {

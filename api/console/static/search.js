@@ -5,10 +5,10 @@ import { h } from "./dom.js";
 import { short } from "./format.js";
 import { matching } from "./lists.js";
 import { machineName, machines, schedules, services, tasks } from "./model.js";
-import { machineText } from "./pages/machines.js";
-import { scheduleText } from "./pages/schedules.js";
-import { serviceText } from "./pages/services.js";
-import { taskText } from "./pages/tasks.js";
+import { machineTexts } from "./pages/machines.js";
+import { scheduleTexts } from "./pages/schedules.js";
+import { serviceTexts } from "./pages/services.js";
+import { taskTexts } from "./pages/tasks.js";
 import { quiet } from "./widgets.js";
 
 const OF_A_KIND = 4;
@@ -16,18 +16,18 @@ const state = { query: "", chosen: 0 };
 
 /**
  * @template {{id: string}} T
- * @param {string} kind @param {T[]} all @param {(row: T) => string} textOf @param {(row: T) => string} nameOf
+ * @param {string} kind @param {T[]} all @param {(row: T) => string[]} textsOf @param {(row: T) => string} nameOf
  */
-const some = (kind, all, textOf, nameOf) =>
-  matching(all, state.query, textOf)
+const some = (kind, all, textsOf, nameOf) =>
+  matching(all, state.query, textsOf)
     .slice(0, OF_A_KIND)
     .map((row) => ({ kind, name: nameOf(row), address: href(`${kind}s`, row.id) }));
 
 const results = () => [
-  ...some("service", services(), serviceText, ({ id }) => id),
-  ...some("machine", machines(), machineText, ({ id }) => machineName(id)),
-  ...some("schedule", schedules(), scheduleText, ({ id }) => id),
-  ...some("task", tasks(), taskText, ({ id, name }) => `${name} ${short(id)}`),
+  ...some("service", services(), serviceTexts, ({ id }) => id),
+  ...some("machine", machines(), machineTexts, ({ id }) => machineName(id)),
+  ...some("schedule", schedules(), scheduleTexts, ({ id }) => id),
+  ...some("task", tasks(), taskTexts, ({ id, name }) => `${name} ${short(id)}`),
 ];
 
 /** @param {KeyboardEvent} event */

@@ -54,7 +54,7 @@ function overview(all) {
       synod("expose web --port 8080"),
     );
   return [
-    list("balancers", all.balancers, ({ id, type, routes }) => `${id} ${type} ${listeners(routes)}`, [
+    list("balancers", all.balancers, ({ id, type, routes }) => [id, type, listeners(routes)], [
       ["Balancer", ({ id }) => link("balancers", id)],
       ["Type", ({ type }) => type, "minor"],
       ["Listeners", ({ routes }) => listeners(routes)],

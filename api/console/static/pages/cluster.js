@@ -8,11 +8,11 @@ import {
   history,
   jobs,
   machines,
-  placed,
   room,
   services,
   serviceState,
   sum,
+  tally,
   tasks,
   unplaced,
 } from "../model.js";
@@ -37,9 +37,6 @@ import { commitsPlot, conflicts, lost, NO_LEADER } from "./journal.js";
 
 const EVENTS_MAX = 8;
 const WAITING_MAX = 3;
-
-const running = derived("tasks", () => sum(placed(), ({ state }) => Number(state === "running")));
-const pending = derived("tasks", () => sum(placed(), ({ state }) => Number(state === "pending")));
 
 /** @template T @param {T[]} all @param {(item: T) => number} timeOf */
 const latest = (all, timeOf) => [...all].sort((a, b) => timeOf(b) - timeOf(a)).slice(0, EVENTS_MAX);
@@ -67,22 +64,21 @@ function observed(value) {
 }
 
 function figures() {
+  const { running, pending } = tally();
   const waiting = sum(services(), unplaced) + sum(jobs(), (job) => job.waiting);
   const by = measure();
   const { has, left } = room(by);
-  const claimed = history(tasks(), (task) => task[by]);
+  const claimed = history(tasks())[by];
   const unclaimed = left + (claimed.at(-1)?.[1] ?? 0);
   const other =
     by === "cpu" ? `CPU · ${percent(room("memory").share)} RAM` : `RAM · ${percent(room("cpu").share)} CPU`;
   return h(
     "div.figures",
     null,
-    plot(
-      "Tasks",
-      history(tasks(), () => 1),
-      number,
-      { value: number(running()), remark: `of ${number(running() + pending() + waiting)} wanted` },
-    ),
+    plot("Tasks", history(tasks()).tasks, number, {
+      value: number(running),
+      remark: `of ${number(running + pending + waiting)} wanted`,
+    }),
     plot(
       "Room left",
       claimed.map(([time, value]) => [time, has && Math.min(1, Math.max(0, unclaimed - value) / has)]),

@@ -22,7 +22,7 @@ import {
   title,
   whyBox,
 } from "../widgets.js";
-import { TASK_COLUMNS, taskList, taskText } from "./tasks.js";
+import { TASK_COLUMNS, taskList, taskTexts } from "./tasks.js";
 
 const alone = derived("tasks", () => tasks().filter((task) => !task.ofService));
 
@@ -38,12 +38,13 @@ const COLUMNS = [
 ];
 
 export function jobsPage() {
-  const queued = matching(
-    jobs(),
-    filterWords(),
-    ({ id, definition, owner }) => `${id} ${definition} ${owner} waiting`,
-  );
-  const started = matching(alone(), filterWords(), taskText);
+  const queued = matching(jobs(), filterWords(), ({ id, definition, owner }) => [
+    id,
+    definition,
+    owner,
+    "waiting",
+  ]);
+  const started = matching(alone(), filterWords(), taskTexts);
   return h(
     "div.page",
     null,

@@ -128,8 +128,7 @@ export function journalPage() {
         "Commits",
         "the last 100",
         problem(trouble),
-        value &&
-          list("commits", value.commits, ({ who, label, keys }) => `${who} ${label} ${keys}`, COLUMNS, 25),
+        value && list("commits", value.commits, ({ who, label, keys }) => [who, label, ...keys], COLUMNS),
       ),
       [
         elections(),

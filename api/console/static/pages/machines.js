@@ -22,7 +22,7 @@ import {
 import { liveFirst, taskList } from "./tasks.js";
 
 /** @param {Machine} machine */
-export const machineText = ({ id, host, zone, state }) => `${id} ${host} ${zone} ${state}`;
+export const machineTexts = ({ id, host, zone, state }) => [id, host, zone, state];
 
 /** @type {Column<Machine>[]} */
 const COLUMNS = [
@@ -39,7 +39,7 @@ export const machinesPage = () =>
     "div.page",
     null,
     title("Machines", count(machines().length, "container instance")),
-    list("machines", machines(), machineText, COLUMNS),
+    list("machines", machines(), machineTexts, COLUMNS),
   );
 
 /** @param {string} id */
@@ -58,18 +58,8 @@ export function machinePage(id) {
       "div.cards",
       null,
       h("div.machine", { class: machine.state }, tiles(machine, measure(), true)),
-      plot(
-        "CPU claimed",
-        history(own, (task) => task.cpu),
-        cpu,
-        { remark: `of ${cpu(machine.has.cpu)}` },
-      ),
-      plot(
-        "Memory claimed",
-        history(own, (task) => task.memory),
-        memory,
-        { remark: `of ${memory(machine.has.memory)}` },
-      ),
+      plot("CPU claimed", history(own).cpu, cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
+      plot("Memory claimed", history(own).memory, memory, { remark: `of ${memory(machine.has.memory)}` }),
     ),
     columns(section("Tasks", null, taskList(liveFirst(own), "Machine")), [
       section(

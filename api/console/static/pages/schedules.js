@@ -26,8 +26,12 @@ const stateOf = ({ enabled }) => (enabled ? "enabled" : "paused");
 /** @param {Schedule} schedule */
 const when = ({ expression, timezone }) => [h("code", null, expression), quiet(` ${timezone}`)];
 /** @param {Schedule} schedule */
-export const scheduleText = (schedule) =>
-  `${schedule.id} ${schedule.definition} ${stateOf(schedule)} ${schedule.last?.state ?? ""}`;
+export const scheduleTexts = (schedule) => [
+  schedule.id,
+  schedule.definition,
+  stateOf(schedule),
+  schedule.last?.state ?? "",
+];
 
 /** @type {Column<Schedule>[]} */
 const COLUMNS = [
@@ -52,7 +56,7 @@ export const schedulesPage = () =>
     null,
     title("Schedules", count(schedules().length, "schedule")),
     schedules().length
-      ? list("schedules", schedules(), scheduleText, COLUMNS)
+      ? list("schedules", schedules(), scheduleTexts, COLUMNS)
       : empty("A schedule runs a task at given times.", `${synod('cron add "0 3 * * *"')} -- ./backup.sh`),
   );
 
@@ -70,8 +74,7 @@ export function schedulePage(id) {
       section(
         "Runs",
         null,
-        more &&
-          list("runs", more.runs, ({ time, state, reason }) => `${clock(time)} ${state} ${reason}`, RUNS),
+        more && list("runs", more.runs, ({ time, state, reason }) => [clock(time), state, reason], RUNS),
       ),
       section(
         "About",

@@ -28,7 +28,7 @@ import {
 import { liveFirst, taskList } from "./tasks.js";
 
 /** @param {Service} service */
-export const serviceText = (service) => `${service.id} ${service.definition} ${serviceState(service)}`;
+export const serviceTexts = (service) => [service.id, service.definition, serviceState(service)];
 
 /** @type {Column<Service>[]} */
 const COLUMNS = [
@@ -54,7 +54,7 @@ export const servicesPage = () =>
     null,
     title("Services", count(services().length, "service")),
     services().length
-      ? list("services", services(), serviceText, COLUMNS)
+      ? list("services", services(), serviceTexts, COLUMNS)
       : empty(
           "A service keeps a number of tasks running, and replaces them in rolling updates.",
           synod("apply compose.yaml"),
@@ -82,12 +82,10 @@ export function servicePage(id) {
     h(
       "div.cards",
       null,
-      plot(
-        "Running",
-        history(own, () => 1),
-        number,
-        { value: number(service.running), remark: `of ${number(service.wanted)} wanted` },
-      ),
+      plot("Running", history(own).tasks, number, {
+        value: number(service.running),
+        remark: `of ${number(service.wanted)} wanted`,
+      }),
       usage(id, own),
     ),
     columns(

@@ -31,8 +31,14 @@ import {
 } from "../widgets.js";
 
 /** @param {Task} task */
-export const taskText = (task) =>
-  `${task.id} ${task.name} ${task.definition} ${taskState(task)} ${task.machine} ${rows.machines.get(task.machine)?.host ?? ""}`;
+export const taskTexts = (task) => [
+  task.id,
+  task.name,
+  task.definition,
+  taskState(task),
+  task.machine,
+  rows.machines.get(task.machine)?.host ?? "",
+];
 /** @param {Task[]} some */
 export const liveFirst = (some) =>
   some.filter(({ state }) => state !== "stopped").concat(some.filter(({ state }) => state === "stopped"));
@@ -73,7 +79,7 @@ export const taskList = (some, without, size) =>
   list(
     "tasks",
     some,
-    taskText,
+    taskTexts,
     TASK_COLUMNS.filter(([name]) => name !== without),
     size,
   );

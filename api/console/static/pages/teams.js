@@ -50,7 +50,7 @@ export function teamsPage() {
         teams.map((cluster) => team(cluster, users)),
       ),
     users.length
-      ? list("users", users, ({ id, policies, clusters }) => `${id} ${policies} ${clusters}`, COLUMNS)
+      ? list("users", users, ({ id, policies, clusters }) => [id, ...policies, ...clusters], COLUMNS)
       : value && empty("There are no users yet.", "synod user create NAME --team CLUSTER"),
   );
 }
