@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 
+import trio
+
 from api.audit import ApiAudit
 from api.calls import Api
 from api.iam.needs import Need
@@ -57,7 +59,7 @@ class Route:
 def while_allowed(reply: Reply, holds: Callable[[], bool]) -> Reply:
     """Return a reply whose stream ends when the caller's rights do."""
     assert reply.upgrade is None, "nothing would end an upgraded connection"
-    return reply if reply.stream is None else replace(reply, stream=_Guarded(reply.stream, holds))
+    return replace(reply, stream=reply.stream and _Guarded(reply.stream, holds, reply.is_finite))
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,11 +68,12 @@ class _Guarded(AsyncIterator[bytes]):
 
     pieces: AsyncIterator[bytes]
     holds: Callable[[], bool]
+    is_finite: bool
 
     async def __anext__(self) -> bytes:
         piece = await anext(self.pieces)
         if not self.holds():
-            raise StopAsyncIteration
+            raise trio.BrokenResourceError if self.is_finite else StopAsyncIteration
         return piece
 
     async def aclose(self) -> None:

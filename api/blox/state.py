@@ -135,7 +135,8 @@ def _listed(visit: Visit, items: Iterator[Shown]) -> Reply:
 
 
 def _version(visit: Visit, view: TaskView) -> int:
-    return present.task_version(view, visit.api.live.state.instance(view.cluster, view.instance))
+    state = visit.api.live.state
+    return present.shown_version(state, state.instance(view.cluster, view.instance), view)
 
 
 def _task(visit: Visit, view: TaskView, version: int) -> Shown:

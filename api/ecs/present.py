@@ -58,6 +58,18 @@ def task_version(view: TaskView, on: InstanceView | None) -> int:
     return version(view.desired, view.observed, *connection)
 
 
+def shown_version(state: ClusterState, on: InstanceView | None, task: TaskView | None = None) -> int:
+    """Return the ``version`` of an instance, or of a task on it.
+
+    Between a lease's end and the note of it, the record that had the highest revision may be gone. The
+    present revision stands in: it is above every earlier version, and below the next one.
+    """
+    is_unnoted = on and not (on.alive or on.away) and on.status is not records.InstanceStatus.INACTIVE
+    if is_unnoted and not (task and task.stopped):
+        return state.revision
+    return task_version(task, on) if task else instance_version(on) if on else 0
+
+
 # -- clusters -----------------------------------------------------------------------
 
 
@@ -105,7 +117,7 @@ def instance(call: Call, view: InstanceView, *, with_tags: bool = False) -> dict
     return {
         "containerInstanceArn": call.arns.instance(view.cluster, view.id),
         "ec2InstanceId": record.ec2_instance_id or None,
-        "version": instance_version(view),
+        "version": shown_version(call.state, view),
         "versionInfo": record.version_info.to_map() if record.version_info else {},
         "remainingResources": _remaining(view),
         "registeredResources": [_resource(resource) for resource in record.registered_resources],
@@ -239,7 +251,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "tags": tags(wanted.tags) if with_tags else [],
         "taskArn": call.arns.task(view.cluster, view.id),
         "taskDefinitionArn": call.arns.definition(wanted.task_definition),
-        "version": task_version(view, on),
+        "version": shown_version(call.state, on, view),
     }
 
 

@@ -8,7 +8,8 @@
 ``routing``     from events to deliveries in the outbox. PURE
 ``timing``      rules with a schedule. PURE
 ``retries``     what becomes of a delivery that failed. PURE
-``dispatcher``  the loop around these three
+``gaps``        dead letters for what an outage has lost. PURE
+``dispatcher``  the loop around these four
 ``outbox``      a worker for each target; ``deliver``: one attempt
 ``webhooks``    the signed request; ``addresses``: where it may go. PURE
 ==============  =================================================================

@@ -6,16 +6,20 @@ on the lock: every offer stands on what it replaces. Until there is a rule, it d
 
 from __future__ import annotations
 
+import math
 from collections import Counter
+from contextlib import suppress
 
 import trio
 
 from api.calls import Api
 from api.ecs.arns import EcsArns
-from api.events import routing, timing
+from api.events import gaps, routing, timing
 from api.events.outbox import Outbox
-from api.stream.reading import Reading, earliest, read_after
+from api.stream.event import Event
+from api.stream.reading import earliest, read_after
 from cluster.records.events import (
+    DEAD,
     DISPATCHER,
     FIRED,
     ROUTED,
@@ -27,9 +31,12 @@ from cluster.records.events import (
     fired_key,
     readable,
 )
+from cluster.state import At
+from journal.client import OfferRejected
 from journal.client.reach import delayed
+from journal.commits import Commit
 from journal.errors import JournalError
-from journal.offers import prefix_range
+from journal.offers import Offer, Put, prefix_range
 from journal.recipes import lock
 
 LOCK_TTL_S = 10.0
@@ -37,6 +44,8 @@ RETRY_S = 1.0
 BUG_RETRY_S = 30.0
 CURSOR_REVISIONS = 1_000
 """Where nothing matches, the cursor is still written after so many: a successor reads no more than that."""
+CURSOR_S = 60.0
+"""...or so long after the first of them: else a quiet journal's compaction would look like a loss."""
 CLOCK_LOOK_S = 10.0
 """How soon it notices a new schedule, or that the wall clock was set."""
 
@@ -81,17 +90,36 @@ class Dispatcher:
         finally:
             self._outbox = None
 
+    async def _offer(self, offer: Offer) -> int:
+        """Offer what may hold dead letters, and count them."""
+        revision = await self._api.journal.offer(offer)
+        self.attempts["dead"] += sum(
+            isinstance(it, Put) and it.key.startswith(DEAD) for it in offer.mutations
+        )
+        return revision
+
     async def _cursor(self) -> tuple[Routed, int]:
         """Return where to go on, and the revision of the cursor's record."""
         journal = self._api.journal
         at = await journal.get(ROUTED)
         cursor = (readable(Routed, at.value) if at else None) or Routed(revision=0)
+        if at and at.mod == cursor.revision + 1:  # its own commit has no event
+            cursor = Routed(revision=at.mod)
         rules = await journal.scan(*prefix_range(RULES))
         needed = max(cursor.revision, min((rule.create for _, rule in rules.items), default=rules.revision))
         start = await earliest(journal, needed)
         if start > needed:
             why = "these revisions are compacted; if they had events that were not routed, those are lost"
             self._api.log.warning("events.skipped", after=needed, through=start, reason=why)
+            missed = (
+                gaps.compacted(rule, max(needed, one.create), start, self._api.wall())
+                for _, one in rules.items
+                if (rule := readable(Rule, one.value))
+            )
+            for offer in filter(None, missed):
+                await self._offer(offer)
+            cursor = Routed(revision=start)
+            return cursor, await journal.offer(routing.move(cursor, at.mod if at else 0))
         return cursor if start == cursor.revision else Routed(revision=start), at.mod if at else 0
 
     async def _route(self, outbox: Outbox) -> None:
@@ -99,20 +127,27 @@ class Dispatcher:
         cursor, written = await self._cursor()
         then = await journal.scan(*prefix_range(RULES), at=cursor.revision)
         rules = {key: rule for key, at in then.items if (rule := readable(Rule, at.value))}
-        saved = cursor.revision
+        saved, save_at = cursor.revision, math.inf
         async with read_after(journal, cursor.revision, self._arns, also=[RULES]) as reading:
             while True:
-                for batch in routing.batches(await self._matched(reading, rules, cursor)):
-                    written = await journal.offer(routing.enqueue(batch, written, outbox.backlog))
-                    saved = reading.revision
-                if reading.revision - saved >= CURSOR_REVISIONS:
-                    saved = reading.revision
+                step = []
+                with trio.move_on_at(save_at):
+                    step = await reading.step()
+                for batch in routing.batches(await self._matched(step, rules, cursor)):
+                    written = await self._offer(routing.enqueue(batch, written, outbox.backlog))
+                    saved = reading.revision - 1
+                if reading.revision - saved >= CURSOR_REVISIONS or trio.current_time() >= save_at:
+                    saved, save_at = reading.revision, math.inf
                     written = await journal.offer(routing.move(Routed(revision=saved), written))
+                elif reading.revision > (written if written == saved + 1 else saved):
+                    save_at = min(save_at, trio.current_time() + CURSOR_S)
 
-    async def _matched(self, reading: Reading, rules: dict[bytes, Rule], cursor: Routed) -> list[Delivery]:
-        """Read on, keep ``rules`` as they were at each commit, and return the deliveries."""
+    async def _matched(
+        self, step: list[tuple[Commit, list[Event]]], rules: dict[bytes, Rule], cursor: Routed
+    ) -> list[Delivery]:
+        """Keep ``rules`` as they were at each commit, and return the deliveries."""
         due = []
-        for commit, events in await reading.step():
+        for commit, events in step:
             for key, value, _ in commit.changes:
                 if key.startswith(RULES) and (rule := readable(Rule, value)):
                     rules[key] = rule
@@ -133,14 +168,25 @@ class Dispatcher:
                     if (rule := readable(Rule, at.value)) is None:
                         continue
                     last = replica.get(fired_key(rule.name))
-                    due_at = timing.next_due(rule, readable(Fired, last.value) if last else None, now)
+                    due_at = timing.next_due(rule, readable(Fired, last.value) if last else None)
                     if due_at is not None and due_at <= now:
-                        revisions = {"rule_revision": at.mod, "fired_revision": last.mod if last else 0}
-                        due.append(timing.fire(rule, due_at, self._arns, **revisions))
+                        fired = last.mod if last else 0
+                        due.append(
+                            gaps.overdue(
+                                At(rule, at.mod), due_at, now, fired_revision=fired, revision=replica.revision
+                            )
+                            or timing.fire(
+                                rule, due_at, self._arns, rule_revision=at.mod, fired_revision=fired
+                            )
+                        )
                     elif due_at is not None:
                         pause_s = min(pause_s, due_at - now)
                 if due:
-                    await journal.offer_many(due)
+                    for offer in due:
+                        with suppress(
+                            OfferRejected
+                        ):  # the rule has changed, or another dispatcher was faster
+                            await self._offer(offer)
                     await replica.wait_for(await journal.revision())
                 else:
                     await trio.sleep(pause_s)

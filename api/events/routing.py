@@ -22,7 +22,7 @@ EVENT_BYTES_MAX = 256 * 1024
 OFFER_DELIVERIES_MAX = 200
 
 
-def _order(position: Position) -> str:
+def order_of(position: Position) -> str:
     return f"{position.revision:018d}.{position.number:010d}"
 
 
@@ -32,7 +32,7 @@ def _behind(delivery: Delivery) -> Routed:
 
 def deliveries(event: Event, rules: Iterable[Rule], cursor: Routed, now: float) -> list[Delivery]:
     """Return those deliveries of an event that the cursor has not passed, in order."""
-    order, text = _order(event.position), event.json.decode()
+    order, text = order_of(event.position), event.json.decode()
     return [
         Delivery(rule=rule, target=target, order=order, event=text, queued_at=now)
         for rule, target in sorted(_targets(event, [rule for rule in rules if rule.enabled and rule.targets]))

@@ -16,7 +16,6 @@ from api.events.inputs import depends_on_event
 from api.stream.derive import SCHEDULED_SOURCE
 from cluster.keys import uuid_of
 from cluster.records.events import PUBLISHED, Entry, Fired, Published, Rule, fired_key, rule_key
-from cluster.records.schedules import STARTING_DEADLINE_S
 from journal.offers import Offer, Put
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
@@ -46,11 +45,11 @@ def fires(rule: Rule) -> bool:
     return bool(rule.schedule) and rule.enabled and not all(map(has_schedule, rule.targets.values()))
 
 
-def next_due(rule: Rule, fired: Fired | None, now: float) -> float | None:
-    """Return when a rule's next event is or was due. What is past the starting deadline is skipped."""
+def next_due(rule: Rule, fired: Fired | None) -> float | None:
+    """Return when a rule's next event is or was due."""
     if not fires(rule):
         return None
-    after = max(fired.due_at if fired else 0.0, rule.scheduled_at, now - STARTING_DEADLINE_S)
+    after = max(fired.due_at if fired else 0.0, rule.scheduled_at)
     try:
         due = times(rule.schedule, UTC, _moment(rule.created_at)).after(_moment(after))
     except (ExpressionInvalid, OverflowError):

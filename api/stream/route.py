@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import cache
 from urllib.parse import parse_qsl
@@ -38,6 +39,7 @@ class Stream:
         self.readers = 0
         self.route = Route(PATH, self._respond)
         self._hub = hub
+        self._by_user: Counter[str] = Counter()
 
     async def _respond(self, visit: Visit) -> Reply:
         if visit.request.method not in ("GET", "HEAD"):
@@ -48,19 +50,27 @@ class Stream:
         present = Position((await visit.api.live.latest()).revision)
         if after is not None:
             await self._check(visit, after, present)
-        most = visit.api.settings.event_readers_max
-        if self.readers >= most:
-            raise ApiError(THROTTLED, f"This process serves {most} readers already (event_readers_max).")
+        self._admit(visit)
         start, is_sse = after or present, SSE in visit.request.headers.get("accept", "")
         may_read = cache(lambda cluster: visit.may(to_read(self._hub.arns, cluster)))
         pieces = self._pieces(
+            visit.who.name,
             start,
             None if follows else present,
             lambda event: wanted.passes(event) and may_read(event.cluster),
             is_sse,
         )
         headers = {"cache-control": "no-store", "x-accel-buffering": "no", "x-synod-revision": str(present)}
-        return Reply(_as_sse((), start) if is_sse else b"", 200, SSE if is_sse else LINES, headers, pieces)
+        first, content_type = (_as_sse((), start), SSE) if is_sse else (b"", LINES)
+        return Reply(first, 200, content_type, headers, pieces, is_finite=not follows)
+
+    def _admit(self, visit: Visit) -> None:
+        """A user or role gets no more places than it leaves free. Callers without a name have no share."""
+        most, user = visit.api.settings.event_readers_max, visit.who.name
+        if self.readers >= most:
+            raise ApiError(THROTTLED, f"This process serves {most} readers already (event_readers_max).")
+        if user and (held := self._by_user[user]) >= most - self.readers:
+            raise ApiError(THROTTLED, f"{user} has {held} readers already: its share of event_readers_max.")
 
     async def _check(self, visit: Visit, after: Position, present: Position) -> None:
         if after > present:
@@ -72,9 +82,15 @@ class Stream:
                 raise ApiError("RevisionCompacted", why, status=410)
 
     async def _pieces(
-        self, position: Position, end: Position | None, passes: Callable[[Event], bool], is_sse: bool
+        self,
+        user: str,
+        position: Position,
+        end: Position | None,
+        passes: Callable[[Event], bool],
+        is_sse: bool,
     ) -> AsyncIterator[bytes]:
         self.readers += 1
+        self._by_user[user] += 1
         sent_at = trio.current_time()
         try:
             while end is None or position < end:
@@ -89,6 +105,7 @@ class Stream:
             yield b"event: error\ndata: %b\n\n" % said if is_sse else said + b"\n"
         finally:
             self.readers -= 1
+            self._by_user[user] -= 1
 
 
 def _as_sse(events: Sequence[Event], position: Position) -> bytes:

@@ -130,6 +130,7 @@ class Delivery(Record):
     order: str
     """The event's position, padded so that keys sort by it."""
     event: str
+    """Empty in a dead letter that only tells of a loss."""
     queued_at: float
     attempts: int = 0
     retry_at: float = 0.0

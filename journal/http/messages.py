@@ -45,6 +45,8 @@ class Reply:
     """What follows the body bit by bit: each piece when it is there, and no deadline for all of it."""
     upgrade: Callable[[Any], Awaitable[None]] | None = None
     """With status 101: gets the connection (``trio.abc.Stream``) and has it to itself until it returns."""
+    is_finite: bool = False
+    """Whether ``stream`` has an end. If that is not reached the connection breaks, so the client knows."""
 
 
 Respond = Callable[[Request], Awaitable[Reply]]

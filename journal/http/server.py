@@ -270,7 +270,7 @@ class _Connection:
         try:
             await self._send(response, body)
             if method != "HEAD":
-                await self._stream_out(reply.stream)
+                await self._stream_out(reply.stream, reply.is_finite)
         finally:
             close = getattr(reply.stream, "aclose", None)
             if close is not None:
@@ -290,9 +290,9 @@ class _Connection:
         with self.patience:
             await use(self._stream)
 
-    async def _stream_out(self, pieces: AsyncIterator[bytes]) -> None:
+    async def _stream_out(self, pieces: AsyncIterator[bytes], is_finite: bool) -> None:
         """Send pieces as they come, until they end, the server stops, or the client has gone."""
-        is_gone = False
+        is_gone = is_whole = False
         trouble: Exception | None = None
 
         async def watch() -> None:
@@ -313,6 +313,7 @@ class _Connection:
                     async for piece in pieces:
                         if piece:
                             await self._send(h11.Data(data=piece))
+                    is_whole = True
                 except Exception as error:  # kept, because the nursery would wrap it in a group
                     trouble = error
                 sending.cancel_scope.cancel()
@@ -321,6 +322,8 @@ class _Connection:
             raise trouble
         if is_gone:
             raise trio.BrokenResourceError("the client has gone")
+        if is_finite and not is_whole:
+            raise trio.BrokenResourceError("the server stops before the reply's end")
 
     async def refuse(self, reply: Reply) -> None:
         """Say what is wrong with a request that could not be read, as far as that is still possible."""

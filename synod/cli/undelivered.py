@@ -50,6 +50,7 @@ def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
             if retry
             else Offer((Delete(at.record.dead_key),), label="drop a dead letter")
             for at in dead
+            if drop or at.record.event
         ]
         count = sum(isinstance(verdict, int) for verdict in await journal.offer_many(offers))
         what = "retried" if retry else "dropped"

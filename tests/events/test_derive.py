@@ -1,5 +1,6 @@
 """Events from the commits of real agents and schedulers, on virtual time."""
 
+import inspect
 import json
 import random
 from collections import defaultdict
@@ -97,6 +98,10 @@ async def test_a_placement_failure_has_the_reason_that_run_task_gives(autojump_c
         "RESOURCE:MEMORY": ({"memory": 2000}, []),
         "RESOURCE:PORTS": ({"portMappings": [{"containerPort": 22, "hostPort": 22}]}, []),
         "RESOURCE:GPU": ({"resourceRequirements": [{"type": "GPU", "value": "1"}]}, []),
+        "RESOURCE:PORTS_UDP": (
+            {"portMappings": [{"containerPort": 53, "hostPort": 53, "protocol": "udp"}]},
+            [],
+        ),
         MEMBER_OF: ({}, [{"type": "memberOf", "expression": "attribute:a == b"}]),
         DISTINCT_INSTANCE: ({}, [{"type": "distinctInstance"}]),
     }
@@ -139,20 +144,76 @@ async def test_a_failure_comes_before_its_rollback(autojump_clock, tmp_path):
         ]
 
 
-def test_messages_have_their_names():
-    for message, name in {
-        said.inconsistent("s", "has reached a steady state"): "SERVICE_TASK_START_IMPAIRED",
-        said.unable("s", "task definition f:1 does not exist"): "SERVICE_TASK_CONFIGURATION_FAILURE",
-        said.unhealthy("s", ["t"] * 20): "SERVICE_TASKS_UNHEALTHY",
-        said.lost("s", "i", ["t"]): "SERVICE_TASKS_LOST",
-        said.registered("s", 1, "g"): "SERVICE_TARGETS_REGISTERED",
-        said.deregistered("s", 1, "g"): "SERVICE_TARGETS_DEREGISTERED",
-        said.draining("s", "d", 1): "SERVICE_TARGETS_DRAINING",
-        f"(service s) (task t) {said.illness('g')}.": "SERVICE_TASKS_UNHEALTHY",
-        said.stuck("s"): "SERVICE_DEPLOYMENT_BLOCKED",
-        said.started("registered", ["t"]): None,
-    }.items():
-        assert (action(message) or {}).get("eventName") == name
+def test_every_message_of_the_scheduler_has_its_name_or_is_known_to_have_none():
+    cases = [
+        (said.steady, [], "SERVICE_STEADY_STATE"),
+        (said.inconsistent, ["has reached a steady state"], "SERVICE_TASK_START_IMPAIRED"),
+        (said.unable, ["of anything"], "SERVICE_TASK_PLACEMENT_FAILURE"),
+        (said.unhealthy, [["t"] * 20], "SERVICE_TASKS_UNHEALTHY"),
+        (said.unhealthy, [["t"], said.illness("g")], "SERVICE_TASKS_UNHEALTHY"),
+        (said.lost, ["i", ["t"]], "SERVICE_TASKS_LOST"),
+        (said.registered, [1, "g"], "SERVICE_TARGETS_REGISTERED"),
+        (said.deregistered, [1, "g"], "SERVICE_TARGETS_DEREGISTERED"),
+        (said.draining, ["d", 1], "SERVICE_TARGETS_DRAINING"),
+        (said.stuck, [], "SERVICE_DEPLOYMENT_BLOCKED"),
+        *((say, [["t"]], None) for say in (said.started, said.stopped)),
+        *((say, ["d"], None) for say in (said.completed, said.failed, said.rolling_back)),
+    ]
+    functions = filter(inspect.isfunction, vars(said).values())
+    messages = {say for say in functions if "service" in inspect.signature(say).parameters}
+    assert {say for say, *_ in cases} == messages
+    for say, given, name in cases:
+        assert (action(say("registered", *given)) or {}).get("eventName") == name
+
+
+async def test_failures_for_want_of_an_instance_an_agent_or_a_definition(autojump_clock, tmp_path):
+    async def failure(name, definition="f:1"):
+        deployments = (Deployment(id=name, task_definition=definition),)
+        service = Service(
+            service_name=name, task_definition=definition, desired_count=1, deployments=deployments
+        )
+        await here.journal.put(keys.service("default", name), service.pack())
+        await trio.sleep(2)
+        first, *_ = details([one for one in await here.events() if one.service == name], Type.SERVICE)
+        return first.get("reason", first["eventName"])
+
+    async with site(tmp_path) as here:
+        await here.task_target()
+        here.start(here.schedule, ServiceScheduler)
+        assert await failure("a", "gone:1") == "SERVICE_TASK_CONFIGURATION_FAILURE"
+        assert await failure("b") == "RESOURCE:INSTANCE"
+        agent = await here.world.start_agent(memory_runtime())
+        await here.world.until_connected()
+        await agent.kill()
+        await here.world.until(lambda state: state.instance("default", "i-a").away)
+        assert await failure("c") == "AGENT"
+        await here.call("ecs:UpdateContainerInstancesState", containerInstances=["i-a"], status="DRAINING")
+        assert await failure("d") == "RESOURCE:INSTANCE"
+
+
+async def test_described_versions_rise_through_a_disconnect(autojump_clock, tmp_path):
+    async def look():
+        await trio.sleep(5)
+        instances = await here.call("ecs:DescribeContainerInstances", containerInstances=["i-a"])
+        tasks = await here.call("ecs:DescribeTasks", tasks=[task["taskArn"]])
+        seen.append((instances["containerInstances"][0]["version"], tasks["tasks"][0]["version"]))
+
+    async with site(tmp_path) as here:
+        seen, runtime = [], memory_runtime()
+        await here.world.define()
+        for _ in range(2):
+            agent = await here.world.start_agent(runtime)
+            await here.world.until_connected()
+            if not seen:
+                (task,) = (await here.call("ecs:RunTask", taskDefinition="f"))["tasks"]
+            await look()
+            await agent.kill()
+            await here.world.until(lambda state: not state.instance("default", "i-a").connected)
+            await look()
+        here.start(here.schedule, ServiceScheduler)
+        await look()
+    for versions in zip(*seen, strict=True):
+        assert list(versions) == sorted(set(versions))
 
 
 async def test_broken_records_stop_no_reader_and_text_stays_text(autojump_clock, tmp_path):

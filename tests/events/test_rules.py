@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from itertools import pairwise
 
 import pytest
@@ -42,6 +43,11 @@ def posted(monkeypatch):
 
     monkeypatch.setattr(webhooks, "post", post)
     return seen
+
+
+@pytest.fixture(autouse=True)
+def prompt_cursor(monkeypatch):
+    monkeypatch.setattr("api.events.dispatcher.CURSOR_S", 0.5)
 
 
 async def hook(here, name, does="", **more):
@@ -114,11 +120,28 @@ async def test_routing_goes_on_after_compaction_and_is_silent_when_idle(autojump
         await here.publish("lost")
         await here.journal.compact(await here.journal.revision())
         await here.publish("kept")
-        here.start(Dispatcher(here.api).run)
-        await trio.sleep(2)
+        await here.rule("later", await here.queue("later"))
+        dispatcher = Dispatcher(here.api)
+        here.start(dispatcher.run)
+        await trio.sleep(10)
         revision = await here.journal.revision()
         await trio.sleep(20)
         assert (await here.numbers("q"), await here.journal.revision()) == (["kept"], revision)
+        (dead,) = await here.deliveries(DEAD)
+        assert (dead.rule, dispatcher.attempts["dead"]) == ("r", 1)
+        assert "revisions 3 to 4 were compacted" in dead.error
+
+
+async def test_compacting_what_was_routed_is_no_loss(autojump_clock, tmp_path):
+    async with site(tmp_path) as here:
+        await here.rule("r", await here.queue("q"))
+        for number in range(2):
+            await here.publish(number)
+            await here.journal.put(b"other", b"")
+            with trio.move_on_after(10):
+                await Dispatcher(here.api).work()
+            await here.journal.compact(await here.journal.revision())
+        assert (await here.numbers("q"), await here.deliveries(DEAD)) == ([0, 1], [])
 
 
 async def test_a_webhook_that_hangs_holds_nothing_up_and_one_process_calls(autojump_clock, tmp_path, posted):
@@ -232,6 +255,8 @@ async def test_a_scheduled_rule_fires_once_for_each_due_time_and_catches_up(auto
         assert await after(40) == caught_up
         await here.call("EnableRule", Name="a.b")
         assert await after(20) == [*caught_up, "03:20"]
+        (dead,) = await here.deliveries(DEAD)
+        assert dead.target == "t1" and re.search("from .*T00:40.* to .*T01:21.* were skipped", dead.error)
         await here.call("RemoveTargets", Rule="a.b", Ids=["t0"])
         assert not (await here.api.live.latest()).schedules("default") and not await here.messages("other")
 

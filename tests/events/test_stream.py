@@ -12,7 +12,7 @@ import trio.testing
 from api.aws.errors import ApiError
 from api.iam import documents, ready
 from api.iam.users import ROOT, Principal
-from api.routes import Visit
+from api.routes import Visit, while_allowed
 from api.stream import hub
 from api.stream.event import Position
 from api.stream.route import PATH, SSE, Stream
@@ -171,3 +171,38 @@ async def test_readers_leave_the_connections_for_calls_free(tmp_path):
             await reader.send_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
             assert b"200 OK" in await reader.receive_some()
             await trio.testing.wait_all_tasks_blocked()
+
+
+async def test_no_user_takes_all_places(autojump_clock, tmp_path):
+    async with streaming(tmp_path) as here:
+        here.api = replace(here.api, settings=replace(here.api.settings, event_readers_max=4))
+        async with AsyncExitStack() as stack:
+            for name, share in (("ann", 2), ("bob", 1)):
+                for task in range(share):
+                    reply = await get(here, who=Principal(name, task=str(task)))
+                    await anext(await stack.enter_async_context(aclosing(reply.stream)))
+                with pytest.raises(ApiError, match=f"{name} has {share} readers already"):
+                    await get(here, who=Principal(name))
+        assert not +here.stream._by_user
+
+
+@pytest.mark.parametrize("cut_by", ["nothing", "a stop", "lost rights"])
+async def test_a_reading_that_is_cut_short_does_not_look_complete(tmp_path, cut_by):
+    async def respond(_):
+        return while_allowed(await get(here, "after=0&follow=false"), lambda: cut_by != "lost rights")
+
+    async def stopping(*_, **__):
+        stop.set()
+        await trio.sleep_forever()
+
+    async with streaming(tmp_path) as here:
+        await here.publish(0)
+        stop, sockets = trio.Event(), await listeners("127.0.0.1:0")
+        if cut_by == "a stop":
+            here.hub.after = stopping
+        here.start(HttpServer(respond, here.api.log, Limits()).serve, sockets, stop)
+        async with await trio.testing.open_stream_to_socket_listener(sockets[0]) as reader:
+            await reader.send_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+            sent = b"".join([piece async for piece in reader])
+    assert b"200 OK" in sent
+    assert sent.endswith(b"\r\n0\r\n\r\n") == (cut_by == "nothing")

@@ -8,6 +8,7 @@ import re
 import pytest
 
 from agent.decide.traffic import Traffic
+from api.stream.actions import action
 from balancer.holds import Holds, releases
 from cluster.records import InstanceStatus, LastStatus, RolloutState
 from tests.schedulers.balanced_world import ARN, DELAY_S, BalancedWorld
@@ -67,6 +68,8 @@ def test_registration_and_draining_are_told_once_whoever_stops_a_task():
         told(here, what) for what in ("registered", "deregistered", "has begun draining connections on")
     ] == [7, 4, 4]
     assert f"(service web) deregistered 1 targets in (target-group {ARN})" in here.events()
+    names = {detail["eventName"] for detail in map(action, here.events()) if detail}
+    assert names >= {f"SERVICE_TARGETS_{what}" for what in ("REGISTERED", "DEREGISTERED", "DRAINING")}
 
 
 def test_a_release_that_never_answers_is_rolled_back_after_its_grace():
