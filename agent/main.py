@@ -22,7 +22,7 @@ from pathlib import Path
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.attributes import docker_capabilities, machine_attributes, process_capabilities
+from agent.attributes import ZONE, docker_capabilities, machine_attributes, process_capabilities
 from agent.cgroups import PARENT_DEFAULT, Cgroups
 from agent.decide.model import ContainerState
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
@@ -316,7 +316,8 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         for_keys, _ = await listen_for_tasks(folder.path, HOST, log, CREDENTIALS_PORT_FILE)
         if for_keys:
             nursery.start_soon(TaskCredentials(agent, journal, for_keys, engine, log).serve)
-        nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, log)
+        zone = next((each.value for each in registration.attributes if each.name == ZONE), None)
+        nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, zone, log)
         around = Surroundings(
             options.cluster, names=options.dns != OFF, machines=bool(registration.task_subnet)
         )

@@ -30,6 +30,7 @@ from agent.metadata_address import VARIABLE
 from agent.supervisor import write_json
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, DesiredStatus, NetworkMode, TaskStatus
+from cluster.records.logs import group_of, stream_name
 from journal.http import HttpServer, Limits, Reply, Request, Respond, text
 
 ROOT = "v4"
@@ -41,6 +42,7 @@ BACKLOG = 128
 LABELS = "com.amazonaws.ecs."
 LIMITS = Limits(connections_max=256)
 CPU_UNITS_A_CORE = 1024
+SAMPLES_KEPT_MAX = 1_024
 
 Stats = Callable[[ContainerState], Awaitable[Mapping[str, Any] | None]]
 """Returns what a container uses, in the form of Docker's API; None where it does not run."""
@@ -83,14 +85,19 @@ async def _listener(host: str, port: int) -> trio.SocketListener:
 
 
 async def serve_tasks(
-    sockets: list[trio.SocketListener], agent: Agent, names: Names, stats: Stats, log: FilteringBoundLogger
+    sockets: list[trio.SocketListener],
+    agent: Agent,
+    names: Names,
+    stats: Stats,
+    zone: str | None,
+    log: FilteringBoundLogger,
 ) -> None:
     """Serve until cancelled."""
     if sockets:
-        await HttpServer(answering(agent, names, stats), log, LIMITS).serve(sockets)
+        await HttpServer(answering(agent, names, _with_previous(stats), zone), log, LIMITS).serve(sockets)
 
 
-def answering(agent: Agent, names: Names, stats: Stats) -> Respond:
+def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Respond:
     """Return what answers the containers of an agent."""
 
     async def respond(request: Request) -> Reply:
@@ -108,7 +115,8 @@ def answering(agent: Agent, names: Names, stats: Stats) -> Respond:
             containers = {
                 each.name: _container(agent, names, local, each, states) for each in status.containers
             }
-            told = _task(agent, names, local, status, [*containers.values()]) if what else containers[name]
+            whole = _task(agent, names, local, status, [*containers.values()])
+            told = {**whole, "AvailabilityZone": zone or ""} if what else containers[name]
         elif what == ["stats"]:
             told = await stats(states[name])
         elif what == ["task", "stats"]:
@@ -172,7 +180,15 @@ def _container(
         "task-definition-version": str(local.definition.revision),
     }
     mode = local.definition.network_mode or NetworkMode.BRIDGE
-    addresses = [each.private_ipv4_address for each in status.network_interfaces]
+    addresses = [each.private_ipv4_address for each in status.network_interfaces] or state.addresses
+    ports = [
+        {"ContainerPort": inside, "Protocol": str(it.protocol), "HostPort": outside, "HostIp": it.bind_ip}
+        for it in status.network_bindings
+        for inside, outside in it.pairs()
+    ]
+    log_options = dict(logs.options) if logs else {}
+    if group_of(container):
+        log_options["awslogs-stream"] = stream_name(container, local.id, status.runtime_id or "")
     own_id = uuid_of(f"{local.id}/{status.name}")
     return _without_none(
         {
@@ -191,7 +207,8 @@ def _container(
             "Type": "NORMAL",
             "Health": {"status": str(status.health_status)} if status.health_status else None,
             "LogDriver": logs.log_driver if logs else None,
-            "LogOptions": dict(logs.options) if logs else None,
+            "LogOptions": log_options if logs else None,
+            "Ports": ports or None,
             "ContainerARN": names.arn("container", agent.cluster, f"{local.id}/{own_id}"),
             "Networks": [{"NetworkMode": str(mode), "IPv4Addresses": addresses}],
         }
@@ -209,6 +226,23 @@ def _time(at: float | None) -> str | None:
 
 
 # -- what containers use --------------------------------------------------------------
+
+
+def _with_previous(stats: Stats) -> Stats:
+    """Add to each sample the one before it: collectors take the CPU's load from their difference."""
+    previous: dict[str | None, dict[str, Any]] = {}
+
+    async def ask(state: ContainerState) -> Mapping[str, Any] | None:
+        now = await stats(state)
+        if now is None:
+            return None
+        before = previous.pop(state.runtime_id, {})
+        previous[state.runtime_id] = {"preread": now.get("read"), "precpu_stats": now.get("cpu_stats")}
+        if len(previous) > SAMPLES_KEPT_MAX:
+            del previous[next(iter(previous))]
+        return {**now, **before}
+
+    return ask
 
 
 async def of_process(state: ContainerState) -> dict[str, Any] | None:

@@ -55,6 +55,8 @@ class ContainerState:
     """None: it has no health check."""
     network_bindings: tuple[NetworkBinding, ...] = ()
     network_interfaces: tuple[NetworkInterface, ...] = ()
+    addresses: tuple[str, ...] = field(default=(), compare=False)
+    """In the engine's networks. Only the task itself is told of them."""
     image_digest: str = ""
     started_at: float | None = None
     stopped_at: float | None = None

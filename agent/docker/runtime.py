@@ -180,7 +180,7 @@ class DockerRuntime:
                 interfaces = network_interfaces(await self._api.inspect(other) or {})
             own = address_of(self._task_folder(task))
             return replace(state, network_interfaces=interfaces or ((own,) if own else ()))
-        return state
+        return replace(state, addresses=tuple(it.private_ipv4_address for it in network_interfaces(found)))
 
     async def start(self, local: LocalTask, container: str, attempt: int = 0) -> None:
         known = await self.inspect(local.id, container)

@@ -8,10 +8,12 @@ There is no execution role: whoever starts a task needs the right to read its se
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from api import calls
 from api.aws.arns import Arns
+from api.aws.errors import ApiError
 from api.ecs.arns import EcsArns
 from api.ecs.balancing import registering
 from api.ecs.calls import Call
@@ -74,11 +76,22 @@ def on_definitions(name: str) -> Needs:
 
     def needs(call: Call) -> Iterator[Need]:
         for given in _all(call, name):
-            at = _definition(call, given)
-            found = at.record.name if at else call.arns.read_definition(given)
-            yield _need(call, call.arns.definition(found), _cluster_if_any(call))
+            yield _on_definition(call, given)
 
     return needs
+
+
+def to_delete_definitions(call: Call) -> Iterator[Need]:
+    """What is no name needs nothing: it is one of the answer's failures."""
+    for given in _all(call, "taskDefinitions"):
+        with suppress(ApiError):
+            yield _on_definition(call, given)
+
+
+def _on_definition(call: Call, given: str) -> Need:
+    at = _definition(call, given)
+    found = at.record.name if at else call.arns.read_definition(given)
+    return _need(call, call.arns.definition(found), _cluster_if_any(call))
 
 
 def passing(needs: Needs) -> Needs:
@@ -195,7 +208,7 @@ RIGHTS: Mapping[str, Needs] = {
     "DeleteAttributes": on_attributes,
     "ListAttributes": on_clusters("cluster"),
     "PutAttributes": on_attributes,
-    "DeleteTaskDefinitions": on_definitions("taskDefinitions"),
+    "DeleteTaskDefinitions": to_delete_definitions,
     "DeregisterTaskDefinition": on_definitions("taskDefinition"),
     "DescribeTaskDefinition": on_definitions("taskDefinition"),
     "ListTaskDefinitionFamilies": nothing_by_name,

@@ -16,6 +16,7 @@ import trio
 from agent.logs.client import LogReader
 from agent.logs.lines import LINES_MAX, Line, Wanted
 from agent.logs.merge import Stream, merged
+from agent.places import names_of
 from journal.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit_bytes
@@ -71,12 +72,14 @@ async def print_merged(
             views = choose(feed.state)
             are_over = all(view.stopped for view in views)  # before reading: what was written last is seen
             for view in views:
-                for name in _containers(feed.state, view):
+                for name in names_of(feed.state, view, None):
                     if container in (None, name) and (view.id, name) not in streams:
                         newest = lines is not None
                         limit = LINES_MAX if lines is None else min(lines, LINES_MAX)
                         wanted = Wanted(since_ms=since, newest=newest, limit=max(limit, 1))
                         streams[view.id, name] = Stream(view, name, wanted)
+            if views and not streams:
+                names_of(feed.state, views[0], container)  # raises, with the names that there are
             has_names = not is_one_task or len(streams) > 1
             listed = list(streams.values())
             async for number, line in merged(listed, reader, lambda: feed.state):
@@ -96,11 +99,6 @@ async def print_merged(
     if missing:
         what = f"the logs of {len(missing)} of {len(streams)} containers" if len(streams) > 1 else "the log"
         raise CommandFailed(f"{what} could not be read", code=UNAVAILABLE)
-
-
-def _containers(state: ClusterState, view: TaskView) -> list[str]:
-    at = state.definition(view.task.task_definition)
-    return [each.name for each in at.record.container_definitions] if at else ["main"]
 
 
 def _print(stream: Stream, line: Line, colour: str) -> None:

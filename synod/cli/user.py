@@ -181,6 +181,7 @@ def _delivery(
 
 def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery) -> None:
     """Print a key, then write it: it is not lost where that fails."""
+    import os
     import shlex
 
     profile, settings = delivery
@@ -198,6 +199,12 @@ def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery
             click.echo(
                 f"# Saved in {profile.credentials}. Try: aws --profile {profile.name} ecs list-clusters"
             )
+            for setting in sorted(settings.keys() - {"region"}):
+                variable = f"AWS_{setting.upper()}"
+                if os.environ.get(variable, settings[setting]) != settings[setting]:
+                    click.echo(
+                        f"# {variable} is set, and overrides the profile: unset it, or export the above."
+                    )
 
 
 def _done(target: Target, name: str, text: str) -> None:

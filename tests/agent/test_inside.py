@@ -19,13 +19,15 @@ import trio
 from agent.task_metadata import listen_for_tasks
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
-from cluster.ops import stop_task
+from cluster.ops import ClusterError, stop_task
 from cluster.records import (
     ContainerDefinition,
     ContainerDependency,
     DependencyCondition,
     KeyValue,
     LinuxParameters,
+    LogConfiguration,
+    PortMapping,
     StopCode,
     TaskDefinition,
 )
@@ -33,6 +35,7 @@ from cluster.state import ClusterState, TaskView
 from journal.client import Journal, connect
 from journal.program.logs import get_logger
 from schedulers.run_task import RunRequest, run_tasks
+from synod.cli.merged_logs import print_merged
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd
 
@@ -173,7 +176,11 @@ async def test_a_container_is_told_of_itself(cluster: LocalCluster, runtime: str
     waits = f"until {stats_there}; do busybox sleep 0.1; done"  # there are none before the agent sees it run
     async with console(cluster) as here:
         script = "; ".join((waits, *asks, "echo end; exec sleep 600"))
-        view = await here.run(runtime, container("main", script))
+        logs = LogConfiguration(
+            log_driver="awslogs", options={"awslogs-group": "own", "awslogs-stream-prefix": "p"}
+        )
+        ports = (PortMapping(container_port=80, host_port=0),)
+        view = await here.run(runtime, container("main", script, log_configuration=logs, port_mappings=ports))
         while "end" not in (said := (await here.synod("logs", view.id))[1]):  # noqa: ASYNC110
             await trio.sleep(0.05)
         own, task, stats, all_stats, other = said.split("\n")[:5]
@@ -183,7 +190,29 @@ async def test_a_container_is_told_of_itself(cluster: LocalCluster, runtime: str
         assert [each["ContainerARN"] for each in json.loads(task)["Containers"]] == [told["ContainerARN"]]
         assert json.loads(stats)["memory_stats"]["usage"] > 0
         assert list(json.loads(all_stats)) == [told["DockerId"]]
+        assert json.loads(all_stats)[told["DockerId"]]["precpu_stats"] == json.loads(stats)["cpu_stats"]
+        assert json.loads(task)["AvailabilityZone"]
+        assert told["LogOptions"]["awslogs-stream"] == f"p/main/{view.id}"
+        assert [(port["ContainerPort"], port["HostPort"] > 1024) for port in told["Ports"]] == [(80, True)]
+        assert len(told["Networks"][0]["IPv4Addresses"]) == (runtime == "docker")
         assert "404" in other
+        await here.stop(view)
+
+
+async def test_a_wrong_container_is_an_error_from_another_machine_too(cluster: LocalCluster) -> None:
+    async with console(cluster) as here:
+        view = await here.run("process", container("main", "exec sleep 600"))
+        with pytest.raises(ClusterError, match="no container mian, but main"):
+            await print_merged(
+                here.feed,
+                None,
+                lambda _: [view],
+                container="mian",
+                since=0,
+                lines=None,
+                follow=False,
+                is_one_task=True,
+            )
         await here.stop(view)
 
 

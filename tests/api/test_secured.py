@@ -144,6 +144,23 @@ def test_aws_cli_needs_nothing_but_the_profile(secured: Secured) -> None:
     assert (secured.home / "credentials").stat().st_mode & 0o777 == 0o600
 
 
+def test_a_variable_that_overrides_the_new_profile_is_named(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_CA_BUNDLE", "/etc/company.pem")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", secured.url)
+    said = secured.synod("user", "create", "proxied", "--read-only")
+    assert "AWS_CA_BUNDLE is set" in said and "AWS_ENDPOINT_URL is set" not in said
+
+
+def test_one_bad_name_is_one_failure_for_a_user_too(secured: Secured) -> None:
+    arn, delete = define(secured.ecs, "default-old"), secured.ecs.delete_task_definitions
+    secured.ecs.deregister_task_definition(taskDefinition=arn)
+    assert "AccessDenied" in outcome(delete, taskDefinitions=["no name", "others:1"])
+    answer = delete(taskDefinitions=["no name", arn])
+    assert (len(answer["taskDefinitions"]), len(answer["failures"])) == (1, 1)
+
+
 def test_strangers_are_refused_and_audited(secured: Secured) -> None:
     assert "UnrecognizedClient" in outcome(secured.client("ecs", ["any", "any"]).list_clusters)
     assert "InvalidSignature" in outcome(secured.client("ecs", [secured.team[0], "wrong"]).list_clusters)
