@@ -38,8 +38,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
-from synod.local import LocalCluster
-from synod.local.aws import client
+from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
 from synod.local.state import free_ports
@@ -131,7 +130,7 @@ class ControlChaos:
         cluster.start_schedulers()
         cluster.start_extras()
         cluster.start_api(free_ports(1)[0])
-        self.ecs = client(cluster)
+        self.ecs = aws.client(cluster)
         self._until_answered(lambda: self.ecs.list_clusters(), READY_S)
         for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
             self.create(service, tasks)
@@ -457,6 +456,11 @@ def shown(service: dict[str, Any]) -> str:
         for d in service["deployments"]
     ]
     return f"{service['serviceName']} wants {service['desiredCount']}: {deployments}; {event}"
+
+
+def client(endpoint: str) -> Any:
+    """Return a boto3 client that anybody could have."""
+    return aws.client_at(endpoint)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

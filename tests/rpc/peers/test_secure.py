@@ -67,6 +67,8 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             one, two, three, four = found
             for each in (one, two, three):
                 await until(lambda each=each: len(ways(each)) == (2 if each is one else 3))
+            await until(lambda: len(ways(four)) == 2)
+            await until(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
             assert ways(one) == ["direct port"] * 2
             assert sorted(ways(two)) == sorted(ways(three)) == ["TLS", "TLS", "direct port"]
             assert ways(four) == ["TLS", "TLS"]

@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from cluster import keys
 from cluster.policy import Roles
 from cluster.records import ContainerDefinition, Secret, TaskDefinition, task_of
+from cluster.records.balancing import Listener
 from cluster.records.secrets import SecretVersion, StoredSecret
 from journal.errors import PermissionDenied
 from journal.offers import LeaseGrant, LeaseRevoke, Offer, Put, pack_batch, pack_offer
@@ -43,12 +44,14 @@ OF_ALL: dict[Role, bytes] = {
     Role.SCHEDULER: b"cluster/prod/queue/q",
     Role.AGENT: b"cluster/prod/alive/a1",
     Role.READER: b"any",
+    Role.BALANCER: b"balancer/process/a1",
 }
 """A key that each role may write, if any."""
 
 
 SECRET = keys.sealed(keys.secret("db"), "one")
 TASK = keys.task("prod", "a1", "t")
+LISTENER = keys.listener("https")
 KEPT = StoredSecret(name="db", versions=(SecretVersion(id="one", stages=("AWSCURRENT",)),))
 GIVEN = Secret(name="DB", value_from="arn:aws:secretsmanager:eu-west-1:123456789012:secret:db")
 DEFINITION = TaskDefinition(
@@ -62,8 +65,9 @@ RECORDS = {
     keys.secret("db"): KEPT.pack(),
     keys.task_definition("web:1"): DEFINITION.pack(),
     TASK: task_of(DEFINITION, created_at=0.0).pack(),
+    LISTENER: Listener(id="web", balancer="web", certificates=(GIVEN.value_from,)).pack(),
 }
-"""A task of agent/a1 that refers to a secret."""
+"""A task of agent/a1 and a listener that refer to a secret."""
 
 
 class Client:
@@ -182,7 +186,7 @@ def requests(client: Client, role: Role) -> dict[Method, Message]:
         methods.READ_SNAPSHOT: admin_pb2.ReadSnapshotRequest(view=1),
         methods.EXCHANGE: paxos_pb2.Parcel(),
         methods.SEAL: vault_pb2.SealRequest(name=b"secret/x"),
-        methods.OPEN: vault_pb2.OpenRequest(name=SECRET, reason=TASK),
+        methods.OPEN: vault_pb2.OpenRequest(name=SECRET, reason=LISTENER if role is Role.BALANCER else TASK),
         methods.TRUSTED: identity_pb2.TrustedRequest(),
         methods.JOIN: identity_pb2.JoinRequest(),
         methods.RENEW: identity_pb2.RenewRequest(),
@@ -336,9 +340,9 @@ async def test_roles_may_warn_at_first(tmp_path):
             for entry in there.here.log.named("roles.would_refuse")
         ]
         assert said == [
-            "call Journal/Submit: agent, api, node, operator and scheduler may",
+            "call Journal/Submit: agent, api, balancer, node, operator and scheduler may",
             "put task records (cluster/prod/task/i/1): api, node, operator and scheduler may",
-            "call Journal/SubmitOnce: agent, api, node, operator and scheduler may",
+            "call Journal/SubmitOnce: agent, api, balancer, node, operator and scheduler may",
             "put queue records (cluster/prod/queue/1): api, node, operator and scheduler may",
         ]
         assert "client ids" in await reader.offer(Put(b"x", b""), client=b"me"), "that always holds"
