@@ -78,7 +78,10 @@ class _Conversion:
     def _project_name(self) -> str:
         given = self._document.get("name") or self._variables.get("COMPOSE_PROJECT_NAME")
         name = text(given or posixpath.basename(self._project.folder.rstrip("/")), "name").lower()
-        return re.sub(r"[^a-z0-9_-]", "", name).lstrip("_-") or "compose"
+        usable = re.sub(r"[^a-z0-9_-]", "", name).lstrip("_-")
+        if name and not usable:  # under one default name, such projects would replace each other's services
+            raise Unfit(f"name: the project {name[:40]!r} needs a `name:` with letters a to z or digits")
+        return usable or "compose"
 
     def _enabled(self) -> dict[str, dict[str, Any]]:
         """Return the services that `docker compose up` would start."""

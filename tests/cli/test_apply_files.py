@@ -336,3 +336,10 @@ def test_a_service_follows_the_definition_it_was_copied_with() -> None:
         answers = {**dict.fromkeys(needed(wrong)), **_there(_of(PASTED)).definitions}
         with pytest.raises(PlanInvalid, match=said):
             plan(wrong, There(answers, {("default", "web"): now}))
+
+
+@pytest.mark.parametrize(("folder", "name"), [("/srv/магазин", ""), ("/srv/shop", "name: 商店")])
+def test_projects_without_a_usable_name_do_not_share_one(folder: str, name: str) -> None:
+    data = f"{name}\nservices:\n  web:\n    image: nginx\n".encode()
+    with pytest.raises(FileInvalid, match="needs a `name:`"):
+        describe(data, "FILE", Project(folder, {}, lambda _: None))
