@@ -240,6 +240,10 @@ def test_time_travel_by_address_by_slider_and_by_replay(me, stage):
     me.the("link", "Cluster").click()
     me.the("slider", "Time").press("Home")
     me.sees("No machine has joined")
+    me.page.get_by_title("Go to a time").click()
+    me.page.get_by_label("Go to a time").fill("2020-01-01T03:12:01")  # before all history
+    me.page.keyboard.press("Enter")
+    expect(me.page.get_by_title("Go to a time")).not_to_contain_text("2020")
     me.page.get_by_label("Speed").select_option("60×")  # noqa: RUF001
     me.the("button", "Play").click()
     expect(me.the("button", "Live")).to_have_attribute("aria-pressed", "true")

@@ -37,7 +37,8 @@ export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export const pastRevision = () => (replica.head?.time === undefined ? undefined : replica.head.revision);
 export const isLive = () => pastRevision() === undefined;
 /** The time shown. */
-export const moment = () => (isLive() ? nowMs() / 1000 : (replica.sought ?? replica.head?.time ?? 0));
+export const moment = () =>
+  isLive() ? nowMs() / 1000 : Math.max(replica.sought ?? 0, replica.head?.time ?? 0);
 /** Whether the rows are those that were asked for. */
 export const hasArrived = () =>
   !replica.isSeeking &&

@@ -95,7 +95,7 @@ function timeField(time) {
 
 export function timebar() {
   const { start, end } = timeline();
-  const time = replica.sought ?? moment();
+  const time = (replica.isSeeking && replica.sought) || moment();
   const revision = replica.head?.revision ?? 0;
   const rates = commitRates(BARS, end).map(([, rate]) => Math.sqrt(rate));
   const peak = Math.max(...rates) || 1;

@@ -114,8 +114,10 @@ export const withLinks = (text) =>
 /** Return a service's event in fewer words than ECS has for it; its reasons are folded away. @param {string} text */
 export function serviceEvent(text) {
   const [what, ...reasons] = text
-    .replace(/^\(deployment \S+\) |^has |\.$/g, "")
-    .replace(/\b1 (running )?tasks/, "a task")
+    .replace(/^(\((deployment|service) [^)]*\) )?(has )?|\.$/g, "")
+    .replace(/^begun /, "began ")
+    .replace(/\(target-group \S*targetgroup\/([^/]+)\S*\)/, "$1")
+    .replace(/\b1 (?:running )?(task|target)s/, "a $1")
     .split(" because ");
   return reasons.length
     ? h("details", null, h("summary", null, what), note(short(`because ${reasons.join(" because ")}`)))

@@ -61,7 +61,7 @@ function overview(all) {
       [
         "Targets",
         ({ routes }) =>
-          groupsOf(all, routes).map((group) => h("div", null, quiet(`${group.id} `), health(group))),
+          groupsOf(all, routes).map((group) => h("div", null, quiet(`${group.id} · `), health(group))),
       ],
     ]),
     section(
