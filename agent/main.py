@@ -305,6 +305,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         )
         if isinstance(runtime, DockerRuntime):
             runtime.is_over = partial(_is_over, agent)
+            runtime.pauses.is_reserved = agent.traffic.may_reach
         if network is not None:
             network.reserved = agent.traffic.addresses
             stack.push_async_callback(leave_network, agent, log)

@@ -22,7 +22,8 @@ The rules, in the order in which they are applied:
    counts: nothing is stopped because the journal is away.
 10. Once the instance was deregistered, every task is to stop.
 11. A task that a balancer holds drains before its stop is written down (``agent.decide.traffic``). One that
-    needs ports does not begin before the journal was heard: a balancer may hold them.
+    needs ports or an address does not begin before the journal was heard, and no container gets a dynamic
+    port: a balancer may hold them.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from agent.decide.admission import Host, Room, is_untouched
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
 from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Signalled
 from agent.decide.statuses import is_news, never_there, stopped_last, task_status
+from agent.decide.traffic import is_reachable, picks_port
 from cluster import offers
 from cluster.records import (
     DesiredStatus,
@@ -354,7 +356,7 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     waits_for: dict[str, str] = {}
     if here.stopping:
         _stop(view, plan, here)
-    elif here.is_untouched and view.desired is None and any(c.port_mappings for c in local.containers):
+    elif here.is_untouched and view.desired is None and is_reachable(local.definition):
         return
     elif here.is_untouched and (lacks := host.lacks(local)):
         waits_for = {container.name: lacks for container in local.containers}
@@ -428,6 +430,10 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
                 waits_for[container.name] = verdict.reason
             if verdict.until is not None:
                 plan.wake(view.now + max(verdict.until - view.wall, 0.0))
+    if view.desired is None:
+        starts = [
+            it for it in starts if not picks_port(here.local.definition, here.local.container(it.container))
+        ]
     if starts and here.is_untouched:
         host.hold(here.local)
     if starts and needs_more(here.local):

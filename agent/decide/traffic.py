@@ -10,10 +10,29 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from cluster.records import LastStatus, SeenTargets, TaskStatus
+from cluster.records import (
+    ContainerDefinition,
+    LastStatus,
+    NetworkMode,
+    SeenTargets,
+    TaskDefinition,
+    TaskStatus,
+)
 
 MARGIN_S = 5.0
 """On top of the deregistration delay: the time for a balancer to hear of the stop, and to answer."""
+
+
+def is_reachable(definition: TaskDefinition) -> bool:
+    """Say whether a task takes a port or an address."""
+    has_ports = any(container.port_mappings for container in definition.container_definitions)
+    return has_ports or definition.network_mode is NetworkMode.AWSVPC
+
+
+def picks_port(definition: TaskDefinition, container: ContainerDefinition) -> bool:
+    """Say whether each start of a container may give it another port of this machine."""
+    is_dynamic = any(not mapping.host_port for mapping in container.port_mappings)
+    return is_dynamic and definition.network_mode is not NetworkMode.HOST
 
 
 class Held(NamedTuple):
@@ -31,10 +50,12 @@ class Traffic:
         self._published: dict[str, TaskStatus] = {}
         """Of tasks that may have ended, but on which a balancer can still get a hold."""
         self._stop_heard_at: dict[str, float] = {}
+        self._is_heard = False
 
     def clear(self) -> None:
         """A snapshot follows."""
         self._holds, self._published = {}, {}
+        self._is_heard = True
 
     def hear_hold(self, task: str, balancer: str, hold: SeenTargets | None) -> None:
         if hold is None:
@@ -92,3 +113,7 @@ class Traffic:
         ]
         held = (target.address for hold in self._holds.copy().values() for target in hold.targets)
         return frozenset((*published, *held))
+
+    def may_reach(self, address: str) -> bool:
+        """Say whether a balancer may send to an address. Before the journal was heard, that is any."""
+        return not self._is_heard or address in self.addresses()

@@ -5,7 +5,8 @@ namespace ends with its first process, so that process must outlive each of them
 image is one program of some 200 bytes, made here.
 
 It runs from before the first container of its task starts until none of them runs any more; one that is
-started again has it started again.
+started again has it started again. Where the engine gave it its address, it also stays while a balancer may
+send there: the engine would give that address to the very next container.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import trio
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
+from agent.docker.answers import network_interfaces
 from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.network import NONE
 from agent.docker.spec import INSTANCE, PAUSE, TASK, pause_config, pause_name, shares
@@ -68,6 +70,9 @@ class Pauses:
 
     def __init__(self, api: DockerApi, instance: str, connect: Connect | None = None) -> None:
         """``connect``: gives a task's network its address; None: the engine does."""
+        self.is_reserved: Callable[[str], bool] = lambda _address: False
+        self._kept: dict[str, str] = {}
+        """By task that has ended: the reserved address that its pause keeps."""
         self._api = api
         self._instance = instance
         self._connect = connect
@@ -109,13 +114,23 @@ class Pauses:
     async def run(self) -> None:
         """Let go of the pauses of tasks of which nothing else runs, for as long as the agent lives."""
         while True:
-            task = await self._told.receive()
+            task = await self._next()
             try:
                 for each in [task] if task else await self._running():
                     await self._let_go(each)
             except DockerError:
                 await trio.sleep(RETRY_S)
                 self._tell.send_nowait(task)
+
+    async def _next(self) -> str:
+        """Wait for a task of which a container has ended, or whose address was released."""
+        while True:
+            for task, address in self._kept.items():
+                if not self.is_reserved(address):
+                    del self._kept[task]
+                    return task
+            with trio.move_on_after(RETRY_S if self._kept else float("inf")):
+                return await self._told.receive()
 
     async def remove(self, local: LocalTask) -> None:
         """Remove a task's pause."""
@@ -133,6 +148,10 @@ class Pauses:
             for each in found:
                 # The list may lag behind the event that told of an end.
                 if PAUSE not in each["Labels"] and await self._runs(each["Id"]):
+                    return
+            for interface in network_interfaces(await self._api.inspect(pause_name(task)) or {}):
+                if self.is_reserved(interface.private_ipv4_address):
+                    self._kept[task] = interface.private_ipv4_address
                     return
             await self._api.stop(pause_name(task), 0)
 

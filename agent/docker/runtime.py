@@ -109,7 +109,7 @@ class DockerRuntime:
         """Says whether a task has given back what it claimed, such as GPUs."""
         self._gpus_total = gpus_total
         self._giving_gpus = trio.Lock()
-        self._pauses = Pauses(api, instance, None if network is None else self._connect)
+        self.pauses = Pauses(api, instance, None if network is None else self._connect)
         self._watched: dict[tuple[str, str], trio.Event] = {}
         self._preparing: dict[tuple[str, str], trio.CancelScope] = {}
         """Containers on their way to a start that was not asked for yet: a stop still prevents it."""
@@ -122,7 +122,7 @@ class DockerRuntime:
     async def run(self) -> None:
         """Listen to the engine's events, and do what follows from them, for as long as the agent lives."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pauses.run)
+            nursery.start_soon(self.pauses.run)
             await self._listen()
 
     async def _listen(self) -> None:
@@ -239,7 +239,7 @@ class DockerRuntime:
         with _faults_as_oserror():
             for container in local.containers:
                 await self._api.remove(spec.container_name(local.id, container.name))
-            await self._pauses.remove(local)
+            await self.pauses.remove(local)
             for volume in spec.own_volumes(local):
                 await self._api.remove_volume(volume)
         if self._cgroups is not None:
@@ -259,7 +259,7 @@ class DockerRuntime:
             self._preparing[where] = scope
             try:
                 if attempt:
-                    await held.enter_async_context(self._pauses.hold(local))
+                    await held.enter_async_context(self.pauses.hold(local))
                     made = await self._make_again(local, name, attempt)
                 else:
                     made = await self._make(local, name, held)
@@ -281,7 +281,7 @@ class DockerRuntime:
         found = await self._api.inspect(spec.container_name(local.id, name))
         if found is None:
             await self._provide_image(local, container)
-        await held.enter_async_context(self._pauses.hold(local))
+        await held.enter_async_context(self.pauses.hold(local))
         container_id = found["Id"] if found is not None else await self._create(local, container)
         # From here on it may run: if it is gone it has vanished, and is not made again.
         self._write_note(local.id, name, id=container_id)
@@ -445,7 +445,7 @@ class DockerRuntime:
         """Wake who waits for a container; ``{}``: the stream has just begun, so wake everybody."""
         if not event:
             self._started.send_nowait(None)
-            self._pauses.ended("")
+            self.pauses.ended("")
             events, self._watched = self._watched, {}
             for each in events.values():
                 each.set()
@@ -454,7 +454,7 @@ class DockerRuntime:
         if event.get("Action") == "start":
             self._tell_start(told)
         elif event.get("Action") == "die":
-            self._pauses.ended(told.get(spec.TASK, ""))
+            self.pauses.ended(told.get(spec.TASK, ""))
         waiting = self._watched.pop((told.get(spec.TASK, ""), told.get(spec.CONTAINER, "")), None)
         if waiting is not None:
             waiting.set()

@@ -9,7 +9,9 @@ import pytest
 import trio
 
 from agent.decide.admission import Host, Room
+from agent.decide.model import ContainerState, Phase
 from agent.decide.network import Found, Network, pick
+from agent.decide.reconcile import Start, View, reconcile
 from agent.decide.traffic import MARGIN_S, Held, Traffic
 from agent.decide.volumes import Unfit
 from agent.docker.runtime import _pick_ports
@@ -22,7 +24,9 @@ from cluster.records import (
     ContainerStatus,
     LastStatus,
     NetworkBinding,
+    NetworkMode,
     PortMapping,
+    RestartPolicy,
     SeenTarget,
     SeenTargets,
     TargetState,
@@ -123,3 +127,28 @@ def test_no_runtime_gives_a_reserved_port():
         _pick_ports(full, main)
     picked = _pick_ports(replace(local, reserved=lambda: frozenset({1})), main)
     assert _port_bindings(main, picked) == {"80/tcp": [{"HostPort": str(picked["80/tcp"])}]}
+
+
+def starts(local, **known):
+    actions = reconcile(View(local={local.id: local}, **known)).actions
+    return any(isinstance(action, Start) for action in actions)
+
+
+@pytest.mark.parametrize("host_port", [0, 8080])
+def test_only_a_restart_that_picks_a_port_waits_for_the_journal(host_port):
+    mappings = (PortMapping(container_port=80, host_port=host_port),)
+    local = local_task("x", port_mappings=mappings, restart_policy=RestartPolicy(enabled=True))
+    ended = {
+        (local.id, "main"): ContainerState(phase=Phase.STOPPED, started_at=0, stopped_at=900, exit_code=1)
+    }
+    assert starts(local, containers=ended, desired=None) is bool(host_port)
+    assert starts(local, containers=ended, desired={})
+
+
+def test_no_address_is_taken_or_let_go_before_the_journal_was_heard():
+    local, traffic = local_task("x"), Traffic()
+    local = replace(local, definition=replace(local.definition, network_mode=NetworkMode.AWSVPC))
+    assert not starts(local, desired=None) and starts(local, desired={})
+    assert traffic.may_reach("10.5.1.2")
+    traffic.clear()
+    assert not traffic.may_reach("10.5.1.2")
