@@ -6,12 +6,11 @@ A secret that is deleted, or whose new value is no certificate, changes nothing:
 from __future__ import annotations
 
 import re
-import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from balancer.config import certificate_file
-from balancer.haproxy import Haproxy
+from balancer.haproxy import Haproxy, HaproxyError
 from cluster import keys
 from cluster.records import Listener
 from cluster.secrets import store
@@ -90,9 +89,11 @@ class Certificates:
         new.touch(mode=0o600)
         new.write_text(pem)
         try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(new, password="")
-        except ssl.SSLError:
-            raise Unusable("the secret is not a PEM certificate with its unencrypted key") from None
+            if not file.exists() or file.read_text() != pem:
+                await self._haproxy.check_certificate(new)
+        except HaproxyError:
+            why = "the secret is not a PEM certificate with its unencrypted key, or a key is too short"
+            raise Unusable(why) from None
         if why := await self._haproxy.renew(certificate_file(name), pem):
             raise Unusable(why)
         new.replace(file)

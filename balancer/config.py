@@ -19,17 +19,26 @@ from cluster.records.balancing import TCP_PROTOCOLS, TLS_PROTOCOLS, number_in
 FRONTEND = "port-"
 """Before the number of a listener's port."""
 ALIAS_IDLE_S = 3600
+SILENCE_S_MIN = 5
+"""The kernel gives up on an HTTP target that takes no data for a third of the idle timeout, or this long.
+TCP targets get only keepalives: they may stop reading for as long as they like."""
 
-_HEAD = """\
+FILES_MAX = 65_536
+
+_HEAD = f"""\
     stats socket unix@admin.sock mode 600 level admin
     server-state-file servers
-    fd-hard-limit 65536
+    fd-hard-limit {FILES_MAX}
 
 defaults
     timeout connect 2s
     timeout http-request 30s
     retries 5
     option redispatch 1
+    option srvtcpka
+    srvtcpka-idle 5s
+    srvtcpka-intvl 5s
+    srvtcpka-cnt 3
 """
 
 
@@ -133,8 +142,11 @@ def _backend(group: TargetGroup, slots: Sequence[Slot], idle_s: int) -> Iterator
             yield f"http-check send meth GET uri {path} ver HTTP/1.1 hdr Host localhost"
             yield "http-check expect status " + ",".join(f"{a}-{b}" for a, b in group.healthy_statuses)
     yield "default-server " + " ".join(_server_options(group))
+    # On each line: HAProxy 2.6 accepts tcp-ut in default-server, where it has no effect.
+    silence = "" if group.protocol in TCP_PROTOCOLS else f" tcp-ut {max(SILENCE_S_MIN, idle_s // 3)}s"
     for slot in slots:
-        yield f"server {slot.name} {slot.address[0]}:{slot.address[1]}{'' if slot.is_open else ' disabled'}"
+        host, port = slot.address
+        yield f"server {slot.name} {host}:{port}{silence}{'' if slot.is_open else ' disabled'}"
 
 
 def _server_options(group: TargetGroup) -> Iterator[str]:

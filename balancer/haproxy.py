@@ -29,6 +29,8 @@ ASK_S = 5.0
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 _NO_SERVERS = "1\n"
 """A state file with nothing but its version."""
+_STATE_FIELDS = 20
+"""Of a server in a state file. Later ones (TLS, the port of checks) would override the new configuration."""
 _BINARIES = ("/usr/sbin/haproxy", "/usr/local/sbin/haproxy")
 
 
@@ -133,7 +135,8 @@ class Haproxy:
         await self._run("-c", "-f", "haproxy.check")
         self.write(config)
         if self.runs():
-            servers.write_text(await self._ask("show servers state"))
+            lines = (await self._ask("show servers state")).splitlines()
+            servers.write_text("".join(" ".join(line.split()[:_STATE_FIELDS]) + "\n" for line in lines))
             with suppress(HaproxyError):  # the master begins anew, and answers or not
                 await self._ask("reload", "master.sock")
         else:
@@ -149,6 +152,12 @@ class Haproxy:
             servers.write_text(_NO_SERVERS)
             return
         raise HaproxyError(f"HAProxy did not take its new configuration within {START_S:g} s")
+
+    async def check_certificate(self, file: Path) -> None:
+        """Raise unless it can load this one: it would refuse the whole configuration for it."""
+        bind = f"bind unix@check.sock ssl crt {file.relative_to(self._folder)}"
+        (self._folder / "haproxy.check").write_text(f"frontend check\n    {bind}\n")
+        await self._run("-c", "-f", "haproxy.check")
 
     async def _has(self, config: Config) -> bool:
         """Say whether the new worker serves, and the master is back, having told the old one to stop."""

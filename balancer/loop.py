@@ -7,6 +7,7 @@ balancer does not see. HAProxy is served first and the journal last: it may be a
 from __future__ import annotations
 
 import os
+import resource
 import socket
 import time
 from collections import defaultdict
@@ -19,12 +20,12 @@ from structlog.typing import FilteringBoundLogger
 
 from balancer.aliases import with_aliases
 from balancer.certificates import Certificates
-from balancer.config import config_of
+from balancer.config import FILES_MAX, config_of
 from balancer.haproxy import Haproxy, HaproxyError, Running
 from balancer.holds import Holds, place_of
 from balancer.probes import Probes
 from balancer.seen import see
-from balancer.slots import Address, Place, Slot, arrange, grown
+from balancer.slots import Address, Place, Slot, arrange, fitting, grown
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
 from cluster.feed import SharedFeed
@@ -143,6 +144,7 @@ class Balancing:
         try:
             self.running = await self._haproxy.look()
             await self._arrange()
+            await self._cut_unhealthy()
             await self._configure(troubles)
             offers = self._news(await self._drain())
         except (HaproxyError, OSError) as error:
@@ -189,6 +191,13 @@ class Balancing:
         failing = {place for place, probed in self._probes.found.items() if not probed.passes}
         self._is_warm = bool(self.running.structure) and (self._is_warm or holds.wanted <= up | failing)
 
+    async def _cut_unhealthy(self) -> None:
+        """HAProxy's own ``on-marked-down`` would also cut off the targets that drain."""
+        groups = self._wanted.groups
+        for (group, _), slot in self._open().items():
+            if slot.sessions and not slot.is_up and group in groups and groups[group].cuts_unhealthy:
+                await self._haproxy.cut(group, slot, ())
+
     async def _configure(self, troubles: list[str]) -> None:
         """Start or reload HAProxy where listeners, groups or the number of slots have changed."""
         try:
@@ -201,7 +210,11 @@ class Balancing:
         slots = self._slots()
         if slots is None:
             return
-        config = config_of(wanted, slots, self._bind)
+        files = min(FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+        fit = fitting(slots, self.running.slots, files)
+        short = (name for name in slots if len(fit[name]) < len(slots[name]))
+        troubles += (f"group {name} lacks slots: the limit of open files is {files}" for name in short)
+        config = config_of(wanted, fit, self._bind)
         if config.structure == self.running.structure:
             self._haproxy.write(config)
             self._refused = ("", 0.0)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import ssl
 from collections.abc import Callable, Mapping
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -17,7 +18,9 @@ from balancer.slots import Address, Place
 from cluster.records import TargetGroup
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
-AT_ONCE_MAX = 256
+AT_ONCE_MAX, GROUP_AT_ONCE_MAX = 256, 64
+"""Checks under way. Targets whose last check timed out have as many again, and so hold up no others."""
+TIMED_OUT = "L7TOUT"
 ANSWER_BYTES_MAX = 16_384
 _PROXY_LOCAL = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"
 """The PROXY protocol's header for a connection that is the proxy's own."""
@@ -32,7 +35,8 @@ class Probes:
         self._wake = wake
         self._groups: Mapping[Place, TargetGroup] = {}
         self._scopes: dict[Place, trio.CancelScope] = {}
-        self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._of_all = {is_silent: trio.CapacityLimiter(AT_ONCE_MAX) for is_silent in (False, True)}
+        self._of_group: WeakValueDictionary[tuple[str, bool], trio.CapacityLimiter] = WeakValueDictionary()
 
     def watch(self, places: Mapping[Place, TargetGroup]) -> None:
         """Check these from now on, and forget all others."""
@@ -45,10 +49,14 @@ class Probes:
             self._nursery.start_soon(self._probe, place, scope)
 
     async def _probe(self, place: Place, scope: trio.CancelScope) -> None:
-        began, passes = trio.current_time(), 0
+        began, passes, failure = trio.current_time(), 0, ""
         with scope:
             while True:
-                async with self._limiter:
+                is_silent = failure == TIMED_OUT
+                share = self._of_group.setdefault(
+                    (place[0], is_silent), trio.CapacityLimiter(GROUP_AT_ONCE_MAX)
+                )
+                async with share, self._of_all[is_silent]:
                     group = self._groups.get(place)
                     failure = await check(group, place[1]) if group else ""
                 if scope.cancel_called:
@@ -73,7 +81,7 @@ async def check(group: TargetGroup, address: Address) -> str:
                 return "" if group.health_check_protocol == "TCP" else await _get(group, stream)
     except (OSError, trio.BrokenResourceError):
         return "L4CON"
-    return "L7TOUT"
+    return TIMED_OUT
 
 
 async def _get(group: TargetGroup, stream: trio.abc.Stream) -> str:

@@ -6,7 +6,7 @@ reload. Who reads HAProxy knows what is in each slot, so nothing of it is kept a
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
 SLOTS_MIN = 32
@@ -62,3 +62,18 @@ def grown(slots: Sequence[Slot], targets: int) -> list[Slot]:
     """Return the slots, with more where they have run out: then enough for both versions of an update."""
     room = len(slots) if slots and targets <= len(slots) else max(SLOTS_MIN, 2 * targets)
     return [*slots, *(Slot(f"s{n + 1}", IDLE, is_open=False) for n in range(len(slots), room))]
+
+
+def fitting(
+    wanted: Mapping[str, list[Slot]], running: Mapping[str, list[Slot]], files: int
+) -> dict[str, list[Slot]]:
+    """Return the slots of each group as far as a limit of open files allows. None loses what it has.
+
+    HAProxy sets a file aside for the checks of each slot, and does not start without some for connections.
+    """
+    had = {name: len(running.get(name, ())) for name in wanted}
+    left, found = max(0, files * 3 // 4 - sum(had.values())), {}
+    for name in sorted(wanted, key=lambda name: len(wanted[name]) - had[name]):
+        found[name] = wanted[name][: had[name] + left]
+        left -= len(found[name]) - had[name]
+    return found

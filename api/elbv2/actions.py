@@ -76,6 +76,8 @@ def actions_of(call: Call, given: Sequence[Answer]) -> tuple[Action, ...]:
         check_form(config[name], _FORMS[kind][name], f"{_CONFIGS[kind]}.{name}")
     if kind == "redirect":
         config = REDIRECT_DEFAULTS | config
+        if config["Port"].isdecimal() and int(config["Port"]) > 65_535:
+            raise invalid("RedirectConfig.Port must be #{port}, or between 1 and 65535")
         if all(config[name] == REDIRECT_DEFAULTS[name] for name in ("Protocol", "Host", "Port", "Path")):
             raise ApiError(
                 "InvalidLoadBalancerAction", "A redirect must change the protocol, host, port or path"

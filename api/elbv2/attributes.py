@@ -29,6 +29,7 @@ from cluster.records.balancing import (
     IDLE_ATTRIBUTE,
     TCP_IDLE_ATTRIBUTE,
     TCP_PROTOCOLS,
+    TERMINATION_ATTRIBUTE,
 )
 from journal.offers import Put
 
@@ -103,7 +104,7 @@ _TCP_GROUP: Table = {
     "preserve_client_ip.enabled": _OFF,
     "proxy_protocol_v2.enabled": _OFF,
     "stickiness.type": ("source_ip", "source_ip"),
-    "target_health_state.unhealthy.connection_termination.enabled": _ON,
+    TERMINATION_ATTRIBUTE: _ON,
     "target_health_state.unhealthy.draining_interval_seconds": ("0", range(360_001)),
 }
 _HTTP_LISTENER: Table = {"routing.http.response.server.enabled": _ON}

@@ -19,6 +19,7 @@ DEREGISTRATION_DELAY_S = 300
 DELAY_ATTRIBUTE = "deregistration_delay.timeout_seconds"
 IDLE_ATTRIBUTE = "idle_timeout.timeout_seconds"
 TCP_IDLE_ATTRIBUTE = "tcp.idle_timeout.seconds"
+TERMINATION_ATTRIBUTE = "target_health_state.unhealthy.connection_termination.enabled"
 REDIRECT_DEFAULTS = {
     "Protocol": "#{protocol}",
     "Host": "#{host}",
@@ -81,6 +82,11 @@ class TargetGroup(Record):
     def deregistration_delay_s(self) -> int:
         """Return how long a target that leaves may finish what it has."""
         return number_in(self.attributes, DELAY_ATTRIBUTE, DEREGISTRATION_DELAY_S)
+
+    @property
+    def cuts_unhealthy(self) -> bool:
+        """Say whether connections end when their target becomes unhealthy, as at a network load balancer."""
+        return self.protocol in TCP_PROTOCOLS and self.attributes.get(TERMINATION_ATTRIBUTE) != "false"
 
     @property
     def healthy_statuses(self) -> list[tuple[int, int]]:

@@ -45,7 +45,8 @@ class Client:
 
     async def __call__(self, operation: str, **params: Any) -> Any:
         request = sent(_model(self.service), operation, params)
-        signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/{self.service}/aws4_request"
+        scope = f"us-east-1/{_model(self.service).signing_name}/aws4_request"
+        signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/{scope}"
         reply = await self.app.respond(replace(request, headers={**request.headers, "authorization": signed}))
         answer = received(_model(self.service), load(self.service).operations[operation], reply)
         if reply.status >= 300:

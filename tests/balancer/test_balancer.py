@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import socket
 import ssl
@@ -15,7 +16,7 @@ from cluster.records.balancing import DELAY_ATTRIBUTE
 from synod.chaos.control import steady
 from synod.chaos.traffic import Load, Route, web_command
 from synod.local.state import free_ports
-from tests.balancer.world import WITHIN_S, ask, ask_on, connection_to, fixed, forward, until
+from tests.balancer.world import WITHIN_S, ask, ask_on, certificate, connection_to, fixed, forward, until
 
 NASTY = "a'b\"c\\d$HOME${x}%[env(x)]#no{}(|)"
 
@@ -157,6 +158,21 @@ def test_a_failing_target_gets_nothing_until_it_recovers(world):
     until(lambda: ask(port) == "b")
 
 
+def test_a_changed_health_check_port_is_not_undone_by_the_state_that_a_reload_keeps(world):
+    a, old, new = (world.server(name) for name in ("a", "old", "new"))
+    group = world.group(a, HealthCheckPort=str(old.target["Port"]))
+    world.listener(forward(group))
+    world.wait("target_in_service", TargetGroupArn=group)
+    often = {"HealthCheckIntervalSeconds": 5, "HealthCheckTimeoutSeconds": 4}
+    old.gate.set()
+    new.gate.set()
+    world.elb.modify_target_group(
+        TargetGroupArn=group, HealthCheckPort=str(new.target["Port"]), HealthCheckPath="/slow", **often
+    )
+    until(lambda: new.waits.is_set() or old.waits.is_set())
+    assert not old.waits.is_set()
+
+
 def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     servers, sticky = [world.server(name) for name in "abc"], {"stickiness.enabled": "true"}
     groups = (
@@ -172,11 +188,6 @@ def test_a_cookie_sticks_at_every_balancer_and_tcp_sticks_by_address(world):
     assert len({ask(port, at=f"127.0.0.{n}", Cookie=cookie) for n in (1, 2) * 4}) == 1
     assert len({ask(tcp) for _ in range(6)}) == 1
     assert "forwarded" not in ask(tcp, "/headers").lower()
-
-
-def certificate(host):
-    words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={host}"
-    return subprocess.run(["openssl", *words.split()], capture_output=True, text=True, check=True).stdout
 
 
 def shows(port, host, pem):
@@ -218,6 +229,18 @@ def test_certificates_come_from_secrets_and_are_renewed_without_a_reload(world):
     assert reloads(world) == before
     world.elb.delete_listener(ListenerArn=listener)
     until(lambda: not list(world.cluster.folder.glob("balancer-*/certificates/*")))
+
+
+def test_a_key_with_an_empty_passphrase_holds_up_no_other_listener(world):
+    pem, encrypt = certificate("a.example"), ["openssl", "pkey", "-aes128", "-passout", "pass:"]
+    key = subprocess.run(encrypt, input=pem, capture_output=True, text=True, check=True).stdout
+    world.secrets.create_secret(Name="locked", SecretString=key + pem[pem.index("-----BEGIN CERT") :])
+    listener, _ = world.listener(fixed(""), Protocol="HTTPS", Certificates=[{"CertificateArn": "locked"}])
+    try:
+        assert "certificate locked: the secret is not" in until(lambda: troubles(world))
+        world.reload()
+    finally:
+        world.elb.delete_listener(ListenerArn=listener)
 
 
 def test_tls_ends_at_a_network_listener_and_begins_anew_towards_targets(world):
@@ -262,6 +285,24 @@ def test_a_port_that_is_taken_stops_no_other_and_a_dead_haproxy_is_replaced(worl
     before = reloads(world)
     os.kill(int((world.cluster.folder / "balancer-1" / "haproxy.pid").read_text()), signal.SIGKILL)
     until(lambda: reloads(world) != before and ask(port) == "a" and page(world, "/readyz") != 503)
+
+
+def test_a_group_for_which_no_files_are_left_holds_up_no_other(world):
+    old = world.group(world.server("old"))
+    _, port = world.listener(forward(old))
+    world.wait("target_in_service", TargetGroupArn=old)
+    resource.prlimit(world.cluster.running()["balancer-1"], resource.RLIMIT_NOFILE, (1_000, 1_000))
+    large = world.group(HealthCheckEnabled=False)
+    targets = [{"Id": "127.0.0.3", "Port": number} for number in range(1, 401)]
+    world.elb.register_targets(TargetGroupArn=large, Targets=targets)
+    listener, _ = world.listener(forward(large))
+    world.reload()
+    config = (world.cluster.folder / "balancer-1" / "haproxy.cfg").read_text()
+    assert config.count(" server s") == 750 and ask(port) == "old"
+    world.listener(forward(new := world.group(world.server("new"))))
+    until(lambda: "lacks slots: the limit of open files is 1000" in troubles(world))
+    world.elb.delete_listener(ListenerArn=listener)
+    world.wait("target_in_service", TargetGroupArn=new)
 
 
 def test_a_service_is_exposed_updated_and_stopped_and_no_request_fails(world):

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import random
 import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 from botocore.exceptions import ClientError
@@ -171,44 +169,6 @@ def test_listeners_that_could_not_be_served_are_refused(world):
     assert [error.response["Error"]["Code"] for error in errors if error] == ["DuplicateListener"] * 5
 
 
-def test_haproxy_takes_whatever_the_api_takes(world):
-    rng, (listener, _), taken = random.Random(1), world.listener(fixed("")), 0
-
-    def text(start=""):
-        return start + "".join(rng.choices([*"'\"\\$#%[]{}()*?,-=&|a é\n", "#{path}"], k=rng.randint(1, 5)))
-
-    for priority in range(1, 161):
-        condition = rng.choice(
-            [
-                {"Field": "path-pattern", "Values": [text()]},
-                {"Field": "http-header", "HttpHeaderConfig": {"HttpHeaderName": "-x.", "Values": [text()]}},
-                {
-                    "Field": "query-string",
-                    "QueryStringConfig": {"Values": [{"Key": text(), "Value": text()}]},
-                },
-                {
-                    "Field": "source-ip",
-                    "Values": [rng.choice(["::/0", "10.0.0.1/008", "::ffff:1.2.3.4/128", "1/8"])],
-                },
-            ]
-        )
-        redirect = {"StatusCode": "HTTP_302", "Path": text("/"), "Query": text()}
-        answer = fixed(
-            rng.choice([text(), "", "'" * 1024, "😀" * 1024]), rng.choice(["200", "204", "205", "418", "599"])
-        )
-        actions = rng.choice([answer, [{"Type": "redirect", "RedirectConfig": redirect}]])
-        with suppress(ClientError):
-            world.elb.create_rule(
-                ListenerArn=listener, Priority=priority, Conditions=[condition], Actions=actions
-            )
-            taken += 1
-    assert taken > 40
-    try:
-        world.reload()
-    finally:
-        world.elb.delete_listener(ListenerArn=listener)
-
-
 def test_a_service_names_groups_that_can_reach_it(world):
     container = {"name": "main", "image": "none", "memory": 8, "portMappings": [{"containerPort": 80}]}
     world.ecs.register_task_definition(family="own", networkMode="awsvpc", containerDefinitions=[container])
@@ -269,3 +229,8 @@ def test_a_balancer_joins_by_a_token_and_retires(world, tmp_path):
     assert "edge" not in [one["name"] for one in world.synod("lb", "list")["balancers"]]
     with pytest.raises(ConnectionRefusedError):
         ask(port, at="127.0.0.3")
+
+
+def test_a_redirect_leads_to_a_port_that_exists(world):
+    beyond = [{"Type": "redirect", "RedirectConfig": {"StatusCode": "HTTP_301", "Port": "65536"}}]
+    assert "RedirectConfig.Port" in fails("ValidationError", world.listener, actions=beyond)

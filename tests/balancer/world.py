@@ -6,6 +6,7 @@ import http.client
 import http.server
 import itertools
 import json
+import subprocess
 import threading
 import time
 from contextlib import ExitStack, closing, suppress
@@ -96,6 +97,11 @@ def forward(group):
 
 def fixed(body, status="200"):
     return [{"Type": "fixed-response", "FixedResponseConfig": {"StatusCode": status, "MessageBody": body}}]
+
+
+def certificate(host):
+    words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN={host}"
+    return subprocess.run(["openssl", *words.split()], capture_output=True, text=True, check=True).stdout
 
 
 @dataclass

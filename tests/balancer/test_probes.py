@@ -1,0 +1,27 @@
+"""The balancer's own checks, on virtual time."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from balancer import probes
+from cluster.records import TargetGroup
+
+
+@pytest.mark.parametrize(("name", "after_s"), [("other", 1), ("silent", 1_001)])
+async def test_silent_targets_hold_up_no_new_one(nursery, autojump_clock, monkeypatch, name, after_s):
+    async def check(_group, address):
+        if address[0] == "new":
+            return ""
+        await trio.sleep(100)
+        return probes.TIMED_OUT
+
+    monkeypatch.setattr(probes, "check", check)
+    checking, group = probes.Probes(nursery, lambda: None), TargetGroup(name="any", id="0")
+    silent, new = {("silent", ("lost", port)): group for port in range(500)}, (name, ("new", 80))
+    checking.watch(silent)
+    await trio.sleep(after_s)
+    checking.watch(silent | {new: group})
+    await trio.sleep(0.5)
+    assert checking.found[new].passes
