@@ -59,6 +59,9 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("cluster/{cluster}/schedule/*", "delete"),
         Write("cluster/{cluster}/schedule/*/progress", "put delete"),
         Write("cluster/{cluster}/schedule/*/run/*", "put delete"),
+        Write("sqs/size/*", "change"),
+        Write("sqs/envelope/*/*", "create"),
+        Write("sqs/body/*/*", "create"),
     ),
     Role.AGENT: (
         Write("cluster/{cluster}/status/{self}/*", "put delete"),

@@ -178,7 +178,7 @@ def _schedule(state: ClusterState, cluster: str, name: str) -> Json | None:
         "id": name,
         "expression": schedule.expression,
         "timezone": schedule.timezone,
-        "definition": schedule.run.task_definition,
+        "definition": schedule.target,
         "enabled": schedule.enabled,
         "last": last and {"time": last.due_at, "state": last.state.lower()},
     }

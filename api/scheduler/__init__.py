@@ -1,4 +1,4 @@
-"""EventBridge Scheduler, with clusters as targets. Its schedules are the same as those of ``synod cron``."""
+"""EventBridge Scheduler, with clusters and queues as targets. Its schedules are those of ``synod cron``."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from api.aws.arns import Arns
 from api.calls import Call, Handler, Service
 from api.ecs.as_target import needs_of
 from api.iam.needs import Need
-from api.scheduler import groups, schedules
+from api.scheduler import groups, queues, schedules
 
 HANDLERS: Mapping[str, Handler[Arns]] = {**groups.HANDLERS, **schedules.HANDLERS}
 
 
 def _needs(call: Call[Arns]) -> Iterator[Need]:
-    """Need the action on what the call names; and of a target, what it takes to run its task oneself."""
+    """Need the action on what the call names; and of a target, what it takes to do the same oneself."""
     action = f"scheduler:{call.operation}"
     if call.operation.startswith("ListSchedule"):
         yield Need(action)
@@ -25,6 +25,8 @@ def _needs(call: Call[Arns]) -> Iterator[Need]:
         yield Need(action, schedules.arn_of(call, *schedules.name_of(call)))
     if call.get("Target", {}).get("EcsParameters"):
         yield from needs_of(call, schedules.target_of(call))
+    for name in queues.named_by(call.get("Target", {})):
+        yield Need("sqs:SendMessage", call.arns.arn("sqs", name))
 
 
 SERVICE = Service(

@@ -65,7 +65,7 @@ def page_of(call: Call[Arns]) -> Page:
 
 def members(state: ClusterState, group: str | None) -> Iterator[tuple[Origin, ScheduleView]]:
     """Yield the schedules of a group; None: of all groups."""
-    for cluster in state.clusters:
+    for cluster in state.cluster_names():
         for view in state.schedules(cluster).values():
             if (origin := view.schedule.origin) and group in (None, origin.group):
                 yield origin, view

@@ -10,7 +10,8 @@ from api.aws.arns import Arns
 from api.aws.errors import invalid
 from api.calls import Call, Handler
 from api.ecs.as_target import run_of
-from api.scheduler import groups
+from api.events.arns import Sink, sink_of
+from api.scheduler import groups, queues
 from api.scheduler.groups import DEFAULT, Group, conflict, not_found, too_many
 from cluster import keys, offers
 from cluster.records.schedules import SCHEDULES_MAX, STARTING_DEADLINE_S, Origin, Schedule
@@ -23,7 +24,8 @@ from schedulers.schedule.zones import zone_of
 
 INPUT_CHARACTERS_MAX = 8_192
 """As ECS limits overrides."""
-_OF_TARGET = {"Arn", "RoleArn", "EcsParameters", "Input", "RetryPolicy"}
+_OF_TARGET = {"Arn", "RoleArn", "Input", "RetryPolicy", "DeadLetterConfig"}
+_OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
 
 
 def name_of(call: Call[Arns]) -> tuple[str, str]:
@@ -53,6 +55,7 @@ async def create_schedule(call: Call[Arns]) -> Mapping[str, Any]:
             raise conflict(f"Schedule {call.get('Name')}")
         return None
 
+    await queues.require(call)
     await groups.change(call, name_of(call)[0], decide)
     return {"ScheduleArn": arn_of(call, *name_of(call))}
 
@@ -70,6 +73,7 @@ async def update_schedule(call: Call[Arns]) -> Mapping[str, Any]:
         moved = replace(schedule, changed_at=max(schedule.changed_at, through))
         return offers.together(_added(call, group, cluster, moved), offers.delete_schedule(view))
 
+    await queues.require(call)
     await groups.change(call, name_of(call)[0], decide)
     return {"ScheduleArn": arn_of(call, *name_of(call))}
 
@@ -105,7 +109,7 @@ def _stored_name(call: Call[Arns]) -> str:
 
 def _find(call: Call[Arns]) -> tuple[Origin, ScheduleView] | None:
     stored = _stored_name(call)
-    for cluster in call.state.clusters:
+    for cluster in call.state.cluster_names():
         view = call.state.schedule(cluster, stored)
         if view and (origin := view.schedule.origin) and (origin.group, origin.name) == name_of(call):
             return origin, view
@@ -132,7 +136,9 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     """Return the cluster and the record that the call asks for. Raises ``ApiError``."""
     _refuse_unsupported(call)
     (group, name), target, now = name_of(call), call.get("Target"), call.now()
-    cluster, run = run_of(call, target_of(call), f"schedule/{_stored_name(call)}")
+    filled, started_by = target_of(call), f"schedule/{_stored_name(call)}"
+    message = queues.message_of(filled)
+    cluster, run = (keys.DEFAULT_CLUSTER, None) if message else run_of(call, filled, started_by)
     expression = call.get("ScheduleExpression")
     dates = {key: call.get(key) for key in ("StartDate", "EndDate") if call.get(key) is not None}
     heeded = {} if expression.startswith("at(") else dates
@@ -141,6 +147,8 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
         expression=expression,
         timezone=call.get("ScheduleExpressionTimezone", "UTC"),
         run=run,
+        message=message,
+        dead_letter=queues.dead_letter_of(filled, arn_of(call, group, name)),
         starting_deadline=(target.get("RetryPolicy") or {}).get("MaximumEventAgeInSeconds")
         or STARTING_DEADLINE_S,
         start_date=heeded.get("StartDate"),
@@ -163,10 +171,11 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
 
 def _refuse_unsupported(call: Call[Arns]) -> None:
     target, window = call.get("Target"), call.get("FlexibleTimeWindow")
-    if target["Arn"].split(":")[2:3] != ["ecs"]:
-        raise invalid("Target.Arn must be a cluster's. For a queue or a webhook, use a rule with a schedule.")
-    if others := sorted(name for name, value in target.items() if value and name not in _OF_TARGET):
-        raise invalid(f"Target.{others[0]} is not supported here.")
+    sink, _ = sink_of(target["Arn"])
+    if sink is None or sink not in _OWN:
+        raise invalid("Target.Arn must be a cluster's or a queue's. For a webhook, use a scheduled rule.")
+    if others := sorted({name for name, value in target.items() if value} - {*_OF_TARGET, _OWN[sink]}):
+        raise invalid(f"Target.{others[0]} is not supported for this target.")
     if call.get("KmsKeyArn"):
         raise invalid("KmsKeyArn is not supported here.")
     if (window["Mode"] == "FLEXIBLE") is (window.get("MaximumWindowInMinutes") is None):

@@ -9,7 +9,14 @@ from typing import Any, TypeVar
 from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.calls import Call, Handler
-from cluster.messages.records import QUEUE_BYTES_MAX, QUEUE_MESSAGES_MAX, Queue
+from cluster.messages.records import (
+    QUEUE_BYTES_MAX,
+    QUEUE_MESSAGES_MAX,
+    TOTAL,
+    TOTAL_BYTES_MAX,
+    TOTAL_MESSAGES_MAX,
+    Queue,
+)
 from journal.client import OfferRejected
 from journal.errors import OfferInvalid
 from journal.offers import Offer, Reason
@@ -45,6 +52,9 @@ async def commit(call: Call[Arns], offer: Offer) -> int:
     except OfferInvalid as error:
         raise invalid(f"The request is too large to be kept: {error}") from None
     except OfferRejected as rejected:
+        if rejected.receipt.reason is Reason.BOUNDS and rejected.receipt.key == TOTAL:
+            most = f"{TOTAL_MESSAGES_MAX} messages, and {TOTAL_BYTES_MAX >> 20} MiB"
+            raise ApiError(FULL, f"All queues together hold at most {most}.", status=403) from None
         if rejected.receipt.reason is Reason.BOUNDS:
             most = f"{QUEUE_MESSAGES_MAX} messages, and {QUEUE_BYTES_MAX >> 20} MiB"
             raise ApiError(FULL, f"The queue is full: it holds at most {most}.", status=403) from None

@@ -32,6 +32,7 @@ async def create_queue(call: Call[Arns]) -> Mapping[str, Any]:
     while name not in call.api.queues.by_name:
         if len(call.api.queues.by_name) >= QUEUES_MAX:
             raise ApiError(FULL, f"There can be at most {QUEUES_MAX} queues.", status=403)
+        await commit(call, offers.start_counting())
         await commit(call, offers.put_queue(new))
     queue, _ = queue_of(call)
     if attributes.changed(queue, given) != queue:

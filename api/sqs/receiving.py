@@ -111,7 +111,7 @@ async def _dead_letter(call: Call[Arns], queue: Queue, stored: Stored, message: 
     system = {**message.system, "DeadLetterQueueSourceArn": call.arns.arn("sqs", queue.name)}
     sending = offers.send(dead, [replace(message, system=system)], call.now())
     try:
-        await commit(call, together(sending, offers.remove(queue, [stored])))
+        await commit(call, together(offers.remove(queue, [stored]), sending))
     except ApiError as error:
         if error.code != FULL:
             raise

@@ -8,6 +8,9 @@ from typing import NamedTuple
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,
+    TOTAL,
+    TOTAL_BYTES_MAX,
+    TOTAL_MESSAGES_MAX,
     Envelope,
     Message,
     Queue,
@@ -29,6 +32,11 @@ class Stored(NamedTuple):
     revision: int
 
 
+def start_counting() -> Offer:
+    """Create the size of all queues, before the first of them; rejected if it exists."""
+    return Offer((Put(TOTAL, Size().pack()),), expect=((TOTAL, 0),), label="count the messages of all queues")
+
+
 def put_queue(queue: Queue, before: Queue | None = None, revision: int = 0) -> Offer:
     """Create a queue, or change the one that is ``before`` at ``revision``. Another store purges it."""
     key = queue_key(queue.name)
@@ -47,7 +55,7 @@ def delete_queue(queue: Queue, revision: int) -> Offer:
 
 
 def send(queue: Queue, messages: Sequence[Message], now: float, delays_s: Sequence[int] = ()) -> Offer:
-    """Append messages, in this order; each takes three of an offer's operations.
+    """Append messages, in this order; each takes four of an offer's operations.
 
     It is rejected if the queue ``is_full``, if it was purged or deleted since it was read (``ABSENT``), or
     if it holds a message of one of these ids. ``delays_s``: of each message, in place of the queue's.
@@ -62,16 +70,17 @@ def send(queue: Queue, messages: Sequence[Message], now: float, delays_s: Sequen
         mutations.append(Put(body_key(queue.store, message.id), message.pack()))
     more = {"messages": len(messages), "bytes": sum(message.size for message in messages)}
     most = {"messages": QUEUE_MESSAGES_MAX, "bytes": QUEUE_BYTES_MAX}
+    total = Adjust(TOTAL, more, maximum={"messages": TOTAL_MESSAGES_MAX, "bytes": TOTAL_BYTES_MAX})
     return Offer(
-        (Adjust(size_key(queue.store), more, maximum=most), *mutations),
-        expect=tuple((envelope_key(queue.store, message.id), 0) for message in messages),
+        (Adjust(size_key(queue.store), more, maximum=most), total, *mutations),
+        expect=tuple((key(queue.store, it.id), 0) for it in messages for key in (envelope_key, body_key)),
         label=f"send {len(messages)} to queue {queue.name}",
     )
 
 
 def is_full(queue: Queue, receipt: Rejected) -> bool:
     """Say whether an offer was rejected because the queue has no room for what it sends."""
-    return receipt.reason is Reason.BOUNDS and receipt.key == size_key(queue.store)
+    return receipt.reason is Reason.BOUNDS and receipt.key in (size_key(queue.store), TOTAL)
 
 
 def hide(queue: Queue, changed: Sequence[Stored]) -> Offer:
@@ -85,9 +94,8 @@ def hide(queue: Queue, changed: Sequence[Stored]) -> Offer:
 
 def remove(queue: Queue, messages: Sequence[Stored]) -> Offer:
     """Delete messages and give their room back, once."""
-    less = {"messages": -len(messages), "bytes": -sum(it.envelope.size for it in messages)}
     return Offer(
-        (Adjust(size_key(queue.store), less), *discard(queue.store, messages).mutations),
+        (Adjust(size_key(queue.store), _less(messages)), *discard(queue.store, messages).mutations),
         expect=_unchanged(queue.store, messages),
         label=f"delete {len(messages)} from queue {queue.name}",
     )
@@ -96,7 +104,15 @@ def remove(queue: Queue, messages: Sequence[Stored]) -> Offer:
 def discard(store: str, messages: Sequence[Stored]) -> Offer:
     """Delete messages from a store that is no queue's any more."""
     mutations = (Delete(key(store, it.id)) for it in messages for key in (envelope_key, body_key))
-    return Offer(tuple(mutations), label=f"discard {len(messages)} purged messages")
+    return Offer(
+        (Adjust(TOTAL, _less(messages)), *mutations),
+        expect=_unchanged(store, messages),
+        label=f"discard {len(messages)} purged messages",
+    )
+
+
+def _less(messages: Sequence[Stored]) -> dict[str, int]:
+    return {"messages": -len(messages), "bytes": -sum(it.envelope.size for it in messages)}
 
 
 def _unchanged(store: str, messages: Sequence[Stored]) -> tuple[tuple[bytes, int], ...]:

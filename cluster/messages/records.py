@@ -3,6 +3,7 @@
 ================================  ==========================================================
 ``sqs/queue/<name>``              a queue's settings, and the name of its store
 ``sqs/size/<store>``              how many messages and bytes a store holds; only adjusted
+``sqs/size/all``                  the same of all stores; written with the first queue
 ``sqs/envelope/<store>/<id>``     when a message is visible, how often it was received
 ``sqs/body/<store>/<id>``         what it says
 ``sqs/sent/<store>/<digest>``     a deduplication id of a FIFO queue
@@ -26,10 +27,13 @@ SQS = b"sqs/"
 QUEUES = b"sqs/queue/"
 ENVELOPES = b"sqs/envelope/"
 SENT = b"sqs/sent/"
+TOTAL = b"sqs/size/all"
 
 MESSAGE_BYTES_MAX = 256 * 1024
 QUEUE_MESSAGES_MAX = 100_000
 QUEUE_BYTES_MAX = 256 * 1024 * 1024
+TOTAL_MESSAGES_MAX = 4 * QUEUE_MESSAGES_MAX
+TOTAL_BYTES_MAX = 4 * QUEUE_BYTES_MAX
 DEDUPLICATION_S = 300
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")

@@ -60,14 +60,28 @@ class Origin(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduledMessage(Record):
+    """What is sent to a message queue for a run."""
+
+    queue: str
+    body: str
+    group: str = ""
+    attributes: Mapping[str, str] = empty_map()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule(Record):
     """What people want to run, and when."""
 
     expression: str
     """``schedulers.schedule.expression`` has what it may say."""
     timezone: str = "UTC"
-    run: QueuedRun
+    run: QueuedRun | None = None
     """What is queued when it is due; of a task definition without a revision the newest is taken then."""
+    message: ScheduledMessage | None = None
+    """In place of ``run``."""
+    dead_letter: ScheduledMessage | None = None
+    """For each run that could not be started, or was missed."""
     overlap: Overlap = Overlap.ALLOW
     starting_deadline: int = STARTING_DEADLINE_S
     """Seconds: a run that could not be started for longer, because nobody was there, is skipped."""
@@ -82,6 +96,15 @@ class Schedule(Record):
     """What was due before then is not this schedule's."""
     origin: Origin | None = None
 
+    @property
+    def target(self) -> str:
+        """Return the task definition or the queue, for people."""
+        return self.run.task_definition if self.run else f"queue {self.queues[0]}"
+
+    @property
+    def queues(self) -> list[str]:
+        return [each.queue for each in (self.message, self.dead_letter) if each]
+
     def following(self, before: Schedule | None) -> Schedule:
         """Return it as a change of ``before``. Unless its times change, what is due already stays due."""
         if before is None:
@@ -90,6 +113,8 @@ class Schedule(Record):
         return replace(self, created_at=before.created_at, changed_at=changed_at)
 
     def problem(self) -> str | None:
+        if (self.run is None) is (self.message is None):
+            return "a schedule has either a run or a message"
         if self.starting_deadline < 0:
             return f"startingDeadline {self.starting_deadline} must not be negative"
         return None

@@ -25,7 +25,7 @@ class Agenda:
         """The tasks and queued runs of each schedule's open runs..."""
         self._owners: dict[Name, Name] = {}
         """...and the other way round."""
-        for cluster in state.clusters:
+        for cluster in state.cluster_names():
             for name in state.schedules(cluster):
                 self.put((cluster, name), -inf)
 

@@ -9,11 +9,10 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, tzinfo
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from cluster import keys, offers
 from cluster.keys import NameInvalid
@@ -35,6 +34,7 @@ from journal.offers import Offer
 from schedulers.queue.order import task_id
 from schedulers.schedule.expression import Times, times
 from schedulers.schedule.fields import ExpressionInvalid
+from schedulers.schedule.messages import NO_QUEUES, NotSent, Queues, in_context, run_id, sending
 
 RUNS_KEPT = 100
 """Of each schedule, the newest."""
@@ -46,6 +46,7 @@ ON_TIME_S = 10
 """So late a run starts whatever its deadline: no scheduler is there at the very instant."""
 FAILURE_KEPT_S = 86_400
 """A schedule that is to go when it is over stays for so long if its last run did not succeed."""
+FULL_RETRY_S = 5.0
 MISSED = "nobody was there to start it"
 
 Zones = Callable[[str], tzinfo]
@@ -99,7 +100,9 @@ def next_due(view: ScheduleView, zones: Zones) -> float | None:
     return _next(schedule, zones(schedule.timezone), max(through, schedule.changed_at))
 
 
-def decide(view: ScheduleView, state: ClusterState, now: float, zones: Zones) -> Step:
+def decide(
+    view: ScheduleView, state: ClusterState, now: float, zones: Zones, queues: Queues = NO_QUEUES
+) -> Step:
     """Return what is to be done of a schedule now."""
     progress = view.progress.record if view.progress else ScheduleProgress(through=0.0)
     ended = {name: run for name in progress.open if (run := _ended(view, state, name, now)) is not None}
@@ -116,9 +119,54 @@ def decide(view: ScheduleView, state: ClusterState, now: float, zones: Zones) ->
         return _remove(view, now) if is_over else Step()
     if due_at > now:
         return Step(wake_at=due_at)
+    due = _Due(view, progress, queues, due_at, now)
     if _is_missed(view.schedule, due_at, now):
-        return Step(_skip_missed(view, progress, due_at, now, zones))
-    return Step(_due(view, state, progress, due_at, now))
+        if view.schedule.dead_letter is None:
+            return Step(_skip_missed(view, progress, due_at, now, zones))
+        counted = replace(due, progress=replace(progress, missed=progress.missed + 1))
+        return Step(counted.given_up(MISSED, RunState.SKIPPED))
+    return _send(due) if view.schedule.message else Step(_start(due, state))
+
+
+@dataclass(frozen=True, slots=True)
+class _Due:
+    """A run that is to be decided."""
+
+    view: ScheduleView
+    progress: ScheduleProgress
+    queues: Queues
+    at: float
+    now: float
+
+    def over(self, outcome: RunState, why: str, *more: Offer) -> Offer:
+        """Return the offer by which it ends without a task."""
+        view, name = self.view, keys.due_name(self.at)
+        run = ScheduledRun(due_at=self.at, state=outcome, decided_at=self.now, ended_at=self.now, reason=why)
+        label = f"schedule {view.name}: {name} is {outcome}"
+        through = replace(self.progress, through=self.at)
+        return decide_runs(view, through, [(name, run)], *more, forget=_too_old(view, 1), label=label)
+
+    def given_up(self, why: str, outcome: RunState = RunState.FAILED) -> Offer:
+        letter = self.view.schedule.dead_letter
+        try:
+            more = [sending(self.view, letter, self.queues, self.at, self.now, why)] if letter else []
+        except NotSent as error:
+            return self.over(outcome, f"{why}; dead-letter {error}")
+        return self.over(outcome, why, *more)
+
+
+def _send(due: _Due) -> Step:
+    """Send a run's message. It waits for room in the queue until shortly before its deadline."""
+    schedule = due.view.schedule
+    assert schedule.message is not None
+    has_time = not _is_missed(schedule, due.at, due.now + 2 * FULL_RETRY_S)
+    if schedule.message.queue in due.queues.full and has_time:
+        return Step(wake_at=due.now + FULL_RETRY_S)
+    try:
+        sent = sending(due.view, schedule.message, due.queues, due.at, due.now)
+    except NotSent as error:
+        return Step(due.given_up(str(error)))
+    return Step(due.over(RunState.SUCCEEDED, "", sent))
 
 
 def _is_missed(schedule: Schedule, due_at: float, now: float) -> bool:
@@ -154,38 +202,29 @@ def _skip_missed(
     return decide_runs(view, through, runs, forget=_too_old(view, len(runs)), label=label)
 
 
-def _due(
-    view: ScheduleView, state: ClusterState, progress: ScheduleProgress, due_at: float, now: float
-) -> Offer:
+def _start(due: _Due, state: ClusterState) -> Offer:
     """Return the offer by which a run is started, or skipped with the reason."""
+    view, progress, due_at, now = due.view, due.progress, due.at, due.now
     schedule, name = view.schedule, keys.due_name(due_at)
-
-    def without(why: str, is_failure: bool = False) -> Offer:
-        outcome = RunState.FAILED if is_failure else RunState.SKIPPED
-        run = ScheduledRun(due_at=due_at, state=outcome, decided_at=now, ended_at=now, reason=why)
-        label = f"schedule {view.name}: {name} is {outcome}"
-        through = replace(progress, through=due_at)
-        return decide_runs(view, through, [(name, run)], forget=_too_old(view, 1), label=label)
-
+    assert schedule.run is not None
     if progress.open and schedule.overlap is Overlap.FORBID:
-        return without(f"the run of {progress.open[-1]} still goes")
+        return due.over(RunState.SKIPPED, f"the run of {progress.open[-1]} still goes")
     if len(progress.open) >= OPEN_MAX and schedule.overlap is Overlap.ALLOW:
-        return without(f"{len(progress.open)} runs of it still go")
+        return due.over(RunState.SKIPPED, f"{len(progress.open)} runs of it still go")
     try:
         definition = state.definition(schedule.run.task_definition)
     except NameInvalid as error:
-        return without(str(error), is_failure=True)
+        return due.given_up(str(error))
     if definition is None:
-        return without(f"there is no task definition {schedule.run.task_definition}", is_failure=True)
+        return due.given_up(f"there is no task definition {schedule.run.task_definition}")
     if definition.record.status is not DefinitionStatus.ACTIVE:
-        return without(f"task definition {definition.record.name} is inactive", is_failure=True)
+        return due.given_up(f"task definition {definition.record.name} is inactive")
     if (cluster := state.cluster(view.cluster)) and cluster.record.status is not ClusterStatus.ACTIVE:
-        return without(f"cluster {view.cluster} is deleted", is_failure=True)
-    short = hashlib.sha256(f"{view.name}/{name}".encode()).hexdigest()[:8]
-    queued = keys.run_name(schedule.run.priority, due_at, short)
+        return due.given_up(f"cluster {view.cluster} is deleted")
+    queued = keys.run_name(schedule.run.priority, due_at, run_id(view, due_at))
     run = replace(schedule.run, task_definition=definition.record.name, submitted_at=due_at)
     if run.overrides is not None:
-        run = replace(run, overrides=_in_context(run.overrides, due_at, short))
+        run = replace(run, overrides=_filled(run.overrides, partial(in_context, view, due_at)))
     started = ScheduledRun(
         due_at=due_at, state=RunState.STARTED, queued=queued, count=run.count, decided_at=now
     )
@@ -205,15 +244,7 @@ def _due(
     )
 
 
-def _in_context(overrides: TaskOverride, due_at: float, run_id: str) -> TaskOverride:
-    """Fill in those of EventBridge Scheduler's context attributes that differ from run to run."""
-    due = f"{datetime.fromtimestamp(due_at, UTC):%Y-%m-%dT%H:%M:%SZ}"
-
-    def filled(text: str) -> str:
-        return text.replace("<aws.scheduler.scheduled-time>", due).replace(
-            "<aws.scheduler.execution-id>", run_id
-        )
-
+def _filled(overrides: TaskOverride, filled: Callable[[str], str]) -> TaskOverride:
     containers = tuple(
         replace(
             one,

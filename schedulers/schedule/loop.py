@@ -4,18 +4,24 @@ comes second learns that it is done."""
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
 from cluster.feed import ClusterFeed
+from cluster.messages.offers import is_full
+from cluster.messages.records import QUEUES, Queue
+from cluster.records.events import readable
+from cluster.state import ScheduleView
 from journal.client import Journal, OfferRejected
 from journal.client.reach import delayed
 from journal.commits import Commit
 from journal.errors import JournalError
+from journal.types import Revision
 from schedulers.schedule.agenda import Agenda, Name
-from schedulers.schedule.decide import Step, decide
+from schedulers.schedule.decide import decide
+from schedulers.schedule.messages import NO_QUEUES, Queues
 from schedulers.schedule.zones import zone_of
 
 RETRY_S = 0.5
@@ -70,12 +76,11 @@ class ScheduleScheduler:
     async def _look(self, name: Name) -> None:
         view = self._feed.state.schedule(*name)
         self._agenda.watch(name, view)
-        step = decide(view, self._feed.state, self._wall(), zone_of) if view else Step()
-        if step.offer is None:
-            self._agenda.put(name, step.wake_at)
+        if view is None:
+            self._agenda.put(name, None)
             return
         try:
-            revision = await self._journal.offer(step.offer)
+            revision = await self._act(name, view)
         except OfferRejected as rejected:  # another copy was faster, or somebody changed the schedule
             self.conflicts += 1
             self._agenda.put(name, self._wall() + self._rng.uniform(*CONFLICT_S))
@@ -84,6 +89,31 @@ class ScheduleScheduler:
             delayed(self._log, self._journal, "schedule.delayed", error, schedule=name[1])
             self._agenda.put(name, self._wall() + RETRY_S * self._rng.uniform(0.5, 1.5))
         else:
-            self.decided += 1
-            self._log.info("schedule.decided", cluster=name[0], what=step.offer.label, revision=revision)
             await self._feed.reached(revision)
+
+    async def _act(self, name: Name, view: ScheduleView) -> Revision:
+        """Do what is next for a schedule; return the revision that shows it."""
+        queues = NO_QUEUES
+        step = decide(view, self._feed.state, self._wall(), zone_of)
+        if step.offer is not None and view.schedule.queues:  # they are read only where something is due
+            queues = await self._read(view.schedule.queues)
+            step = decide(view, self._feed.state, self._wall(), zone_of, queues)
+        while (offer := step.offer) is not None:
+            try:
+                revision = await self._journal.offer(offer)
+            except OfferRejected as rejected:
+                full = {queue.name for queue in queues.found.values() if is_full(queue, rejected.receipt)}
+                if not full:
+                    raise
+                queues = Queues(queues.found, queues.full | full)
+                step = decide(view, self._feed.state, self._wall(), zone_of, queues)
+            else:
+                self.decided += 1
+                self._log.info("schedule.decided", cluster=view.cluster, what=offer.label, revision=revision)
+                return revision
+        self._agenda.put(name, step.wake_at)
+        return self._feed.state.revision
+
+    async def _read(self, names: Sequence[str]) -> Queues:
+        records = (await self._journal.get_many([QUEUES + name.encode() for name in names])).records
+        return Queues({queue.name: queue for at in records if at and (queue := readable(Queue, at.value))})

@@ -130,6 +130,7 @@ def add(
                 raise CommandFailed(f"there is no task definition {definition}", code=FAILED)
         except ValueError as error:
             raise misuse(str(error)) from None
+        assert wanted.run is not None
         made = replace(wanted, run=replace(wanted.run, task_definition=what))
         change = partial(_put, feed, cluster_name, name, made, is_named)
         view = await _changed(journal, feed, cluster_name, name, change)
@@ -309,7 +310,7 @@ def _row(view: ScheduleView, feed: ClusterFeed | None = None) -> dict[str, Any]:
         "name": view.name,
         "expression": view.schedule.expression,
         "timezone": view.schedule.timezone,
-        "runs": view.schedule.run.task_definition,
+        "runs": view.schedule.target,
         "next": _due_text(view),
         "paused": not view.schedule.enabled,
         "last": _time(view, view.runs[last].record.due_at) if last else "",

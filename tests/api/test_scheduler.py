@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from cluster.feed import follow
+from cluster.messages import offers
 from cluster.records import RunState
 from journal.client import Journal
 from journal.errors import Unavailable
@@ -17,9 +18,11 @@ from journal.program.logs import get_logger
 from schedulers.queue.loop import QueueScheduler
 from schedulers.schedule.loop import ScheduleScheduler
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.api.test_sqs import Queue
 from tests.api.virtual import Client, Failed, api_process, call_with
 
 ECS = "arn:aws:ecs:us-east-1:123456789012"
+SQS = "arn:aws:sqs:us-east-1:123456789012"
 COMMAND = ["<aws.scheduler.schedule-arn>", "<aws.scheduler.scheduled-time>"]
 
 
@@ -194,3 +197,72 @@ async def test_a_schedule_whose_offers_fail_holds_up_no_other(tmp_path, autojump
         await trio.sleep_until(7)
         await call("CreateSchedule", **wanted("good"), StartDate=9)
         await here.until(lambda state: state.queue(CLUSTER))
+
+
+def to_queue(name="q", **more):
+    params = wanted(**{"Arn": f"{SQS}:{name}", "Input": "<aws.scheduler.scheduled-time>", **more})
+    del params["Target"]["EcsParameters"]
+    return params
+
+
+async def new_queue(app, name, **attributes):
+    await Client(app, "sqs")("CreateQueue", QueueName=name, Attributes=attributes)
+    return Queue(app, name)
+
+
+async def errors_in(queue):
+    letters = await queue.receive(MessageAttributeNames=["All"], WaitTimeSeconds=20)
+    return [letter["MessageAttributes"]["ERROR_MESSAGE"]["StringValue"] for letter in letters]
+
+
+async def test_a_queue_gets_each_run_once_when_it_has_room(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr(offers, "QUEUE_MESSAGES_MAX", 1)
+    async with world(tmp_path) as here, api_process(here) as app:
+        queue, dead = await new_queue(app, "q"), await new_queue(app, "dead")
+        await queue.send("in the way")
+        more = {"DeadLetterConfig": {"Arn": f"{SQS}:dead"}, "RetryPolicy": {"MaximumEventAgeInSeconds": 60}}
+        await Client(app, "scheduler")("CreateSchedule", **to_queue(**more), StartDate=5)
+        for _ in range(2):
+            here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        await trio.sleep_until(67)
+        assert await errors_in(dead) == ["queue q is full"]
+        await queue.delete(*await queue.receive())
+        (message,) = await queue.receive(WaitTimeSeconds=10)
+        assert message["Body"] == "1970-01-01T00:01:05Z"
+        await queue.delete(message)
+        assert await queue.bodies(WaitTimeSeconds=6) == []
+
+
+async def test_runs_that_are_missed_or_cannot_start_are_dead_letters(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (here, call):
+        dead, gone = await new_queue(call.app, "dead"), await new_queue(call.app, "q")
+        more = {"DeadLetterConfig": {"Arn": f"{SQS}:dead"}, "RetryPolicy": {"MaximumEventAgeInSeconds": 60}}
+        await call("CreateSchedule", **wanted("task", cluster="other", **more), StartDate=5)
+        await call("CreateSchedule", **to_queue(DeadLetterConfig={"Arn": f"{SQS}:q"}), StartDate=60)
+        await Client(call.app, "ecs")("DeleteCluster", cluster="other")
+        await gone("DeleteQueue")
+        await trio.sleep_until(66)
+        here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        await trio.sleep(2)
+        assert await errors_in(dead) == ["nobody was there to start it", "cluster other is deleted"]
+        (run,) = (await here.now()).schedule(CLUSTER, "s").runs.values()
+        assert run.record.reason == "queue q does not exist; dead-letter queue q does not exist"
+
+
+async def test_queues_must_take_the_message_and_from_the_caller(tmp_path, autojump_clock, monkeypatch):
+    async with serving(tmp_path) as (_, call):
+        await new_queue(call.app, "q")
+        await new_queue(call.app, "q.fifo", FifoQueue="true")
+        for params, said in (
+            (to_queue("none"), "queue none does not exist"),
+            (to_queue("q.fifo"), "MessageGroupId is required"),
+            (to_queue(Input="\x01"), "Target.Input: character 1"),
+            (wanted(Arn=f"{SQS}:q"), "EcsParameters is not supported"),
+        ):
+            with pytest.raises(Failed, match=f"ValidationException.*{said}"):
+                await call("CreateSchedule", **params)
+        allowed = {"Effect": "Allow", "Action": ["scheduler:*", "ecs:*"], "Resource": "*"}
+        call_with(monkeypatch, {"Statement": allowed})
+        for params in (to_queue(), wanted(DeadLetterConfig={"Arn": f"{SQS}:q"})):
+            with pytest.raises(Failed, match="not authorized to perform: sqs:SendMessage"):
+                await call("CreateSchedule", **params)

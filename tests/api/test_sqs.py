@@ -15,7 +15,7 @@ from cluster import keys
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
-from cluster.messages.records import SQS, Envelope, Message
+from cluster.messages.records import SQS, TOTAL, Envelope, Message
 from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
@@ -43,7 +43,7 @@ class Queue:
     async def kinds(self):
         """Return what kinds of records the journal has of queues."""
         found = await self.app.api.journal.scan(*prefix_range(SQS))
-        return [key.split(b"/")[1].decode() for key, _ in found.items]
+        return [key.split(b"/")[1].decode() for key, _ in found.items if key != TOTAL]
 
 
 @pytest.fixture
@@ -150,6 +150,26 @@ async def test_a_full_queue_refuses_and_a_delete_makes_room_once(queues, autojum
         with pytest.raises(Failed, match="OverLimit: The queue is full"):
             await two.send("d")
         assert await one.bodies() == ["b", "c"]
+
+
+@pytest.mark.parametrize("limit", ["TOTAL_MESSAGES_MAX", "TOTAL_BYTES_MAX"])
+async def test_all_queues_share_a_limit_and_room_comes_back_once(queues, autojump_clock, monkeypatch, limit):
+    monkeypatch.setattr(offers, limit, 2)
+    async with queues() as (dead, two):
+        policy = {"deadLetterTargetArn": "arn:aws:sqs:us-east-1:123456789012:q", "maxReceiveCount": 1}
+        await two.sqs("CreateQueue", QueueName="work", Attributes={"RedrivePolicy": json.dumps(policy)})
+        work = Queue(two.app, "work")
+        await dead.send("a")
+        await work.send("b")
+        assert await work.bodies(VisibilityTimeout=0) == ["b"]
+        assert await work.bodies() == [], "a dead letter takes no more room"
+        with pytest.raises(Failed, match="OverLimit: All queues together"):
+            await work.send("c")
+        await dead("PurgeQueue")
+        await trio.sleep(SWEEP_S + 1)  # both processes sweep
+        await work.send("c", "d")
+        with pytest.raises(Failed, match="OverLimit: All queues together"):
+            await dead.send("e")
 
 
 async def test_what_is_purged_expired_or_deleted_leaves_the_journal(queues, autojump_clock):

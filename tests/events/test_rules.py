@@ -129,7 +129,7 @@ async def test_routing_goes_on_after_compaction_and_is_silent_when_idle(autojump
         assert (await here.numbers("q"), await here.journal.revision()) == (["kept"], revision)
         (dead,) = await here.deliveries(DEAD)
         assert (dead.rule, dispatcher.attempts["dead"]) == ("r", 1)
-        assert "revisions 3 to 4 were compacted" in dead.error
+        assert "revisions 4 to 5 were compacted" in dead.error
 
 
 async def test_compacting_what_was_routed_is_no_loss(autojump_clock, tmp_path):

@@ -21,7 +21,7 @@ from api.services import SERVICES
 from api.settings import ApiSettings
 from api.stream.reading import read_after
 from cluster.feed import follow, share
-from cluster.messages.offers import put_queue
+from cluster.messages.offers import put_queue, start_counting
 from cluster.messages.records import Envelope, Message, Queue, body_key
 from cluster.records.events import OUTBOX, Delivery
 from journal.offers import prefix_range
@@ -77,7 +77,7 @@ class Site:
         assert (await self.call("PutTargets", who, Rule=name, Targets=named))["FailedEntries"] == []
 
     async def queue(self, name: str) -> dict[str, Any]:
-        await self.journal.offer(put_queue(Queue(name=name, store=name)))
+        await self.journal.offer_many([start_counting(), put_queue(Queue(name=name, store=name))])
         return {"Arn": ARNS.arn("sqs", name)}
 
     async def task_target(self) -> dict[str, Any]:

@@ -1,0 +1,64 @@
+"""What a schedule sends to message queues: its target's input, and dead letters. PURE.
+
+A message is a part of the offer that decides its run, so it is sent once.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+from cluster import keys
+from cluster.messages.offers import send
+from cluster.messages.records import Attribute, Message, Queue
+from cluster.records.schedules import ScheduledMessage
+from cluster.state import ScheduleView
+from journal.offers import Offer
+
+
+@dataclass(frozen=True, slots=True)
+class Queues:
+    """What is known of the queues that a schedule names: they are no part of the cluster's state."""
+
+    found: Mapping[str, Queue] = field(default_factory=dict)
+    full: Set[str] = frozenset()
+
+
+NO_QUEUES = Queues()
+
+
+class NotSent(Exception):
+    """A queue does not take a message; the text says why."""
+
+
+def run_id(view: ScheduleView, due_at: float) -> str:
+    return hashlib.sha256(f"{view.name}/{keys.due_name(due_at)}".encode()).hexdigest()[:8]
+
+
+def in_context(view: ScheduleView, due_at: float, text: str) -> str:
+    """Fill in those of EventBridge Scheduler's context attributes that differ from run to run."""
+    due = f"{datetime.fromtimestamp(due_at, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    text = text.replace("<aws.scheduler.scheduled-time>", due)
+    return text.replace("<aws.scheduler.execution-id>", run_id(view, due_at))
+
+
+def sending(
+    view: ScheduleView, wanted: ScheduledMessage, queues: Queues, due_at: float, now: float, error: str = ""
+) -> Offer:
+    """Return the offer that sends the message of one run. Raises ``NotSent``."""
+    queue = queues.found.get(wanted.queue)
+    if queue is None or queue.name in queues.full:
+        raise NotSent(f"queue {wanted.queue} {'is full' if queue else 'does not exist'}")
+    said = {name: in_context(view, due_at, text) for name, text in wanted.attributes.items()}
+    said |= {"ERROR_MESSAGE": error} if error else {}
+    message = Message(
+        id=keys.uuid_of(f"{view.cluster}/{view.name}/{view.schedule.created_at}/{due_at}"),
+        body=in_context(view, due_at, wanted.body),
+        group=wanted.group,
+        attributes={name: Attribute(data_type="String", value=text.encode()) for name, text in said.items()},
+    )
+    if message.size > queue.maximum_message_size:
+        raise NotSent(f"queue {queue.name} takes no message of {message.size} bytes")
+    return send(queue, [message], now)
