@@ -194,9 +194,10 @@ class Balancing:
     async def _cut_unhealthy(self) -> None:
         """HAProxy's own ``on-marked-down`` would also cut off the targets that drain."""
         groups = self._wanted.groups
-        for (group, _), slot in self._open().items():
-            if slot.sessions and not slot.is_up and group in groups and groups[group].cuts_unhealthy:
-                await self._haproxy.cut(group, slot, ())
+        for place, slot in self._open().items():
+            probed = self._probes.found.get(place)  # only what is wanted and not up is probed
+            if slot.sessions and probed and not probed.passes and groups[place[0]].cuts_unhealthy:
+                await self._haproxy.cut(place[0], slot, ())
 
     async def _configure(self, troubles: list[str]) -> None:
         """Start or reload HAProxy where listeners, groups or the number of slots have changed."""

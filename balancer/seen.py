@@ -33,11 +33,13 @@ def see(group: TargetGroup, target: Target, slot: Slot | None, probed: Probed | 
     """Return the health of a target. ``slot``: the open one that it has.
 
     A new one has as long to pass its first check as one that runs may fail before it is unhealthy.
+    One that HAProxy took out is unhealthy once the balancer's own check agrees: a burst of requests that
+    overflows its backlog must not get a task replaced.
     """
     patience_s = group.health_check_interval_seconds * group.unhealthy_threshold_count
     if slot is not None and slot.is_up:
         state, why = TargetState.HEALTHY, ("", "")
-    elif slot is not None:
+    elif slot is not None and probed is not None and not probed.passes:
         state, why = TargetState.UNHEALTHY, _why(slot.check)
     elif probed is not None and not probed.passes and probed.for_s >= patience_s:
         state, why = TargetState.UNHEALTHY, _why(probed.failure)

@@ -6,7 +6,10 @@ import pytest
 import trio
 
 from balancer import probes
+from balancer.seen import Probed, see
+from balancer.slots import Slot
 from cluster.records import TargetGroup
+from cluster.targets import Target
 
 
 @pytest.mark.parametrize(("name", "after_s"), [("other", 1), ("silent", 1_001)])
@@ -25,3 +28,10 @@ async def test_silent_targets_hold_up_no_new_one(nursery, autojump_clock, monkey
     checking.watch(silent | {new: group})
     await trio.sleep(0.5)
     assert checking.found[new].passes
+
+
+def test_a_target_that_haproxy_took_out_is_unhealthy_only_if_a_check_fails_too():
+    group, target = TargetGroup(name="g", id="0"), Target("g", "i", "192.0.2.1", 80)
+    down = Slot("s1", ("192.0.2.1", 80), is_open=True, status="DOWN", check="HANA")
+    states = [see(group, target, down, probed).state for probed in (None, Probed(1), Probed(0, "L4CON"))]
+    assert states == ["initial", "initial", "unhealthy"]
