@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from random import SystemRandom
 from typing import NamedTuple
 
 from journal.errors import InvalidRequest, JournalError
@@ -19,10 +20,12 @@ from journal.rpc.errors import pack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.duplex import Duplex
 from journal.rpc.server.edge import Conversation, Edge, TakenIn
+from journal.security.identity import Identity
 from journal.security.policy import Caller
 
 _REPLY_OFFERS_MAX = 4_096
 _RECEIPT_VALUES_BYTES_MAX = 64 * 1024
+_RANDOM = SystemRandom()
 
 
 class Answer(NamedTuple):
@@ -33,6 +36,13 @@ class Answer(NamedTuple):
     values: bool
     result: list[Verdict] | JournalError
     taken_in: bool
+
+
+def _name(batch: pb.Batch, who: Identity) -> None:
+    """Give a batch without a client id one that is used only once, so that its commits say who made them."""
+    batch.client, batch.acked, batch.base = who.new_client(_RANDOM), 0, 0
+    for sequence, offer in enumerate(batch.offers):
+        offer.sequence = sequence
 
 
 class Submissions:
@@ -65,7 +75,7 @@ class Submissions:
             reply(Answer(number, packed, values, result, True), weight)
 
         try:
-            self._edge.node.submit(self._packed_batch(request), replied, caller)
+            self._edge.node.submit(self._packed_batch(request, caller), replied, caller)
         except JournalError as error:
             reply(Answer(number, packed, values, error, False), 1)
 
@@ -86,11 +96,13 @@ class Submissions:
             raise TakenIn(answer.result) if answer.taken_in else answer.result
         return self.result(answer)
 
-    def _packed_batch(self, request: pb.SubmitRequest) -> bytes:
+    def _packed_batch(self, request: pb.SubmitRequest, caller: Caller) -> bytes:
         form = request.WhichOneof("form")
         if form == "packed":
             return request.packed
         if form == "batch":
+            if caller.identity is not None and not request.batch.client:
+                _name(request.batch, caller.identity)
             return pack_typed_batch(request.batch, self._edge.node.space.revision)
         raise InvalidRequest("form", "must be packed or batch")
 

@@ -285,6 +285,21 @@ async def test_offers_are_judged_by_what_they_write_and_as_whom(tmp_path):
 
 
 @guest
+async def test_a_typed_batch_without_a_client_id_is_committed_in_its_callers_name(tmp_path):
+    def twice(key: bytes) -> pb.SubmitRequest:
+        offer = pb.Offer(mutations=[pb.Mutation(put=pb.Put(key=key))])
+        return pb.SubmitRequest(batch=pb.Batch(offers=[offer, offer]))
+
+    async with guarded(tmp_path) as there:
+        agent = there.client("agent")
+        for method in (methods.SUBMIT, methods.SUBMIT_ONCE):
+            assert await agent.call(method, twice(b"cluster/prod/alive/a1")) == (grpc.StatusCode.OK, "")
+            assert (await agent.call(method, twice(b"cluster/prod/alive/a2")))[0] == DENIED
+        commits = there.here.node.tails.read(Revision(0), 1 << 20).commits
+        assert [owner_of(commit.client) for commit in commits] == ["agent/a1"] * 4
+
+
+@guest
 async def test_leases_that_a_node_grants_are_of_who_asked(tmp_path):
     async with guarded(tmp_path) as there:
         agent = there.client("agent")
