@@ -97,7 +97,7 @@ async def measure(bench: Bench, options: argparse.Namespace) -> tuple[dict[str, 
         machine = await machine_limits(bench.folder, bench.seconds)
     results: list[Result] = []
     calm_the_collector()  # as schedulers and the API do
-    for name, row in chosen(options.rows, options.tls):
+    for name, row in chosen(options.rows):
         began = time.monotonic()
         with bench.console.status(f"{name}: {bench.rounds} rounds of {bench.seconds:g} s on each side"):
             gc.collect()
@@ -110,7 +110,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     console = Console(stderr=options.json, width=None if sys.stdout.isatty() else 140)
     try:
-        chosen(options.rows, options.tls)
+        chosen(options.rows)
     except ValueError as error:
         console.print(f"bench: {error}")
         return 2

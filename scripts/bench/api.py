@@ -12,6 +12,7 @@ from __future__ import annotations
 import http.client
 import json
 import random
+import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext
@@ -33,6 +34,7 @@ from cluster.records import (
     task_of,
 )
 from journal.client import Journal, connect
+from journal.security.credentials import OWN, TRUSTED
 from journal.types import Revision
 from scripts.bench import moto
 from scripts.bench.placement import DEFINITION, LEASE_TTL_S, accepted, instance_ids, simulate
@@ -77,6 +79,8 @@ class Target:
 
     endpoint: str
     tasks: Sequence[str]
+    identity: Path | None = None
+    """The folder of the operator who calls it by TLS; None: it is called plain."""
 
 
 Ask = Callable[[str, dict[str, Any]], Any]
@@ -137,32 +141,33 @@ async def fill(journal: Journal, size: Size, lease: int) -> list[str]:
 
 
 @asynccontextmanager
-async def served(folder: Path, size: Size) -> AsyncIterator[Target]:
+async def served(folder: Path, size: Size, tls: str) -> AsyncIterator[Target]:
     """Run three nodes and an API process over a cluster of that size."""
     [port] = free_ports(1)
-    cluster = LocalCluster.create(folder, nodes=3, api_port=port)
+    cluster = LocalCluster.create(folder, nodes=3, api_port=port, tls=tls)
     try:
         await trio.to_thread.run_sync(cluster.start)
         await trio.to_thread.run_sync(cluster.wait_ready)
         async with (
-            connect(cluster.endpoints, cluster=cluster.cluster_id) as journal,
+            connect(cluster.endpoints, cluster=cluster.cluster_id, **cluster.terms) as journal,
             journal.lease(LEASE_TTL_S) as lease,
         ):
             tasks = await fill(journal, size, lease.id)
             # Started when all is there: that is what it loads, and what stays.
             endpoint = await trio.to_thread.run_sync(cluster.start_api)
-            await trio.to_thread.run_sync(_wait_healthy, endpoint)
+            target = Target(endpoint, tasks, cluster.identity() if cluster.access else None)
+            await trio.to_thread.run_sync(_wait_healthy, target)
             # Who has written knows the leader, and asks it first: so both processes are in one case.
-            await trio.to_thread.run_sync(raw(endpoint), "CreateCluster", {"clusterName": "written"})
-            yield Target(endpoint, tasks)
+            await trio.to_thread.run_sync(raw(target), "CreateCluster", {"clusterName": "written"})
+            yield target
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(cluster.stop)
 
 
-def _wait_healthy(endpoint: str) -> None:
+def _wait_healthy(target: Target) -> None:
     deadline = time.monotonic() + READY_S
-    while health(endpoint, 1.0) != "ok":
+    while health(target.endpoint, 1.0, target.identity and target.identity / TRUSTED) != "ok":
         if time.monotonic() > deadline:
             raise RuntimeError(f"the API does not serve within {READY_S:g} s")
         time.sleep(0.05)
@@ -171,9 +176,14 @@ def _wait_healthy(endpoint: str) -> None:
 # -- asking -------------------------------------------------------------------------
 
 
-def raw(endpoint: str) -> Ask:
+def raw(target: Target) -> Ask:
     """Return a client that sends ready bytes over one connection, and reads JSON."""
-    connection = http.client.HTTPConnection(endpoint, timeout=60)
+    if target.identity is None:
+        connection = http.client.HTTPConnection(target.endpoint, timeout=60)
+    else:
+        context = ssl.create_default_context(cafile=target.identity / TRUSTED)
+        context.load_cert_chain(target.identity / OWN)
+        connection = http.client.HTTPSConnection(target.endpoint, timeout=60, context=context)
     headers = {
         "content-type": "application/x-amz-json-1.1",
         "authorization": f"AWS4-HMAC-SHA256 Credential=any/20260101/{moto.REGION}/ecs/aws4_request",
@@ -191,9 +201,9 @@ def raw(endpoint: str) -> Ask:
     return ask
 
 
-def boto3(endpoint: str) -> Ask:
+def boto3(target: Target) -> Ask:
     """Return an unmodified boto3 client."""
-    client = moto.client("ecs", endpoint)
+    client = moto.client("ecs", target.endpoint, target.identity)
     methods = {"ListTasks": client.list_tasks, "DescribeTasks": client.describe_tasks}
     return lambda operation, parameters: methods[operation](**parameters)
 
@@ -246,8 +256,8 @@ async def api(bench: Bench) -> list[Result]:
     size = MOTO_FULL if bench.full else MOTO
     results: list[Result] = []
     async with (
-        served(bench.folder / "api-small", SMALL) as small,
-        served(bench.folder / "api-large", LARGE) as large,
+        served(bench.folder / "api-small", SMALL, bench.cluster.tls) as small,
+        served(bench.folder / "api-large", LARGE, bench.cluster.tls) as large,
     ):
         with moto.running(program, bench.folder) if program else nullcontext() as endpoint:
             other = None
@@ -263,7 +273,7 @@ async def api(bench: Bench) -> list[Result]:
 async def _compare(
     bench: Bench,
     operation: str,
-    client: Callable[[str], Ask],
+    client: Callable[[Target], Ask],
     small: Target,
     large: Target,
     other: Target | None,
@@ -279,7 +289,7 @@ async def _compare(
     beside = Result(
         "api", f"{what}, p99 at {LARGE}", "ms", None, more_is_better=False, peer_name=f"ms moto at {size}"
     )
-    targets = [(client(target.endpoint), target.tasks) for target in (small, large, other) if target]
+    targets = [(client(target), target.tasks) for target in (small, large, other) if target]
     for _ in range(bench.rounds):
         run = partial(in_turns, operation, targets, bench.seconds)
         few, many, *others = map(percentiles, await trio.to_thread.run_sync(run))

@@ -17,6 +17,7 @@ from journal.rpc.client.connector import new_connector
 from scripts.bench import etcd, h2load
 from scripts.bench.etcd import Etcd
 from scripts.bench.loads import KEYS, Client, Level, Wire, leader_connection, measure
+from scripts.bench.tunnel import tunnel
 from synod.local import LocalCluster
 
 BULK_MESSAGE_OFFERS = 100
@@ -65,6 +66,10 @@ class Bench:
         if leader is None:
             raise RuntimeError("our cluster has no leader")
         return leader
+
+    async def our_load(self, endpoint: str, method: str, message: bytes, inflight: int) -> h2load.Load:
+        async with tunnel(endpoint, self.cluster.access) as plain:
+            return await h2load.run(plain, method, message, inflight=inflight, seconds=self.seconds)
 
     async def etcd_load(self, method: str, message: bytes, inflight: int) -> h2load.Load:
         assert self.etcd is not None

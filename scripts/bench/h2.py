@@ -8,6 +8,7 @@ windows as wide as they go, and takes apart what comes; it knows no header but t
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from typing import cast
 
@@ -135,9 +136,11 @@ class Connection(asyncio.Protocol):
             self._parts[stream] = data[at:]
 
 
-async def open_connection(endpoint: str) -> Connection:
+async def open_connection(endpoint: str, tls: ssl.SSLContext | None = None) -> Connection:
     """Connect. Raises ``OSError``."""
     host, _colon, port = endpoint.rpartition(":")
     loop = asyncio.get_running_loop()
-    _transport, connection = await loop.create_connection(lambda: Connection(endpoint), host, int(port))
+    _transport, connection = await loop.create_connection(
+        lambda: Connection(endpoint), host, int(port), ssl=tls
+    )
     return connection

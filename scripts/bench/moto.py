@@ -19,6 +19,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError
 
+from journal.security.credentials import OWN, TRUSTED
 from synod.local.state import free_ports
 
 REGION = "us-east-1"
@@ -39,10 +40,12 @@ def found(given: Path | None) -> Path | None:
     return Path(there) if there else None
 
 
-def client(service: str, endpoint: str) -> Any:
-    """Return an unmodified boto3 client."""
-    config = Config(retries={"total_max_attempts": 1}, read_timeout=60)
-    return boto3.client(service, endpoint_url=f"http://{endpoint}", region_name=REGION, config=config, **KEYS)
+def client(service: str, endpoint: str, identity: Path | None = None) -> Any:
+    """Return an unmodified boto3 client. ``identity``: the folder of its certificate; None: plain HTTP."""
+    own, trusted = (str(identity / name) if identity else None for name in (OWN, TRUSTED))
+    config = Config(retries={"total_max_attempts": 1}, read_timeout=60, client_cert=own)
+    url = f"{'https' if identity else 'http'}://{endpoint}"
+    return boto3.client(service, endpoint_url=url, region_name=REGION, config=config, verify=trusted, **KEYS)
 
 
 @contextmanager

@@ -91,7 +91,7 @@ async def unary(bench: Bench) -> list[Result]:
         what = f"SubmitOnce by h2load, {inflight} in flight"
         against_etcd = Result("unary", what, "offers/s", 0.3)
         against_echo = Result("unary", what, "offers/s", 0.5, peer_name="bare echo")
-        by_grpc = Result("unary", f"the same to gRPC's own server, {inflight} in flight", "offers/s", None)
+        by_grpc = Result("unary", f"the same to the gRPC port, {inflight} in flight", "offers/s", None)
         async with echo_server() as echo:
             for _ in range(bench.rounds):
                 if bench.etcd is not None:
@@ -116,7 +116,7 @@ async def _submit_once(bench: Bench, endpoint: str, inflight: int) -> h2load.Loa
     request = submit_once(bench.value)
     async with connect(bench.cluster.endpoints, cluster=bench.cluster.cluster_id) as journal:
         before = await journal.revision()
-        load = await h2load.run(endpoint, SUBMIT_ONCE.path, request, inflight=inflight, seconds=bench.seconds)
+        load = await bench.our_load(endpoint, SUBMIT_ONCE.path, request, inflight)
         accepted = await journal.revision() - before
     if accepted < load.per_s * bench.seconds:
         raise h2load.LoadFailed(f"SubmitOnce at {endpoint}: {accepted} accepted of {load.per_s:.0f} a second")
@@ -128,7 +128,7 @@ async def read(bench: Bench) -> list[Result]:
     inflight = 64
     linearizable = Result("read", "linearizable Get by the client, 64 in flight", "reads/s", 0.5)
     unary_get = Result("read", "linearizable Get by h2load, 64 in flight", "reads/s", None)
-    by_grpc = Result("read", "the same to gRPC's own server, 64 in flight", "reads/s", None)
+    by_grpc = Result("read", "the same to the gRPC port, 64 in flight", "reads/s", None)
     local = Result("read", "local Get by the client, 64 in flight", "reads/s", 0.5)
     scan = Result("read", f"Scan of {SCAN_KEYS:,} keys", "scans/s", 0.5)
     memory = Result("read", "a replica's get, in the client's memory", "reads/s", None)
@@ -161,12 +161,7 @@ async def read(bench: Bench) -> list[Result]:
                 (unary_get, await bench.direct_endpoint()),
                 (by_grpc, await bench.leader_endpoint()),
             ):
-                if bench.cluster.tls != "off":  # h2load shows no certificate
-                    break
-                message = request.SerializeToString()
-                by_h2load = await h2load.run(
-                    endpoint, GET.path, message, inflight=inflight, seconds=bench.seconds
-                )
+                by_h2load = await bench.our_load(endpoint, GET.path, request.SerializeToString(), inflight)
                 result.ours.append(by_h2load.per_s)
             level = Level("scan", 1, 1)
 
@@ -183,7 +178,7 @@ async def read(bench: Bench) -> list[Result]:
                 for key in keys:
                     replica.get(key)
                 memory.ours.append(len(keys) / (trio.current_time() - began))
-    return [result for result in (linearizable, unary_get, by_grpc, local, scan, memory) if result.ours]
+    return [linearizable, unary_get, by_grpc, local, scan, memory]
 
 
 async def _fill(journal: Journal, prefix: bytes, count: int) -> None:
@@ -223,18 +218,11 @@ ROWS: dict[str, Row] = {
     "placement": placement,
     "api": api,
 }
-PLAIN_ONLY = ("unary", "tail", "api")
-"""Rows whose load generators show no certificate."""
 
 
-def chosen(names: Sequence[str], tls: str = "off") -> list[tuple[str, Row]]:
+def chosen(names: Sequence[str]) -> list[tuple[str, Row]]:
     """Return the rows of these names (none: all). Raises ``ValueError``."""
     unknown = [name for name in names if name not in ROWS]
     if unknown:
         raise ValueError(f"no row {', '.join(unknown)}; there are {', '.join(ROWS)}")
-    possible = [name for name in ROWS if tls == "off" or name not in PLAIN_ONLY]
-    if plain := [name for name in names if name not in possible]:
-        raise ValueError(
-            f"{', '.join(plain)}: only with --tls off, as the load generator shows no certificate"
-        )
-    return [(name, ROWS[name]) for name in possible if not names or name in names]
+    return [(name, row) for name, row in ROWS.items() if not names or name in names]

@@ -27,13 +27,18 @@ import trio
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.rpc.methods import SUBMIT_ONCE, TAIL
 from journal.rpc.pb import journal_pb2 as pb
+from journal.security.access import find_access
+from journal.security.credentials import OWN, TRUSTED, Credentials
 from scripts.bench import etcd, h2
+from scripts.bench.loads import new_client
 
 OPENING_MAX = 500
 """Streams that are being opened: of more that wait for it gRPC's server drops some."""
 MARK = b"\xc1sent at\xc1"
 """Not to be found in a value by chance, and no beginning of a length in msgpack or protobuf."""
 STAMP_BYTES = 8
+LAST_S = 20.0
+"""How long readers wait for the last deliveries."""
 UNANSWERED_MAX = 64
 """Messages of a writer that are under way; with more it is behind, and says so."""
 
@@ -173,11 +178,25 @@ def _request(readers: Readers, number: int) -> bytes:
     return request.SerializeToString()
 
 
+def _credentials(kind: str) -> Credentials | None:
+    """Return the identity that the environment names, if any. etcd is always plain."""
+    access = find_access() if kind == "synod" else None
+    return access.credentials if access else None
+
+
+def _channel(writer: Writer) -> grpc.aio.Channel:
+    credentials = _credentials(writer.kind)
+    if credentials is None:
+        return grpc.aio.insecure_channel(writer.endpoint)
+    own, trusted = ((credentials.folder / name).read_bytes() for name in (OWN, TRUSTED))
+    return grpc.aio.secure_channel(writer.endpoint, grpc.ssl_channel_credentials(trusted, own, own))
+
+
 async def _read(readers: Readers) -> None:
     """Read until told to stop; a line for each state reached, and then what was heard."""
-    heard = Heard()
+    heard, credentials = Heard(), _credentials(readers.kind)
     connections = [
-        await h2.open_connection(endpoint)
+        await h2.open_connection(endpoint, credentials.client_context() if credentials else None)
         for _ in range(readers.connections)
         for endpoint in readers.endpoints
     ]
@@ -195,6 +214,10 @@ async def _read(readers: Readers) -> None:
             heard.record()
             _say({"recording": True})
             continue
+        deadline = time.monotonic() + LAST_S
+        expected = int(line.removeprefix("stop").strip() or 0)
+        while len(heard.deliveries) < expected and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
         break
     ended = heard.ended
     for connection in connections:
@@ -215,9 +238,9 @@ async def _write(writer: Writer) -> None:
     value = os.urandom(writer.value_bytes)
     acknowledged: list[tuple[int, int]] = []
     sent = behind = 0
-    async with grpc.aio.insecure_channel(writer.endpoint) as channel, asyncio.TaskGroup() as group:
+    async with _channel(writer) as channel, asyncio.TaskGroup() as group:
         call: Any = channel.unary_unary(etcd.TXN if writer.kind == "etcd" else SUBMIT_ONCE.path)
-        client = os.urandom(8)
+        client = new_client()
 
         async def send(number: int) -> None:
             began = time.monotonic_ns()
@@ -304,7 +327,7 @@ class Child:
         return said
 
     async def tell(self, word: str) -> dict[str, Any]:
-        """Tell it to ``record`` or to ``stop``; return what it says to that."""
+        """Tell it to ``record`` or to ``stop [DELIVERIES TO WAIT FOR]``; return what it says to that."""
         assert self._process.stdin is not None
         await self._process.stdin.send_all(f"{word}\n".encode())
         return await self.hears()

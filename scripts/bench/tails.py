@@ -42,8 +42,6 @@ FILTERED_SHARE_MIN = 0.8
 """Of bulk throughput, with all those tails."""
 MEMORY_MB_MAX = 1024.0
 WATCHED = "watched/"
-SETTLE_S = 0.5
-"""For the last commits to be delivered, after the writer has ended."""
 
 
 async def tail(bench: Bench) -> list[Result]:
@@ -122,9 +120,8 @@ async def _deliveries(readers: Readers, writer: Writer, pids: dict[str, int]) ->
         async with child(writer) as writing:
             wrote = await writing.hears()
         used = {name: round(share, 2) for name, share in cores.used().items()}
-        await trio.sleep(SETTLE_S)
-        heard = await reading.tell("stop")
-    expected = readers.count * wrote["offers"] // writer.a_message
+        expected = readers.count * wrote["offers"] // writer.a_message
+        heard = await reading.tell(f"stop {expected}")
     deliveries = _checked(heard, expected)
     committed: dict[int, int] = dict(wrote["acknowledged"])
     return {
@@ -174,8 +171,7 @@ async def filtered(bench: Bench) -> list[Result]:
             level, wrote = await _bulk_and_few(bench, base)
             most_mb = max(most_mb, allocated_mb(psutil.Process(pid)))
             await trio.to_thread.run_sync(check_nodes, bench.cluster)  # a follower may be behind after it
-            await trio.sleep(SETTLE_S)
-            heard = await reading.tell("stop")
+            heard = await reading.tell(f"stop {wrote['offers']}")
         deliveries = _checked(heard, wrote["offers"])
         await trio.to_thread.run_sync(_wait_left, bench, number)
         after, _wrote = await _bulk_and_few(bench, await _revision(bench))
