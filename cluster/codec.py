@@ -21,6 +21,11 @@ import msgpack
 
 from journal.offers import INT64_MAX, INT64_MIN
 
+TIME_S_MIN, TIME_S_MAX = -62_135_596_800, 253_402_300_799
+"""The years 1 to 9999, as ``datetime`` has them."""
+_TIMES = ("_at", "_until", "since", "through")
+"""A number whose field's name ends so is a time, in seconds since 1970."""
+
 
 class RecordInvalid(ValueError):
     """A record that breaks its form. ``where`` is a path such as ``containers[0].exitCode``."""
@@ -163,8 +168,20 @@ def _checkers(cls: type[Record]) -> dict[str, tuple[str, Checker]]:
     """Return (name, checker) of each field but ``extra``, by its name on the wire."""
     known = _CHECKERS.get(cls)
     if known is None:
-        known = _CHECKERS[cls] = {wire: (name, _checker(kind)) for name, wire, kind in _fields(cls)}
+        known = _CHECKERS[cls] = {
+            wire: (name, _time if name.endswith(_TIMES) and kind in (float, float | None) else _checker(kind))
+            for name, wire, kind in _fields(cls)
+        }
     return known
+
+
+def _time(value: Any, where: str, part: str) -> float:
+    """Refuse what no date, timer or JSON number can hold, NaN included."""
+    if type(value) not in (float, int):
+        raise RecordInvalid(_join(where, part), f"float is wanted, not {type(value).__name__}")
+    if not TIME_S_MIN <= value <= TIME_S_MAX:
+        raise RecordInvalid(_join(where, part), f"{value} is not a time between the years 1 and 9999")
+    return float(value)
 
 
 def _checker(kind: Any) -> Checker:

@@ -412,6 +412,13 @@ def split_definition(name: str) -> tuple[str, int]:
     return match[1], int(match[2])
 
 
+def check_definition(name: str) -> str:
+    """Return ``name``. Raises ``NameInvalid`` if it has a colon and is not ``family:revision``."""
+    if ":" in name:
+        split_definition(name)
+    return name
+
+
 def parse(key: bytes) -> Parsed | None:
     """Take a key apart. None for a key that is not of this vocabulary (or not of this version of it)."""
     if not _NAMES.fullmatch(key):

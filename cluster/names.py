@@ -53,7 +53,7 @@ def place_of(state: ClusterState, task: TaskView, container: str, port: int) -> 
         if each.network_interfaces:
             return each.network_interfaces[0].private_ipv4_address, port
     bindings = [binding for each in containers if each.name == container for binding in each.network_bindings]
-    outside = next((out for each in bindings for inside, out in each.pairs() if inside == port), 0)
+    outside = next((out for each in bindings if (out := each.host_port_of(port))), 0)
     at = state.definition(task.task.task_definition)
     if not outside and at is not None and at.record.network_mode in ("host", "awsvpc"):
         outside = port

@@ -189,7 +189,7 @@ def find_service(state: ClusterState, cluster: str, name: str) -> ServiceView:
 def find_definition(state: ClusterState, name: str) -> TaskDefinition:
     """Return ``family:revision``, or the newest ACTIVE one of a family. Raises ``DefinitionNotFound``."""
     try:
-        found = state.definition(name)
+        found = state.definition(keys.check_definition(name))
     except keys.NameInvalid as error:
         raise DefinitionNotFound(str(error)) from None
     if found is None:

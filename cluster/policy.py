@@ -9,7 +9,7 @@ from typing import Any, Final
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import DefinitionStatus, ServiceTask, Task, TaskDefinition
+from cluster.records import Cluster, DefinitionStatus, ServiceTask, Task, TaskDefinition
 from cluster.roles import (
     ALL_KEYS,
     BINDINGS,
@@ -39,6 +39,8 @@ from journal.text import printable
 
 RIGHTS_MAX: Final = 10_000
 """Identities whose rights are kept, so that they are not made anew for each offer."""
+TAKEN_IN_REVISION_MAX: Final = 1_000_000
+"""The highest revision that an agent may enter: after the very last one, a family could get no other."""
 SHOWN_MAX: Final = 200
 """Characters of a key that a refusal shows."""
 
@@ -86,7 +88,9 @@ class Roles:
         who = caller.identity
         if who is None or WRITES[who.role] is EVERYTHING:
             return ""
-        rights = _rights(who, clusters_of(who, read))
+        rights = _rights(who, None)
+        if (binding := read(rights.binding_key)) is not None:
+            rights = _rights(who, tuple(sorted(binding.decode("utf-8", "replace").split())))
         if rights.readable is None and _are_simply_allowed(offers, rights.has):
             return ""
         for offer in offers:
@@ -135,18 +139,13 @@ def _are_simply_allowed(offers: Sequence[Any], has: Mapping[int, Callable[[bytes
     return True
 
 
-def clusters_of(who: Identity, read: Read) -> tuple[str, ...] | None:
-    """Return the clusters that an identity is bound to, None where it is not."""
-    value = read(BINDINGS + who.short.encode())
-    return None if value is None else tuple(sorted(value.decode("utf-8", "replace").split()))
-
-
 class _Rights:
     """What one identity may do. Most offers ask for no more than ``writable``; ``may`` knows all rules."""
 
     def __init__(self, who: Identity, clusters: tuple[str, ...] | None) -> None:
         self.who = who
         self.clusters = clusters
+        self.binding_key = BINDINGS + who.short.encode()
         reads, writes, name = READS[who.role], WRITES[who.role], who.name
         self.readable = None if reads is ALL_KEYS else Keys(reads, who.name)
         """None: everything."""
@@ -161,7 +160,7 @@ class _Rights:
     def may(self, mutation: Any, expect: Iterable[tuple[bytes, int]], read: Read) -> bool:
         """``expect``: what the offer says of keys' revisions."""
         how, key = _HOW[mutation[0]], mutation[1]
-        if how == "put" and (key, 0) in expect:
+        if how == "put" and (key, 0) in expect and not mutation[3]:  # with a lease it could delete it later
             how = "create"
         return any(
             (how in may or (how == "create" and "put" in may))
@@ -189,7 +188,21 @@ def _is_ended(_name: str, mutation: Any, _read: Read) -> bool:
         definition = TaskDefinition.unpack(mutation[2])
     except RecordInvalid:
         return False
-    return definition.status is DefinitionStatus.INACTIVE and definition.registered_by == TAKEN_IN
+    return (
+        definition.status is DefinitionStatus.INACTIVE
+        and definition.registered_by == TAKEN_IN
+        and 0 < definition.revision <= TAKEN_IN_REVISION_MAX
+        and keys.task_definition(definition.name) == mutation[1]
+    )
+
+
+def _is_bare(_name: str, mutation: Any, _read: Read) -> bool:
+    """Whether a cluster has the name in its key, and no settings."""
+    at = keys.parse(mutation[1])
+    try:
+        return at is not None and Cluster.unpack(mutation[2]) == Cluster(cluster_name=at.cluster)
+    except RecordInvalid:
+        return False
 
 
 def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:
@@ -203,6 +216,7 @@ def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:
 
 CONDITIONS: Final[Mapping[str, Callable[[str, Any, Read], bool]]] = {
     "of its own tasks": _is_of_own_task,
+    "as a bare name": _is_bare,
     "as INACTIVE": _is_ended,
     "as taken in": _is_taken_in,
 }

@@ -71,7 +71,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("cluster/{cluster}/task/{self}/*", "delete"),
         Write("cluster/{cluster}/task/{self}/*", "create", "as taken in"),
         Write("cluster/{cluster}/service/*/task/*", "delete", "of its own tasks"),
-        Write("cluster/{cluster}", "create"),
+        Write("cluster/{cluster}", "create", "as a bare name"),
         Write("taskdef/*/*", "create", "as INACTIVE"),
     ),
     Role.BALANCER: (
@@ -138,20 +138,27 @@ CALLS: Final[Mapping[str, frozenset[Role]]] = {
 }
 """Who may call what. A method that is not here is for operators and nodes."""
 
+_WITHIN: Final = "cluster/{cluster}/"
+
 
 class Keys:
     """The keys that patterns mean for one caller. ``clusters``: those that it is bound to, None: to none."""
 
     def __init__(self, patterns: Iterable[str], name: str, clusters: tuple[str, ...] | None = None) -> None:
-        of_clusters = "[^/]+" if clusters is None else f"(?:{'|'.join(map(re.escape, clusters)) or '(?!)'})"
-        meanings = {"{self}": re.escape(name), "{cluster}": of_clusters, "*": "[^/]+", "**": ".*"}
+        # Possessive: a name always ends at a slash, and backtracking into it would cost every offer.
+        of_clusters = "[^/]++" if clusters is None else f"(?:{'|'.join(map(re.escape, clusters)) or '(?!)'})"
+        meanings = {"{self}": re.escape(name), "{cluster}": of_clusters, "*": "[^/]++", "**": ".*"}
 
         def meaning(pattern: str) -> str:
             parts = re.split(r"(\{self\}|\{cluster\}|\*\*|\*)", pattern)
             return "".join(meanings.get(part, re.escape(part)) for part in parts)
 
         patterns = tuple(patterns)
-        either = "|".join(map(meaning, patterns)) or "(?!)"
+        # Most patterns begin alike: that part is matched once.
+        within = [each.removeprefix(_WITHIN) for each in patterns if each.startswith(_WITHIN)]
+        choices = [f"{meaning(_WITHIN)}(?:{'|'.join(map(meaning, within))})"] if within else []
+        choices += [meaning(each) for each in patterns if not each.startswith(_WITHIN)]
+        either = "|".join(choices) or "(?!)"
         self.has = re.compile(either.encode(), re.DOTALL).fullmatch
         """Whether a key is among them."""
         heads = [pattern[:-2] for pattern in patterns if pattern.endswith("**")]

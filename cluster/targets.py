@@ -169,9 +169,7 @@ def targets_of_task(
             (
                 out
                 for each in container.network_bindings
-                if each.protocol == "tcp"
-                for inside, out in each.pairs()
-                if inside == wanted
+                if each.protocol == "tcp" and (out := each.host_port_of(wanted))
             ),
             wanted if _is_in_hosts_network(state, task) else None,
         )

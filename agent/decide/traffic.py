@@ -19,6 +19,8 @@ from cluster.records import (
     TaskStatus,
 )
 
+DELAY_S_MAX = 3_600
+"""The longest deregistration delay that a group can have. No hold keeps a task for longer."""
 MARGIN_S = 5.0
 """On top of the deregistration delay: the time for a balancer to hear of the stop, and to answer."""
 
@@ -82,7 +84,10 @@ class Traffic:
             if is_to_stop(task):
                 delays[task] = max([delays.get(task, 0), *(target.drain_s for target in hold.targets)])
         self._stop_heard_at = {task: self._stop_heard_at.get(task, now) for task in delays}
-        return {task: self._stop_heard_at[task] + delay + MARGIN_S for task, delay in delays.items()}
+        return {
+            task: self._stop_heard_at[task] + min(delay, DELAY_S_MAX) + MARGIN_S
+            for task, delay in delays.items()
+        }
 
     def held_ports(self) -> dict[int, list[Held]]:
         """Return the host ports that are held."""

@@ -8,10 +8,8 @@ from cluster import keys
 from cluster.offers.common import label_of, take
 from cluster.records import DefinitionStatus, Succession, Task, TaskDefinition
 from cluster.records.tasks import FAMILY_GROUP
+from cluster.records.tasks import TAKEN_IN as TAKEN_IN
 from journal.offers import Offer, Put
-
-TAKEN_IN = "taken-in"
-"""What started a task that was taken in, as ``startedBy`` says it."""
 
 
 def succeed(journal: str, succession: Succession) -> Offer:

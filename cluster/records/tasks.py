@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +15,8 @@ from cluster.records.definitions import TaskDefinition
 SERVICE_GROUP = "service:"
 FAMILY_GROUP = "family:"
 MANAGED_TAG = "aws:ecs:"
+TAKEN_IN = "taken-in"
+"""What started a task that was taken in, as ``startedBy`` says it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,15 +94,24 @@ class NetworkBinding(Record):
 
     def pairs(self) -> list[tuple[int, int]]:
         """Return each (container port, host port) that it stands for."""
+        return list(zip(*self._ports(), strict=True))
+
+    def host_port_of(self, container_port: int) -> int:
+        """Return where it publishes a port of the container; 0: it does not."""
+        inside, outside = self._ports()
+        return outside[inside.index(container_port)] if container_port in inside else 0
+
+    def _ports(self) -> tuple[Sequence[int], Sequence[int]]:
+        """Return the container's ports and the host's; none if the ranges are malformed or do not match."""
         if not self.container_port_range:
-            return [(self.container_port or 0, self.host_port)] if self.host_port else []
-        inside, outside = (
-            range(int(first), int(last) + 1)
-            for first, _, last in (
-                text.partition("-") for text in (self.container_port_range, self.host_port_range)
-            )
-        )
-        return list(zip(inside, outside, strict=True))
+            return ([self.container_port or 0], [self.host_port]) if self.host_port else ((), ())
+        inside, outside = _port_range(self.container_port_range), _port_range(self.host_port_range)
+        return (inside, outside) if len(inside) == len(outside) else ((), ())
+
+
+def _port_range(text: str) -> range:
+    found = re.fullmatch(r"([0-9]{1,5})-([0-9]{1,5})", text)
+    return range(int(found[1]), int(found[2]) + 1) if found else range(0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -314,7 +314,10 @@ class ClusterState:
     def definition(self, name: str) -> At[TaskDefinition] | None:
         """Return ``family:revision``, or the latest ACTIVE revision of a bare ``family``."""
         if ":" in name:
-            family, revision = keys.split_definition(name)
+            try:
+                family, revision = keys.split_definition(name)
+            except keys.NameInvalid:  # most names come from records, and those may hold any text
+                return None
             found: At[TaskDefinition] | None = self._tables.families.get(family, {}).get(revision)
             return found
         labels: list[Label] = [("family", name, DefinitionStatus.ACTIVE)]

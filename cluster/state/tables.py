@@ -46,6 +46,7 @@ from cluster.records import (
     TaskStatus,
     Token,
 )
+from cluster.records.tasks import TAKEN_IN
 from cluster.state.indexes import Index, Label
 from cluster.state.names import NAME_RECORDS, NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
@@ -74,6 +75,8 @@ class ClusterTables:
     task_index: Index[tuple[str, str]] = field(default_factory=Index)
     where: dict[str, tuple[str, str]] = field(default_factory=dict)
     """By task."""
+    namesakes: dict[str, set[tuple[str, str]]] = field(default_factory=dict)
+    """By task, for the ids that several instances have."""
     counts: dict[Label, Counts] = field(default_factory=dict)
     """Of all tasks, and by instance, group and startedBy."""
     groups: dict[str, dict[str, int]] = field(default_factory=dict)
@@ -134,10 +137,21 @@ class ClusterTables:
         if _counted(old) != _counted(view):
             self._count(old, -1)
             self._count(view, 1)
-        if view.desired:
+        if self.where.get(parsed.task, member) != member or parsed.task in self.namesakes:
+            self._choose_namesake(member)
+        elif view.desired:
             self.where[parsed.task] = member
-        elif self.where.get(parsed.task) == member:
-            del self.where[parsed.task]
+        else:
+            self.where.pop(parsed.task, None)
+
+    def _choose_namesake(self, changed: tuple[str, str]) -> None:
+        """An agent may take a task in under any id: that must not hide one that was placed elsewhere."""
+        task = changed[0]
+        known = {changed, self.where[task], *self.namesakes.pop(task, ())}
+        there = {each for each in known if each in self.tasks and self.tasks[each].desired}
+        self.where[task] = min(there, key=lambda each: (self.tasks[each].task.started_by == TAKEN_IN, each))
+        if len(there) > 1:
+            self.namesakes[task] = there
 
     def put_service(self, parsed: Parsed, record: At[Any] | None) -> None:
         old = self.services.get(parsed.service)

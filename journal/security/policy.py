@@ -7,6 +7,7 @@ The journal knows no tasks, so it has no roles' table of its own: whoever starts
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
 from journal.security.identity import Identity, owner_of
@@ -59,6 +60,11 @@ class Policy(Protocol):
         ...
 
 
+@lru_cache(maxsize=10_000)
+def _client_prefix(who: Identity) -> bytes:
+    return f"{who.short}:".encode()
+
+
 def may_be(caller: Caller, client: bytes) -> str:
     """Return why ``caller`` may not offer as this client; empty: it may. That no offer names another than who
     made it is no matter of roles."""
@@ -66,6 +72,6 @@ def may_be(caller: Caller, client: bytes) -> str:
         # Every offer comes by here, and few of the ids that nobody owns have a colon.
         owner = owner_of(client) if b":" in client else ""
         return f"{caller} may not offer as {owner}: connect with that identity" if owner else ""
-    if client.startswith(f"{caller.identity.short}:".encode()):
+    if client.startswith(_client_prefix(caller.identity)):
         return ""
     return f"{caller} may only offer as itself: its client ids begin with {caller.identity.short}:"

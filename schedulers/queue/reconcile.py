@@ -14,6 +14,7 @@ from itertools import islice
 
 from cluster import offers
 from cluster.feasible import Judge, Need, need_of
+from cluster.offers.succession import TAKEN_IN
 from cluster.query import QueryInvalid
 from cluster.records import QueuedRun, TaskDefinition, task_of
 from cluster.state import At, ClusterState
@@ -119,7 +120,7 @@ def _give(
     """Return what a run is given of ``count`` tasks, and why the rest has no place."""
     run = at.record
     found = state.definition(run.task_definition)
-    if found is None:
+    if found is None or found.record.registered_by == TAKEN_IN:  # an agent's, in place of a deleted one
         return None, f"task definition {run.task_definition} does not exist"
     try:
         request = Request(

@@ -15,7 +15,6 @@ from datetime import UTC, datetime, tzinfo
 from functools import lru_cache, partial
 
 from cluster import keys, offers
-from cluster.keys import NameInvalid
 from cluster.offers.schedules import decide_runs, delete_schedule
 from cluster.records import (
     ClusterStatus,
@@ -211,10 +210,7 @@ def _start(due: _Due, state: ClusterState) -> Offer:
         return due.over(RunState.SKIPPED, f"the run of {progress.open[-1]} still goes")
     if len(progress.open) >= OPEN_MAX and schedule.overlap is Overlap.ALLOW:
         return due.over(RunState.SKIPPED, f"{len(progress.open)} runs of it still go")
-    try:
-        definition = state.definition(schedule.run.task_definition)
-    except NameInvalid as error:
-        return due.given_up(str(error))
+    definition = state.definition(schedule.run.task_definition)
     if definition is None:
         return due.given_up(f"there is no task definition {schedule.run.task_definition}")
     if definition.record.status is not DefinitionStatus.ACTIVE:

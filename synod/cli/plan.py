@@ -90,7 +90,7 @@ def _plan(
 def _need(state: ClusterState, definition: str | None, constraints: Any, options: dict[str, Any]) -> Need:
     """Return what a task needs. Raises ``CommandFailed``."""
     from cluster.feasible import Need, need_of
-    from cluster.keys import NameInvalid
+    from cluster.keys import NameInvalid, check_definition
     from cluster.records import Claim
 
     attributes = pairs(options["attributes"], "--attributes")
@@ -107,7 +107,7 @@ def _need(state: ClusterState, definition: str | None, constraints: Any, options
             f"task definition {definition} says itself what a task needs: leave --cpu and the like away"
         )
     try:
-        found = state.definition(definition)
+        found = state.definition(check_definition(definition))
     except NameInvalid as error:
         raise misuse(str(error)) from None
     if found is None:

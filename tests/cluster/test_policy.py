@@ -15,6 +15,7 @@ from cluster.offers.succession import TAKEN_IN
 from cluster.policy import CONDITIONS, Roles
 from cluster.records import (
     Alive,
+    Cluster,
     ContainerDefinition,
     ContainerInstance,
     DefinitionStatus,
@@ -101,8 +102,16 @@ KEYS = [
 ]
 TAKEN = replace(TASK, group="family:web", started_by=TAKEN_IN)
 ENDED = replace(DEFINITION, registered_by=TAKEN_IN, status=DefinitionStatus.INACTIVE)
+
+
+def allowed_value(key: bytes) -> bytes:
+    if key == b"cluster/a1":
+        return Cluster(cluster_name="a1").pack()
+    return (TAKEN if b"/task/" in key else replace(ENDED, family="a1")).pack()
+
+
 MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
-    "put": lambda key: Put(key, (TAKEN if b"/task/" in key else ENDED).pack()),
+    "put": lambda key: Put(key, allowed_value(key)),
     "change": lambda key: Adjust(key, {"cpu": 1}),
     "delete": Delete,
 }
@@ -252,6 +261,25 @@ def test_an_agent_enters_no_definition_that_something_could_be_started_of():
     assert may(caller("agent"), Put(key, b"no record"), expect=((key, 0),))
 
 
+@pytest.mark.parametrize(("name", "revision"), [("web:7", 1), ("db:1", 1), ("web:9999999999", 9_999_999_999)])
+def test_an_agent_enters_no_definition_that_blocks_the_next_revision(name, revision):
+    key = keys.task_definition(name)
+    assert may(caller("agent"), Put(key, replace(ENDED, revision=revision).pack()), expect=((key, 0),))
+
+
+def test_an_agent_creates_only_bare_clusters():
+    key = keys.cluster("prod")
+    configured = Cluster(cluster_name="prod", service_connect_defaults={"namespace": "mine"})
+    for value in (configured.pack(), Cluster(cluster_name="other").pack(), b"no record"):
+        assert may(caller("agent"), Put(key, value), expect=((key, 0),))
+
+
+def test_what_may_only_be_created_cannot_be_deleted_by_a_lease():
+    agent, key = caller("agent"), keys.cluster("a1")
+    assert agent.identity
+    assert may(agent, Put(key, allowed_value(key), agent.identity.new_lease(Random(1))), expect=((key, 0),))
+
+
 def test_an_agent_enters_no_task_that_somebody_else_could_have_placed():
     """It would be a reason to open any secret, and to end any line of a service."""
     key = keys.task("prod", "a1", "t")
@@ -340,5 +368,6 @@ def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
     monkeypatch.setitem(policy.CONDITIONS, condition, lambda _name, _mutation, _read: True)
     with pytest.raises(AssertionError):
         test_an_agent_ends_only_lines_of_its_own_tasks()
+        test_an_agent_creates_only_bare_clusters()
         test_an_agent_enters_no_definition_that_something_could_be_started_of()
         test_an_agent_enters_no_task_that_somebody_else_could_have_placed()

@@ -58,6 +58,8 @@ class Guard:
                 )
         elif self._policy is not None:
             self._ask(caller, self._policy.may_call(caller, method.path))
+            if method is methods.SUBMIT:  # the hot path; ``check_offers`` judges what is in it
+                return
             for why in self._about(self._policy, caller, method, request):
                 self._ask(caller, why)
         if caller.identity is not None and method.name in AUDITED:
