@@ -218,10 +218,10 @@ async def test_described_versions_rise_through_a_disconnect(autojump_clock, tmp_
 
 async def test_broken_records_stop_no_reader_and_text_stays_text(autojump_clock, tmp_path):
     entry = Entry(id="1", source="s", detail_type="t", time=0.0, detail="{\n}")
-    odd = Task(task_definition="f:1", cpu=1, memory=1, created_at=1e300, stopped_reason="\n\nid: 9\x1b[2J")
+    odd = Task(task_definition=":", cpu=1, memory=1, stopped_reason="\n\nid: 9\x1b[2J")
     async with site(tmp_path) as here:
         await here.journal.put(PUBLISHED, Published(entries=(entry,)).pack())
-        for value in (b"junk", replace(odd, task_definition=":").pack(), odd.pack()):
+        for value in (b"junk", replace(odd, created_at=1e300).pack(), odd.pack()):
             await here.journal.put(keys.task("c", "i", "t"), value)
         (event,) = await here.events()
     assert event.json.decode().isprintable() and line(event).isprintable()
