@@ -51,7 +51,7 @@ def test_services_share_the_address(client: Any) -> None:
         ("sts", "get_session_token", {}, "UnsupportedOperationException"),
         ("ecs", "create_capacity_provider", {"name": "a"}, "UnsupportedFeatureException"),
         ("iam", "list_users", {}, "InvalidAction"),
-        ("ec2", "describe_instances", {}, "InvalidAction"),
+        ("ec2", "describe_volumes", {}, "UnsupportedOperationException"),
         ("dynamodb", "list_tables", {}, "UnknownOperationException"),
         ("lambda", "list_functions", {}, "UnknownOperationException"),
         ("s3", "list_buckets", {}, "UnknownOperationException"),
