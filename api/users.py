@@ -82,8 +82,7 @@ class Users:
             return
         try:
             user = User.unpack(record.value or b"")
-            teams = tuple(cluster for policy in user.policies for cluster in policy.clusters)
-            principal = Principal(name, user.statements(), teams=teams)
+            principal = Principal(name, user.statements(), teams=user.teams)
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))
             return

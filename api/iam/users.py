@@ -72,6 +72,10 @@ class User(Record):
     is_role: bool = False
     """Tasks have it by their ``taskRoleArn``, and nobody else."""
 
+    @property
+    def teams(self) -> tuple[str, ...]:
+        return tuple(cluster for policy in self.policies for cluster in policy.clusters)
+
     def statements(self) -> tuple[Statement, ...]:
         """Return all that it is allowed and denied. Raises ``DocumentInvalid``."""
         return tuple(statement for policy in self.policies for statement in policy.statements())

@@ -8,17 +8,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from api.iam import users
+from api.iam.teams import overlap
 from api.iam.users import KEYS_MAX, AccessKey, Attached, User
 from cluster.codec import RecordInvalid
 from cluster.ops import ClusterError
 from cluster.task_keys import USERS
 from journal.client import Journal, OfferRejected
-from journal.offers import prefix_range
+from journal.offers import Offer, Reason, prefix_range
 
 
-async def everybody(journal: Journal) -> dict[str, User]:
+async def everybody(journal: Journal, revision: int | None = None) -> dict[str, User]:
     """Return users and roles by name. One whose record cannot be read has no rights, as at the API."""
-    rows = (await journal.scan(*prefix_range(USERS))).items
+    rows = (await journal.scan(*prefix_range(USERS), at=revision)).items
     named = ((key.removeprefix(USERS).decode("utf-8", "replace"), at) for key, at in rows)
     return {name: _unpack(at.value) for name, at in named if "/" not in name}
 
@@ -40,7 +41,7 @@ async def create(
     user = User(policies=tuple(policies), keys=keys, created_at=now, is_role=is_role)
     sealed = await journal.seal(users.first_secret_key(name, user), secret.encode())
     try:
-        await journal.offer(users.create(name, user, sealed))
+        await _grant(journal, name, user.teams, users.create(name, user, sealed))
     except OfferRejected:
         raise ClusterError(f"{name} exists already; see `synod user update` and `rotate`") from None
     return access_key, secret
@@ -62,7 +63,23 @@ async def add_key(journal: Journal, name: str) -> tuple[str, str]:
 
 
 async def set_policies(journal: Journal, name: str, policies: Sequence[Attached]) -> None:
-    await journal.offer(users.change_policies(name, *await find(journal, name), policies))
+    offer = users.change_policies(name, *await find(journal, name), policies)
+    await _grant(journal, name, User(policies=tuple(policies)).teams, offer)
+
+
+async def _grant(journal: Journal, name: str, teams: Sequence[str], offer: Offer) -> None:
+    """Commit an offer that gives a user these teams. It stands on all users, so no two can overlap."""
+    while True:
+        at = await journal.revision()
+        there = {other: user.teams for other, user in (await everybody(journal, at)).items()}
+        if why := overlap(name, {**there, name: teams}):
+            raise ClusterError(why)
+        try:
+            await journal.offer(offer._replace(ranges=(prefix_range(USERS),), at=at))
+            return
+        except OfferRejected as rejected:
+            if rejected.receipt.reason is not Reason.RANGE:
+                raise
 
 
 async def remove(journal: Journal, name: str, access_key: str | None) -> None:
