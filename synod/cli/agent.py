@@ -9,7 +9,7 @@ import click
 from journal.security.access import TLS_CHOICES
 from synod.cli.adopt import adopt
 from synod.cli.common import Number, examples, parse_address, parse_endpoints
-from synod.cli.joining import join, join_token_option
+from synod.cli.joining import join, join_token_option, own_identity
 from synod.cli.programs import http_listen_option, log_options
 from synod.cli.tasks import numbers, pairs
 
@@ -230,6 +230,7 @@ def agent(
         introspection = OFF if listen.endswith(":0") else parse_address(listen, "--introspection")
 
     nodes = parse_endpoints(endpoints)
+    identity = own_identity(identity, "agent", folder, join_token)
     if join_token:
         from agent.folder import read_identity
 

@@ -16,7 +16,7 @@ from synod.cli.common import (
     with_journal,
 )
 from synod.cli.failures import REJECTED, CommandFailed, misuse
-from synod.cli.joining import join, join_token_option
+from synod.cli.joining import join, join_token_option, own_identity
 from synod.cli.programs import http_listen_option, log_options
 
 
@@ -66,6 +66,7 @@ def balancer(
     """
     from balancer.main import BalancerOptions, run
 
+    identity = own_identity(identity, "balancer", folder, join_token)
     if identity is None and (join_token or (folder / "identity").exists()):
         identity = folder / "identity"
     if stop:

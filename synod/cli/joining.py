@@ -27,6 +27,28 @@ join_token_option = click.option(
 )
 
 
+def own_identity(identity: Path | None, role: str, folder: Path, token: str | None) -> Path | None:
+    """Return the identity of a process that keeps its state in ``folder``.
+
+    The shell that starts it often has its operator's in SYNOD_IDENTITY. The process's own comes before that.
+    """
+    source = click.get_current_context().get_parameter_source("identity")
+    is_inherited = source is click.core.ParameterSource.ENVIRONMENT
+    own = folder / "identity"
+    if identity and is_inherited and (token or own.exists()) and _role_in(identity) not in (None, role):
+        return own
+    return identity
+
+
+def _role_in(folder: Path) -> str | None:
+    from journal.security.credentials import Credentials, CredentialsUnusable
+
+    try:
+        return Credentials(folder).identity.role
+    except CredentialsUnusable:
+        return None
+
+
 def join(token: str, role: str, folder: Path | None, endpoints: Sequence[str], name: str = "") -> None:
     """Get the identity that a token gives into ``folder``, unless it is there by the same token.
 
@@ -45,6 +67,11 @@ def join(token: str, role: str, folder: Path | None, endpoints: Sequence[str], n
         raise misuse(f"--join-token: {error}") from None
     if role and parsed.role != role:
         raise misuse(f"--join-token: it is for role {parsed.role}, and this is role {role}")
+    if (held := _role_in(folder)) not in (None, parsed.role):
+        raise misuse(
+            f"{folder} holds an identity of role {held}, which a token for role {parsed.role} would replace",
+            "Name another folder, or unset SYNOD_IDENTITY.",
+        )
 
     said = set[str]()
 

@@ -10,7 +10,7 @@ import click
 from journal.security.access import TLS_CHOICES
 from synod.cli.common import Number, examples, identity_options, parse_address, parse_endpoints
 from synod.cli.failures import misuse
-from synod.cli.joining import certificate_hours_option, join_token_option
+from synod.cli.joining import certificate_hours_option, join_token_option, own_identity
 from synod.cli.joining import join as join_cluster
 
 log_options = (
@@ -245,6 +245,7 @@ def node(
         raise misuse("--rejoin needs --members, to know whom to ask")
     from cluster.policy import Roles
 
+    identity = own_identity(identity, "node", folder, join_token)
     if join_token:
         others = [endpoint for number, endpoint in known.items() if number != node]
         join_cluster(join_token, "node", identity or folder / "identity", others, str(node))
