@@ -46,8 +46,10 @@ class Machine:
         self.containers: dict[tuple[str, str], ContainerState] = {}
         self.signalled: dict[tuple[str, str], Signalled] = {}
         self.runtime = runtime
-        self.beside: Callable[[str, ContainerState], Awaitable[None]] | None = None
-        """Runs for each container of a task, by the task's id, and is cancelled when that container ends."""
+        self.beside: Callable[[str, str, ContainerState], Awaitable[None]] | None = None
+        """Runs for each container of a task, by both names, and is cancelled when that container ends."""
+        self.not_running: Callable[[str, str], None] = lambda _task, _container: None
+        """Hears of a container for which ``beside`` does not run: it did not start, or has ended already."""
         self._under_way = under_way
         self._wake = wake
         self._look_at = look_at
@@ -137,13 +139,14 @@ class Machine:
             self._started.discard((task, container))
             self._under_way("watch", f"{task}/{container}", lambda: self._watch(task, container))
         else:
+            self.not_running(task, container)
             self._notice_start((task, container))
 
     async def _watch(self, task: str, container: str) -> None:
         known = self.containers[task, container]
         async with trio.open_nursery() as nursery:
             if self.beside is not None:
-                nursery.start_soon(self.beside, task, known)
+                nursery.start_soon(self.beside, task, container, known)
             while known.phase is Phase.RUNNING:
                 state = await self.runtime.changed(task, container, known)
                 self.containers[task, container] = state

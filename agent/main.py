@@ -316,7 +316,10 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
         stats = of_process if engine is None else at_engine(engine)
         for_keys, _ = await listen_for_tasks(folder.path, HOST, log, CREDENTIALS_PORT_FILE)
         if for_keys:
-            nursery.start_soon(TaskCredentials(agent, journal, for_keys, engine, log).serve)
+            credentials = TaskCredentials(agent, journal, for_keys, engine, nursery, log)
+            if isinstance(runtime, DockerRuntime | ProcessRuntime):
+                runtime.before_start = credentials.open_in
+            nursery.start_soon(credentials.serve)
         zone = next((each.value for each in registration.attributes if each.name == ZONE), None)
         nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, zone, log)
         around = Surroundings(

@@ -3,6 +3,9 @@
 SDKs accept a plain ``AWS_CONTAINER_CREDENTIALS_FULL_URI`` on loopback only. So the agent listens on the
 machine's loopback, and on that of each container with a role and a network of its own. ECS redirects a
 link-local address instead, which takes firewall rules and allows one agent a machine.
+
+A task's network (awsvpc) exists before its containers, so the listener does too. In bridge mode Docker makes
+the network as it starts the container, and the listener follows.
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ class TaskCredentials:
         journal: Journal,
         sockets: list[trio.SocketListener],
         engine: DockerApi | None,
+        nursery: trio.Nursery,
         log: FilteringBoundLogger,
     ) -> None:
         self._agent = agent
@@ -51,11 +55,15 @@ class TaskCredentials:
         self._sockets = sockets
         self._port: int = sockets[0].socket.getsockname()[1]
         self._engine = engine
+        self._nursery = nursery
         self._log = log
+        self._inside: dict[tuple[str, str], trio.CancelScope] = {}
+        """Ends the listener of a (task, container)."""
         self._secrets: dict[str, bytes] = {}
         """Of their roles, by task: keys are renewed while the journal is away."""
         agent.giver.of_role = self._variables
         agent.machine.beside = self._serve_inside
+        agent.machine.not_running = self._close
 
     async def serve(self) -> None:
         """Serve the machine's own network until cancelled."""
@@ -103,26 +111,48 @@ class TaskCredentials:
         }
         return Reply(json.dumps(told).encode(), HTTPStatus.OK, "application/json")
 
-    async def _serve_inside(self, task: str, state: ContainerState) -> None:
+    async def open_in(self, local: LocalTask, container: str, network: Path) -> None:
+        """Listen in the network namespace of a container, if its task has a role."""
+        if not local.role:
+            return
+        try:
+            made = await trio.to_thread.run_sync(_listen_in, network, self._port)
+        except FileNotFoundError:
+            return  # it has ended already
+        except OSError as error:
+            self._log.warning("task.credentials_unreachable", task=local.id, reason=str(error))
+            return
+        if made is not None:
+            self._close(local.id, container)
+            scope = self._inside[local.id, container] = trio.CancelScope()
+            self._nursery.start_soon(self._serve_at, made, scope)
+
+    async def _serve_at(self, made: socket.socket, scope: trio.CancelScope) -> None:
+        with made, scope:
+            listener = trio.SocketListener(trio.socket.from_stdlib_socket(made))
+            await HttpServer(self._respond, self._log).serve([listener])
+
+    def _close(self, task: str, container: str) -> None:
+        if (scope := self._inside.pop((task, container), None)) is not None:
+            scope.cancel()
+
+    async def _serve_inside(self, task: str, container: str, state: ContainerState) -> None:
         """Serve in the network of a running container until cancelled: a socket keeps its network alive."""
         local = self._agent.local.get(task)
         if local is None or not local.role or not state.runtime_id:
             return
         try:
-            pid = state.runtime_id
-            if self._engine is not None:
-                found = await self._engine.inspect(state.runtime_id)
-                pid = found["State"]["Pid"] if found else "0"
-            made = await trio.to_thread.run_sync(_listen_in, Path(f"/proc/{pid}/ns/net"), self._port)
-        except FileNotFoundError:
-            return  # it has ended already
-        except (OSError, DockerError) as error:
+            if (task, container) not in self._inside:
+                pid = state.runtime_id
+                if self._engine is not None:
+                    found = await self._engine.inspect(state.runtime_id)
+                    pid = found["State"]["Pid"] if found else "0"
+                await self.open_in(local, container, Path(f"/proc/{pid}/ns/net"))
+            await trio.sleep_forever()
+        except DockerError as error:
             self._log.warning("task.credentials_unreachable", task=task, reason=str(error))
-            return
-        if made is not None:
-            with made:
-                listener = trio.SocketListener(trio.socket.from_stdlib_socket(made))
-                await HttpServer(self._respond, self._log).serve([listener])
+        finally:
+            self._close(task, container)
 
 
 def _listen_in(network: Path, port: int) -> socket.socket | None:

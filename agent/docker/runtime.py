@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import replace
 from enum import StrEnum
@@ -107,6 +107,8 @@ class DockerRuntime:
         self._network = network
         self.is_over: Callable[[str], bool] = lambda _: False
         """Says whether a task has given back what it claimed, such as GPUs."""
+        self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
+        """Gets the task's own network namespace before a container starts in it."""
         self._gpus_total = gpus_total
         self._giving_gpus = trio.Lock()
         self.pauses = Pauses(api, instance, None if network is None else self._connect)
@@ -263,6 +265,7 @@ class DockerRuntime:
                     made = await self._make_again(local, name, attempt)
                 else:
                     made = await self._make(local, name, held)
+                await self._announce(local, name)
             except Unfit as unfit:
                 raise _Failed(f"CannotCreateContainerError: {unfit}") from None
             finally:
@@ -274,6 +277,11 @@ class DockerRuntime:
             self._write_note(*where, pullStoppedAt=self._wall())
             raise _Failed("CannotPullContainerError: the task was stopped while its image was pulled")
         raise _Failed("CannotStartContainerError: the task was stopped before this container started")
+
+    async def _announce(self, local: LocalTask, name: str) -> None:
+        joins = has_own_network(local.definition) and not local.container(name).disable_networking
+        if joins and self.before_start and (pause := await self._api.inspect(spec.pause_name(local.id))):
+            await self.before_start(local, name, Path(f"/proc/{pause['State']['Pid']}/ns/net"))
 
     async def _make(self, local: LocalTask, name: str, held: AsyncExitStack) -> str:
         """Return the container of a first start."""

@@ -14,7 +14,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -63,6 +63,8 @@ class ProcessRuntime:
         self._network = network
         self.gives_resolvers = False
         """Whether ``dnsServers`` hold in the machine's network, too. That takes the right to mount."""
+        self.before_start: Callable[[LocalTask, str, Path], Awaitable[None]] | None = None
+        """Gets the task's own network namespace before a container starts in it."""
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
@@ -89,6 +91,8 @@ class ProcessRuntime:
         async with self._joining.setdefault(local.id, trio.Lock()):
             network = await self._join(local, self._network)
             try:
+                if network is not None and self.before_start is not None:
+                    await self.before_start(local, container, Path(f"/proc/self/fd/{network}"))
                 await self._start(local, container, attempt, network)
             finally:
                 if network is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import signal
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from agent.folder import log_files
 from agent.network import SubnetRefused, TaskNetwork, clear, look
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
+from agent.task_credentials import _listen_in
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run
@@ -121,6 +123,26 @@ async def test_a_task_has_a_network_of_its_own_and_leaves_nothing(tmp_path: Path
     await until_gone("i-1")
     clear("i-1")
     assert traces() == before
+
+
+async def test_the_agent_listens_in_a_tasks_network_before_the_task_starts(tmp_path: Path) -> None:
+    runtime = ProcessRuntime(tmp_path, network=opened(tmp_path))
+    local = task_of("t1", main="busybox netstat -ltn | grep -q 127.0.0.1:9000")
+    with ExitStack() as stack, trio.fail_after(DEADLINE_S):
+
+        async def listen(_local: LocalTask, _container: str, network: Path) -> None:
+            made = _listen_in(network, 9000)
+            assert made is not None
+            stack.enter_context(made)
+
+        runtime.before_start = listen
+        await runtime.start(local, "main")
+        state = await runtime.inspect("t1", "main")
+        while state.phase is Phase.RUNNING:
+            state = await runtime.changed("t1", "main", state)
+    await until_gone("i-1")
+    clear("i-1")
+    assert state.exit_code == 0
 
 
 def test_a_kill_at_any_step_harms_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
