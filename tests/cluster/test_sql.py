@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 
 import pytest
@@ -164,3 +165,15 @@ def test_a_busy_cluster_is_told_as_it_is() -> None:
     )
     left = [(view.id, view.capacity.record.cpu) for view in state.instances(CLUSTER) if view.capacity]
     assert list(sums.rows) == left
+
+
+@pytest.mark.parametrize("text", ["'); drop table tasks; --", '" or ""="', "?, :a, %s, {0}", "a\0b\r\n\\"])
+def test_what_users_wrote_stays_a_value(text: str) -> None:
+    tags = (Tag(key=text, value=text),)
+    task = Task(task_definition="web:2", cpu=1, memory=1, started_by=text, stopped_reason=text, tags=tags)
+    instance = ContainerInstance(registered_resources=resources(1, 1), attributes=attributes({"a": text}))
+    records = {keys.task("c", "i", "t"): task.pack(), keys.instance("c", "i"): instance.pack()}
+    made = ClusterState()
+    made.load([(key, value, Revision(1)) for key, value in records.items()], Revision(1))
+    [row] = query(made, "select tags, started_by, reason, value from tasks, attributes where name = 'a'").rows
+    assert [json.loads(row[0]), *row[1:]] == [{text: text}, text, text, text]

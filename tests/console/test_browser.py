@@ -193,6 +193,17 @@ def test_a_machine_is_drained(me, stage):
     me.sees("active")
 
 
+def test_what_callers_write_about_a_task_stays_text(me, stage):
+    stage.ecs.create_cluster(clusterName="odd")
+    register(stage.ecs, "odd")
+    task = stage.ecs.run_task(cluster="odd", taskDefinition="web", group=MARKUP)["tasks"][0]["taskArn"]
+    stage.ecs.stop_task(cluster="odd", task=task, reason=f"why{MARKUP}")
+    stage.ecs.submit_task_state_change(cluster="odd", task=task, status="STOPPED")
+    me.open(f"tasks/{task.rpartition('/')[2]}?cluster=odd")
+    me.sees(f"why{MARKUP}")
+    expect(me.page.locator("img[src=x]")).to_have_count(0)
+
+
 def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
     (tmp_path / "said").write_text(f"{MARKUP}\n")
     stage.define("talker", f"exec tail -f {tmp_path / 'said'}")
