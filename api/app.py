@@ -108,7 +108,7 @@ class App:
                 who = await self._identify(request, asked)
                 with self.gate.share(who):
                     reply = await (
-                        self._reset(who) if is_reset else self._call(request, asked, request_id, who)
+                        self._reset(request, who) if is_reset else self._call(request, asked, request_id, who)
                     )
         except ApiError as error:
             what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
@@ -137,6 +137,8 @@ class App:
                     who = await self._identify(request, Asked(JSON))
                 visit = Visit(api=self._api_of(who), request=request, who=who, audit=self.audit)
                 with self.gate.share(who):
+                    if not route.is_local:
+                        await self.gate.spend(request, who)
                     reply = await route.respond(visit)
         except ApiError as error:
             self._note(error, request, who, f"{request.method} {request.path}")
@@ -219,6 +221,7 @@ class App:
             needs = [await exactly(call, need) for need in islice(rights(call), NEEDS_MAX + 1)]
             who.require(needs, settings.account)
             self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
+            await self.gate.spend(request, who, operation)
         said = await handler(call)
         return answer(operation.output, said) if operation.output is not None else {}
 
@@ -227,10 +230,11 @@ class App:
             return self.api
         return replace(self.api, journal=JournalOf(self.api.journal, who.label))
 
-    async def _reset(self, who: Principal) -> Reply:
+    async def _reset(self, request: Request, who: Principal) -> Reply:
         who.require([Need("synod:Reset")], self.api.settings.account)
         if not self.api.settings.allow_reset:
             raise ApiError("AccessDeniedException", "Resetting is not allowed here (--allow-reset).")
+        await self.gate.spend(request, who)
         await reset(self._api_of(who))
         return Reply(b"{}", 200, "application/json")
 

@@ -2,34 +2,31 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 
+from api import replays
 from api.aws import errors, signature
 from api.aws.errors import ApiError
+from api.aws.model import Operation
 from api.aws.requests import Asked, credential
-from api.aws.signature import SKEW_MAX, Signature
+from api.aws.signature import Signature
 from api.browsers import why_foreign
 from api.iam.ready import ADMIN, READ_ONLY
 from api.iam.users import KEY_PREFIX, ROOT, Attached, Principal
 from api.limits import Shares
 from api.users import Live, Users
 from cluster.task_keys import read_token
+from journal.client import Journal
 from journal.http import Request
 from journal.http.door import is_loopback
 from journal.security.identity import Role
 from journal.security.policy import Caller
 
-REPEAT_S = 15.0
-"""So long the same signature may come again. A client whose connection broke sends its request once more, and
-within the same second that has the same signature."""
-REMEMBERED_MAX = 100_000
-"""Signatures."""
 INVALID = "The security token included in the request is invalid."
-READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover", "Receive", "Test")
-"""What the names of operations begin with that may be repeated without harm."""
+READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover", "Test")
+"""What the names of operations begin with that change nothing."""
 BY_CERTIFICATE = {
     Role.OPERATOR: Attached(name=ADMIN).statements(),
     Role.READER: Attached(name=READ_ONLY).statements(),
@@ -55,15 +52,23 @@ class Auth(StrEnum):
 class Gate:
     """Finds out who sends a request."""
 
-    def __init__(self, mode: Auth, users: Users | None, shares: Shares, wall: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        mode: Auth,
+        users: Users | None,
+        shares: Shares,
+        wall: Callable[[], float],
+        journal: Journal | None = None,
+    ) -> None:
+        """``journal``: where processes tell each other which signatures were used."""
         if (mode is Auth.OFF) is not (users is None):
             raise ValueError("users are followed where somebody is to be known, and else not")
         self._mode = mode
         self._users = users
         self._shares = shares
         self._wall = wall
-        self._seen: OrderedDict[str, float] = OrderedDict()
-        """When each signature of a change came first."""
+        self._journal = journal
+        self._seen = replays.Seen()
 
     async def identify(self, request: Request, asked: Asked, live: Live) -> Principal:
         """Return who sends a request: by its key, else its certificate or address. Raises ``ApiError``."""
@@ -124,24 +129,23 @@ class Gate:
         return await self._users.find_task(session, live)
 
     def _check_use(self, said: Signature, request: Request, asked: Asked) -> None:
-        """Refuse what was signed for another service, and a change that comes again later."""
+        """Refuse what was signed for another service, and what this process has seen before."""
         if asked.model is not None and asked.model.signing_name != said.service:
             why = f"Credential should be scoped to correct service: '{asked.model.signing_name}'."
             raise ApiError(errors.SIGNATURE, why, status=403)
-        if asked.operation.name.startswith(READS) if asked.operation else request.method in ("GET", "HEAD"):
-            return
+        is_change = _is_change(request, asked.operation)
         if said.lasts_s is not None:  # for longer than signatures are remembered
-            raise ApiError(errors.SIGNATURE, "A presigned request can change nothing here.", status=403)
-        now = self._wall()
-        first = self._seen.setdefault(said.value, now)
-        if now - first > REPEAT_S:
-            why = "The request was already made: a signature is good for one request."
-            raise ApiError(errors.SIGNATURE, why, status=403)
-        while self._seen and (
-            len(self._seen) > REMEMBERED_MAX
-            or now - next(iter(self._seen.values())) > 2 * SKEW_MAX.total_seconds()
-        ):
-            self._seen.popitem(last=False)
+            if is_change:
+                raise ApiError(errors.SIGNATURE, "A presigned request can change nothing here.", status=403)
+        elif is_change or asked.operation or replays.ATTEMPT[0] in request.headers:  # browsers repeat a GET
+            self._seen.enter(replays.use_of(said, request.headers), self._wall())
+
+    async def spend(self, request: Request, who: Principal, operation: Operation | None = None) -> None:
+        """Use up the signature of a change, for all processes. Raises ``ApiError`` for a replay."""
+        if who.key and self._journal is not None and _is_change(request, operation):
+            said = signature.read(request)
+            assert said is not None, "its key is known by it"
+            await replays.enter(self._journal, replays.use_of(said, request.headers), self._wall())
 
     @contextmanager
     def share(self, who: Principal) -> Iterator[None]:
@@ -156,6 +160,10 @@ class Gate:
             yield
         finally:
             self._shares.leave(name)
+
+
+def _is_change(request: Request, operation: Operation | None) -> bool:
+    return not (operation.name.startswith(READS) if operation else request.method in ("GET", "HEAD"))
 
 
 def _is_local(request: Request) -> bool:

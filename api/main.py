@@ -14,6 +14,7 @@ from pathlib import Path
 
 import trio
 
+from api import replays
 from api.app import App, refusal
 from api.audit import ApiAudit
 from api.calls import Api
@@ -142,8 +143,10 @@ async def _gate(settings: ApiSettings, access: Access | None, journal: Journal) 
         return
     per_s = settings.user_requests_per_s
     shares = Shares(per_s, max(1, int(per_s * BURST_S)), max(1, settings.requests_inflight_max // USER_SHARE))
-    async with follow_users(journal, journal.open_sealed, log) as users:
-        yield Gate(mode, users, shares, time.time)
+    async with follow_users(journal, journal.open_sealed, log) as users, trio.open_nursery() as nursery:
+        nursery.start_soon(replays.sweep, journal, time.time)
+        yield Gate(mode, users, shares, time.time, journal)
+        nursery.cancel_scope.cancel()
 
 
 def _bare_app(

@@ -17,6 +17,9 @@ from api.iam.needs import Need
 from api.iam.users import Principal
 from journal.http import Reply, Request
 
+RECHECK_S = 0.5
+"""How often the rights behind an upgraded connection are looked at."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Visit:
@@ -51,14 +54,29 @@ class Route:
     """An ``ApiError`` that it raises is answered as JSON, with the error's status."""
     is_public: bool = False
     """Whether it is served to anybody, as ``ANONYMOUS``, who has no rights."""
+    is_local: bool = False
+    """Whether it acts only on what this process holds, so that no other need refuse a replay."""
 
     def fits(self, path: str) -> bool:
         return path.startswith(self.path) if self.path.endswith("/") else path == self.path
 
 
 def while_allowed(reply: Reply, holds: Callable[[], bool]) -> Reply:
-    """Return a reply whose stream ends when the caller's rights do."""
-    assert reply.upgrade is None, "nothing would end an upgraded connection"
+    """Return a reply whose stream or upgraded connection ends when the caller's rights do."""
+    if (use := reply.upgrade) is not None:
+
+        async def watch(scope: trio.CancelScope) -> None:
+            while holds():  # noqa: ASYNC110 - users, certificates and tasks all bear on it
+                await trio.sleep(RECHECK_S)
+            scope.cancel()
+
+        async def guarded(stream: trio.abc.Stream) -> None:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch, nursery.cancel_scope)
+                await use(stream)
+                nursery.cancel_scope.cancel()
+
+        return replace(reply, upgrade=guarded)
     return replace(reply, stream=reply.stream and _Guarded(reply.stream, holds, reply.is_finite))
 
 

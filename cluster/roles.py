@@ -40,6 +40,7 @@ WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
         Write("names/**", "put change delete"),
         Write("schedulegroup/**", "put change delete"),
         Write("events/**", "put change delete"),
+        Write("signature/**", "put change delete"),
         Write("blox/**", "put change delete"),
         Write("sqs/**", "put change delete"),
         Write("secret/**", "put change delete"),

@@ -63,4 +63,4 @@ def _route(method: str, name: str, handler: Callable[[Visit], Awaitable[Json | R
             said = await handler(visit)
         return said if isinstance(said, Reply) else wire.answer(said)
 
-    return Route(DATA + name, respond)
+    return Route(DATA + name, respond, is_local=name in ("terminal/type", "terminal/close"))

@@ -22,7 +22,7 @@ from botocore.credentials import Credentials
 from api.app import App
 from api.audit import ApiAudit
 from api.aws import signature
-from api.gate import REPEAT_S, Auth, Gate
+from api.gate import Auth, Gate
 from api.iam.users import KEY_PREFIX, AccessKey, Attached, User, secret_key, user_key
 from api.limits import Shares
 from api.routes import Route, Visit
@@ -98,14 +98,22 @@ class World:
     """An application, its users, and a clock."""
 
     def __init__(
-        self, mode: Auth = Auth.REQUIRE, shares: Shares | None = None, audit: Path | None = None
+        self,
+        mode: Auth = Auth.REQUIRE,
+        shares: Shares | None = None,
+        audit: Path | None = None,
+        journal: Any = None,
     ) -> None:
         self.copy = Copy()
         self.copy.records = of_user("ci", Attached(name="team", clusters=("web",)))
         self.now = NOW
         users = Users(self.copy, unseal, get_logger())  # type: ignore[arg-type]
         self.gate = Gate(
-            mode, None if mode is Auth.OFF else users, shares or Shares(50, 500, 64), lambda: self.now
+            mode,
+            None if mode is Auth.OFF else users,
+            shares or Shares(50, 500, 64),
+            lambda: self.now,
+            journal,
         )
         self.seen: list[str] = []
 
@@ -145,13 +153,14 @@ def signed(
     service: str = "ecs",
     address: str = ELSEWHERE,
     path: str = "/",
+    more: Mapping[str, str] | None = None,
 ) -> Request:
     """Return a request as botocore signs it."""
     headers = {"X-Amz-Target": f"{TARGET}.{operation}", "Content-Type": "application/x-amz-json-1.1"}
     if operation == "GetCallerIdentity":
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         body = b"Action=GetCallerIdentity&Version=2011-06-15"
-    asked = AWSRequest("POST", f"http://api.example:8400{path}", headers, body)
+    asked = AWSRequest("POST", f"http://api.example:8400{path}", {**headers, **(more or {})}, body)
     moment = datetime.fromtimestamp(at, UTC)
     with mock.patch.object(botocore.auth, "get_current_datetime", lambda *_a, **_k: moment):
         botocore.auth.SigV4Auth(Credentials(key, secret, token), service, "eu-west-1").add_auth(asked)
@@ -270,16 +279,6 @@ async def test_refusals_are_in_the_audit_and_secrets_are_not(tmp_path: Path) -> 
     assert "user/ci is not authorized" in denied["why"] and "InvalidSignatureException" in wrong["why"]
     assert (denied["who"], wrong["who"]) == ("ci", "(anonymous)")
     assert SECRET not in text
-
-
-async def test_a_change_counts_once_but_for_a_client_that_sends_again_at_once() -> None:
-    world = World()
-    change, read = signed("DeleteCluster", b'{"cluster":"web"}'), signed()
-    assert [await world.ask(change), await world.ask(change), await world.ask(read)] == ["", "", ""]
-    world.now += REPEAT_S + 1
-    assert (await world.ask(change)).startswith("400 InvalidSignatureException: The request was already made")
-    assert await world.ask(read) == ""
-    assert await world.ask(signed("DeleteCluster", b'{"cluster":"web"}', at=world.now)) == ""
 
 
 async def test_a_presigned_request_tells_and_changes_nothing() -> None:

@@ -16,6 +16,7 @@ from api.app import App
 from api.calls import Api
 from api.console import past, rows, terminal
 from api.console.routes import DATA, console_routes
+from api.gate import OPEN
 from api.iam.users import ROOT, Attached, Principal
 from api.live import LiveState
 from api.services import SERVICES
@@ -39,7 +40,7 @@ class Console:
         async def identify(*_):
             return self.who
 
-        gate = SimpleNamespace(identify=identify, share=nullcontext, holds=lambda *_: True)
+        gate = SimpleNamespace(identify=identify, spend=OPEN.spend, share=nullcontext, holds=lambda *_: True)
         self.app = App(api, SERVICES, gate, routes=routes)
         self.here, self.who, self.head, self.rows = here, ROOT, {}, {}
 

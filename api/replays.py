@@ -1,0 +1,114 @@
+"""Refuses a signed request that comes a second time.
+
+SigV4 has no nonce: equal calls within one second have the same signature. But SDKs name each attempt in two
+headers, so an exact copy is always told from a new call. Where those headers are signed, a signature counts
+once. Where they are not, as with boto3, other attempts with the same signature are served for ``REPEAT_S``.
+
+Each process remembers what it has seen. Changes are also entered in the journal before they are made, at
+``signature/TIME/DIGEST``, so that another process or a restarted one refuses them too.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from api.aws.errors import SIGNATURE, THROTTLED, ApiError
+from api.aws.signature import SKEW_MAX, Signature
+from journal.client import Journal, OfferRejected
+from journal.errors import JournalError
+from journal.offers import DeleteRange, Offer, Put
+
+SIGNATURES = b"signature/"
+ATTEMPT = ("amz-sdk-invocation-id", "amz-sdk-request")
+REPEAT_S = 5.0
+"""How far apart calls that were signed in the same second may arrive."""
+KEEP_S = 2 * SKEW_MAX.total_seconds()
+REMEMBERED_MAX = 100_000
+SWEEP_INTERVAL_S = 60.0
+SWEPT_MAX = 1_000
+"""Keys that one offer deletes."""
+
+
+class Use(NamedTuple):
+    """The keys under which a request is remembered: digests, from which no request can be rebuilt."""
+
+    signature: bytes
+    attempt: bytes
+    """What counts only once; empty: the request names no attempt."""
+
+    @property
+    def keys(self) -> list[bytes]:
+        return sorted(set(filter(None, self)))
+
+
+def use_of(said: Signature, headers: Mapping[str, str]) -> Use:
+    def key(*more: str) -> bytes:
+        digest = hashlib.sha256(ascii((said.value, *more)).encode()).hexdigest()
+        return SIGNATURES + f"{said.at}/{digest[:32]}".encode()
+
+    if all(name in said.headers for name in ATTEMPT):
+        return Use(key(), key())
+    is_named = all(name in headers for name in ATTEMPT)
+    return Use(key(), key(*(headers[name] for name in ATTEMPT)) if is_named else b"")
+
+
+def admit(use: Use, seen: Mapping[bytes, float], now: float) -> list[bytes]:
+    """Return the keys to remember from now on. ``seen``: when each came first. Raises ``ApiError``."""
+    is_late = now - seen.get(use.signature, now) > REPEAT_S
+    if use.attempt in seen or (is_late and not use.attempt):
+        why = "The request was already made: a signature is good for one request."
+        raise ApiError(SIGNATURE, why, status=403)
+    if is_late:  # an SDK whose call was held up retries this error, with a signature that no thief can make
+        raise ApiError(THROTTLED, "An equal request was already made: sign this one again.")
+    return [key for key in use.keys if key not in seen]
+
+
+class Seen:
+    """What one process has seen lately."""
+
+    def __init__(self) -> None:
+        self._first: OrderedDict[bytes, float] = OrderedDict()
+
+    def enter(self, use: Use, now: float) -> None:
+        """Raises ``ApiError`` for a replay."""
+        first = self._first
+        first.update(dict.fromkeys(admit(use, first, now), now))
+        while first and (len(first) > REMEMBERED_MAX or now - next(iter(first.values())) > KEEP_S):
+            first.popitem(last=False)
+
+
+async def enter(journal: Journal, use: Use, now: float) -> None:
+    """Enter a request for all processes. Raises ``ApiError`` for a replay, and ``JournalError``."""
+    seen: dict[bytes, float] = {}
+    while new := admit(use, seen, now):
+        puts = tuple(Put(key, repr(now).encode()) for key in new)
+        try:
+            await journal.offer(Offer(puts, expect=tuple((key, 0) for key in new), label="signature used"))
+            return
+        except OfferRejected:
+            records = (await journal.get_many(use.keys)).records
+            seen = {key: float(at.value) for key, at in zip(use.keys, records, strict=True) if at}
+            if seen.keys().isdisjoint(new):
+                raise
+
+
+async def sweep(journal: Journal, wall: Callable[[], float]) -> None:
+    """Delete signatures that have long expired, until cancelled. Any number of processes may do it."""
+    while True:
+        await trio.sleep(SWEEP_INTERVAL_S)
+        end = SIGNATURES + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(wall() - KEEP_S)).encode()
+        start: bytes | None = SIGNATURES
+        with suppress(JournalError):  # the next round tries again
+            while start is not None:
+                page = await journal.scan_page(start, end, limit_keys=SWEPT_MAX)
+                if page.items:
+                    piece = DeleteRange(start, page.next_key or end)
+                    await journal.offer(Offer((piece,), label="signatures expired"))
+                start = page.next_key
