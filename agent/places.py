@@ -62,6 +62,15 @@ def names_of(state: ClusterState, view: TaskView, container: str | None) -> tupl
     return (container,)
 
 
+def only_container(state: ClusterState, view: TaskView, container: str | None) -> str:
+    """Return the one container of a task that is meant. Raises ``ClusterError``."""
+    names = names_of(state, view, container)
+    if len(names) > 1:
+        choose = f"Choose one with --container: {', '.join(names)}."
+        raise ClusterError(f"task {view.id} has {len(names)} containers. {choose}")
+    return names[0]
+
+
 def find_place(state: ClusterState, view: TaskView, container: str | None = None) -> Place:
     """Return where a task is; of its containers only ``container``, if given.
 

@@ -34,5 +34,8 @@ class ApiAudit:
             elif need.action == "ecs:ExecuteCommand":  # each keystroke needs it; the agent sees only the API
                 self._log.hourly("exec", caller, who=who.label, resource=need.resource)
 
+    def ran(self, caller: Caller, who: Principal, task: str, command: str) -> None:
+        self._log.write("exec.begun", caller, who=who.label, resource=task, command=command)
+
     def refused(self, caller: Caller, who: Principal, what: str, key: str, why: str) -> None:
         self._log.write("refused", caller, who=who.label, what=what, key=key, why=why)

@@ -9,6 +9,7 @@ import trio
 from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.calls import Api, Service
 from api.console.routes import console_routes
+from api.inside import Inside
 from api.routes import Route
 from api.stream.route import Stream
 from cluster.feed import SharedFeed
@@ -30,4 +31,4 @@ SERVICES: tuple[Service[Any], ...] = (
 
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
-    return [stream.route, *console_routes(api.journal, feed, background)]
+    return [stream.route, *Inside().routes, *console_routes(api.journal, feed, background)]

@@ -9,6 +9,7 @@ from journal.endpoints import host_port
 from journal.security.access import TLS_CHOICES
 
 ACCOUNT_DEFAULT = "123456789012"
+EXEC_PATH, LOGS_PATH = "/_synod/exec", "/_synod/logs"
 REGION_DEFAULT = "us-east-1"
 
 _REGION = re.compile(r"[a-z0-9-]{1,32}")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 
 import h11
@@ -22,7 +22,7 @@ from agent.sessions.frames import (
     Kind,
     sized,
 )
-from agent.sessions.serve import PATH
+from agent.sessions.serve import PATH, SEND_S_MAX
 from journal.security.credentials import Credentials
 
 ANSWER_S_MAX = 10.0
@@ -39,34 +39,75 @@ def at_agent(credentials: Credentials, address: str, instance: str) -> Start:
     async def start(wanted: Wanted) -> AsyncIterator[Command]:
         stream = await reach(credentials, address, instance)
         try:
-            yield _Elsewhere(stream, await _agreed(stream, wanted, address), address)
+            yield await session_on(stream, wanted, f"the agent at {address}", PATH, {"host": address})
         finally:
             await trio.aclose_forcefully(stream)
 
     return start
 
 
-async def _agreed(stream: trio.abc.Stream, wanted: Wanted, address: str) -> bytes:
+async def session_on(
+    stream: trio.abc.Stream, wanted: Wanted, peer: str, path: str, headers: Mapping[str, str]
+) -> Command:
+    """Ask for a command on an open connection. ``peer``: what errors call the other end."""
+    return _Elsewhere(stream, await _agreed(stream, wanted, peer, path, headers), peer)
+
+
+async def relay(
+    user: trio.abc.Stream, credentials: Credentials, address: str, instance: str, wanted: Wanted
+) -> None:
+    """Ask an agent for a command, and pass the session's bytes on until either end goes.
+
+    Raises ``CannotRun`` or ``AgentAway``, before anything was passed on.
+    """
+
+    async def pass_input(scope: trio.CancelScope) -> None:
+        with suppress(trio.BrokenResourceError):
+            while data := await user.receive_some(DATA_MAX):
+                with suppress(trio.BrokenResourceError):  # its last words may still be on their way
+                    await agent.send_all(data)
+        scope.cancel()
+
+    agent = await reach(credentials, address, instance)
+    try:
+        first = await _agreed(agent, wanted, f"the agent at {address}", PATH, {"host": address})
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pass_input, nursery.cancel_scope)
+            with suppress(trio.BrokenResourceError):
+                await user.send_all(first)
+                while data := await agent.receive_some(DATA_MAX):
+                    await user.send_all(data)
+            # Closing with input unread would reset the connection, and lose the exit code.
+            nursery.cancel_scope.deadline = trio.current_time() + SEND_S_MAX
+    finally:
+        await trio.aclose_forcefully(agent)
+
+
+async def _agreed(
+    stream: trio.abc.Stream, wanted: Wanted, peer: str, path: str, headers: Mapping[str, str]
+) -> bytes:
     try:
         with trio.fail_after(ANSWER_S_MAX):
-            return await _upgrade(stream, wanted, address)
+            return await _upgrade(stream, wanted, peer, path, headers)
     except trio.TooSlowError:
-        raise AgentAway(f"the agent at {address} does not answer") from None
+        raise AgentAway(f"{peer} does not answer") from None
     except trio.BrokenResourceError as error:
-        raise AgentAway(f"the agent at {address}: {why_broken(error)}") from None
+        raise AgentAway(f"{peer}: {why_broken(error)}") from None
 
 
-async def _upgrade(stream: trio.abc.Stream, wanted: Wanted, address: str) -> bytes:
+async def _upgrade(
+    stream: trio.abc.Stream, wanted: Wanted, peer: str, path: str, headers: Mapping[str, str]
+) -> bytes:
     """Ask for a command; return what the agent said already behind its consent. Raises ``CannotRun``."""
     talk = h11.Connection(h11.CLIENT)
     body = wanted.pack()
     headers = {
-        "host": address,
+        **headers,
         "connection": "upgrade",
         "upgrade": PROTOCOL,
         "content-length": str(len(body)),
     }
-    asked = h11.Request(method="POST", target=PATH, headers=list(headers.items()))
+    asked = h11.Request(method="POST", target=path, headers=list(headers.items()))
     parts = (asked, h11.Data(data=body), h11.EndOfMessage())
     await stream.send_all(b"".join(talk.send(part) or b"" for part in parts))
     status, why = 0, b""
@@ -74,7 +115,7 @@ async def _upgrade(stream: trio.abc.Stream, wanted: Wanted, address: str) -> byt
         try:
             event = talk.next_event()
         except h11.RemoteProtocolError as error:
-            raise AgentAway(f"what answers at {address} is no agent: {error}") from None
+            raise AgentAway(f"{peer} breaks the protocol: {error}") from None
         if event is h11.NEED_DATA:
             talk.receive_data(bytes(await stream.receive_some(DATA_MAX)))
         elif isinstance(event, h11.InformationalResponse):
@@ -85,16 +126,16 @@ async def _upgrade(stream: trio.abc.Stream, wanted: Wanted, address: str) -> byt
         elif isinstance(event, h11.Data) and len(why) < REFUSAL_BYTES_MAX:
             why += event.data
         else:
-            raise CannotRun(why.decode("utf-8", "replace").strip() or f"the agent answers {status}")
+            raise CannotRun(why.decode("utf-8", "replace").strip() or f"{peer} answers {status}")
 
 
 class _Elsewhere:
     """See ``Command``."""
 
-    def __init__(self, stream: trio.abc.Stream, rest: bytes, address: str) -> None:
+    def __init__(self, stream: trio.abc.Stream, rest: bytes, peer: str) -> None:
         self._stream = stream
         self._rest = rest
-        self._address = address
+        self._peer = peer
         self._turn = trio.Lock()
         self._ahead = 0
         self._has_room = trio.Event()
@@ -116,11 +157,11 @@ class _Elsewhere:
                         await say(frame.kind, frame.data)
                 data = await self._stream.receive_some(DATA_MAX)
                 if not data:
-                    raise AgentAway(f"the agent at {self._address} hung up: the command has ended")
+                    raise AgentAway(f"{self._peer} hung up: the command has ended")
         except trio.BrokenResourceError as error:
-            raise AgentAway(f"the agent at {self._address}: {why_broken(error)}") from None
+            raise AgentAway(f"{self._peer}: {why_broken(error)}") from None
         except FrameInvalid as error:
-            raise AgentAway(f"what answers at {self._address} is no agent: {error}") from None
+            raise AgentAway(f"{self._peer} breaks the protocol: {error}") from None
 
     async def hear(self, data: bytes) -> None:
         if not data:

@@ -34,14 +34,15 @@ class Wanted:
         return json.dumps(asdict(self)).encode()
 
     @classmethod
-    def unpack(cls, data: bytes) -> Wanted:
-        """Raises ``ValueError`` that names what is wrong."""
+    def unpack(cls, data: bytes, **known: str) -> Wanted:
+        """``known``: holds whatever the data say. Raises ``ValueError`` that names what is wrong."""
         try:
             told = json.loads(data)
-        except ValueError:
+        except (ValueError, RecursionError):
             raise ValueError("the body is no JSON") from None
         if not isinstance(told, dict):
             raise ValueError("the body is no JSON object")  # noqa: TRY004
+        told |= known
         command = told.get("command")
         if not isinstance(command, list) or not command or not all(_is_word(word) for word in command):
             raise ValueError("command must be a list of one or more texts without NUL")

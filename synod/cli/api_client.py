@@ -2,18 +2,58 @@
 
 from __future__ import annotations
 
+import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from synod.cli.common import load_local
+import click
+
+from synod.cli.common import Target, load_local, target_options
 from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
+
+
+class KeyTarget(NamedTuple):
+    """An API, and the settings of a profile with which to call it."""
+
+    url: str
+    settings: dict[str, str]
+    timeout_s: float
+
+
+def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Like ``target_options``, but the command gets a ``KeyTarget`` where it is to go through the API.
+
+    AWS's variables choose that way only where no nodes are known.
+    """
+    direct = target_options(command)
+
+    @click.option("--profile", metavar="NAME", help="Go through the API, with this AWS profile's access key.")
+    @click.option(
+        "--endpoint-url", "url", metavar="URL", help="Go through this API.  [default: the profile's]"
+    )
+    @functools.wraps(direct)
+    def with_either(profile: str | None, url: str | None, **options: Any) -> Any:
+        if not (profile or url) and (options["endpoints"] or options["folder"].exists()):
+            return direct(**options)
+        settings = settings_of(profile)
+        url = url or settings.get("endpoint_url") or os.environ.get("AWS_ENDPOINT_URL")
+        if not url:
+            if profile:
+                raise misuse(f"the profile {profile} names no API: add --endpoint-url https://HOST:8400")
+            return direct(**options)
+        target = KeyTarget(check_url(url).rstrip("/"), settings, options["timeout_s"])
+        return command(
+            target, **{name: value for name, value in options.items() if name not in Target._fields}
+        )
+
+    return with_either
 
 
 def local_url(folder: Path) -> str | None:

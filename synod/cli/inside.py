@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from synod.cli.common import Target, examples, print_from, target_options, until_interrupted, with_journal
+from synod.cli.api_client import KeyTarget, target_or_key_options
+from synod.cli.common import Target, examples, print_from, until_interrupted, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.output import emit_bytes
 from synod.cli.tasks import cluster_name_option, open_feed
@@ -35,7 +36,7 @@ LOG_PIECE_BYTES = 1 << 16
         "synod logs --service web -f      all tasks of a service, as they write",
     )
 )
-@target_options
+@target_or_key_options
 @click.argument("task", required=False)
 @click.option("--service", metavar="NAME", help="All tasks of this service instead, in the order of time.")
 @click.option(
@@ -48,7 +49,7 @@ LOG_PIECE_BYTES = 1 << 16
 @click.option("--container", help="Only this container's.")
 @cluster_name_option
 def logs(
-    target: Target,
+    target: Target | KeyTarget,
     task: str | None,
     service: str | None,
     follow: bool,
@@ -63,10 +64,18 @@ def logs(
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
+    from agent.logs.follow import Selection
     from journal.security.access import find_access
     from synod.cli.merged_logs import print_merged, since_ms
 
     begin = since_ms(since) if since is not None else 0
+    selection = Selection(container, begin, lines, follow, is_one_task=service is None)
+    if isinstance(target, KeyTarget):
+        from synod.cli.by_key import print_logs
+
+        with until_interrupted() if follow else contextlib.nullcontext():
+            print_logs(target, cluster_name, task or service or "", selection)
+        return
     access = find_access(target.identity, target.tls)
 
     async def show(journal: Journal) -> None:
@@ -75,14 +84,12 @@ def logs(
         from cluster.records.tasks import SERVICE_GROUP
 
         async with open_feed(journal, target) as feed:
-            merged = partial(
-                print_merged, feed, access, container=container, since=begin, lines=lines, follow=follow
-            )
+            merged = partial(print_merged, feed, access, selection=selection)
             if service is not None:
                 if feed.state.service(cluster_name, service) is None:
                     raise ClusterError(f"there is no service {service} in cluster {cluster_name}")
                 group = SERVICE_GROUP + service
-                await merged(lambda state: state.tasks(cluster_name, group=group), is_one_task=False)
+                await merged(lambda state: state.tasks(cluster_name, group=group))
                 return
             assert task is not None
             view = find_task(feed.state, cluster_name, task)
@@ -91,7 +98,7 @@ def logs(
             except TaskElsewhere:
                 place = None
             if place is None or since is not None:
-                await merged(lambda state: [state.task(cluster_name, view.id) or view], is_one_task=True)
+                await merged(lambda state: [state.task(cluster_name, view.id) or view])
             elif place.is_docker:
                 await _docker_logs(feed, view, place, follow, lines)
             else:
@@ -109,16 +116,17 @@ def logs(
         "synod exec 3f2a91 --container db -- cat /etc/hosts",
         "echo hello | synod exec 3f2a91 -- tee greeting",
         "synod exec --identity ~/ann 3f2a91 -- sh    from another machine",
+        "synod exec --profile ci --cluster-name web 3f2a91 -- sh    with an access key",
     ),
 )
-@target_options
+@target_or_key_options
 @click.argument("task")
 @click.argument("command", nargs=-1, required=True)
 @click.option("--container", help="Which of the task's containers.  [default: the only one]")
 @click.option("--tty/--no-tty", default=None, help="Give it a terminal.  [default: if this is one]")
 @cluster_name_option
 def exec_in(
-    target: Target,
+    target: Target | KeyTarget,
     task: str,
     command: tuple[str, ...],
     container: str | None,
@@ -127,12 +135,19 @@ def exec_in(
 ) -> int:
     """Run COMMAND in a task's container, or beside its process, with its environment and folder.
 
-    From another machine than the task's it takes an identity of the role operator. The exit code is the
-    command's.
+    From another machine than the task's it takes an operator's identity, or an access key that is allowed
+    ecs:ExecuteCommand. The exit code is the command's.
     """
     import trio
 
-    from agent.sessions.console import is_terminal
+    from agent.sessions.console import is_terminal, wanted_here
+
+    has_terminal = is_terminal() if tty is None else tty
+    if isinstance(target, KeyTarget):
+        from synod.cli.by_key import run_command
+
+        wanted = wanted_here(task, container or "", command, has_terminal=has_terminal)
+        return trio.run(run_command, target, cluster_name, wanted)
 
     async def find(journal: Journal) -> Callable[[bool], Awaitable[int]]:
         from cluster.ops import find_task
@@ -143,7 +158,7 @@ def exec_in(
             )
 
     run = with_journal(target, find)
-    return trio.run(run, is_terminal() if tty is None else tty)
+    return trio.run(run, has_terminal)
 
 
 def _way_into(
@@ -151,15 +166,10 @@ def _way_into(
 ) -> Callable[[bool], Awaitable[int]]:
     """Return what runs a command in a task, given whether it gets a terminal."""
     from agent.attach import run_at, run_in
-    from agent.places import TaskElsewhere, find_place, names_of
+    from agent.places import TaskElsewhere, find_place, only_container
     from journal.security.access import find_access
 
-    names = names_of(state, view, container)
-    if len(names) > 1:
-        raise CommandFailed(
-            f"task {view.id} has {len(names)} containers",
-            hint=f"Choose one with --container: {', '.join(names)}.",
-        )
+    name = only_container(state, view, container)
     access = find_access(target.identity, target.tls)
     try:
         place = find_place(state, view, container)
@@ -172,8 +182,8 @@ def _way_into(
                 str(elsewhere),
                 hint="From here it takes an identity of the role operator: --identity names its folder.",
             ) from None
-        return partial(run_at, access.credentials, instance, view.id, names[0], command)
-    return partial(run_in, place, access.credentials.identity if access else None, names[0], command)
+        return partial(run_at, access.credentials, instance, view.id, name, command)
+    return partial(run_in, place, access.credentials.identity if access else None, name, command)
 
 
 async def _process_logs(

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from agent.logs.follow import Selection
 from agent.task_metadata import listen_for_tasks
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
@@ -203,16 +204,8 @@ async def test_a_wrong_container_is_an_error_from_another_machine_too(cluster: L
     async with console(cluster) as here:
         view = await here.run("process", container("main", "exec sleep 600"))
         with pytest.raises(ClusterError, match="no container mian, but main"):
-            await print_merged(
-                here.feed,
-                None,
-                lambda _: [view],
-                container="mian",
-                since=0,
-                lines=None,
-                follow=False,
-                is_one_task=True,
-            )
+            selection = Selection("mian", 0, None, follow=False, is_one_task=True)
+            await print_merged(here.feed, None, lambda _: [view], selection)
         await here.stop(view)
 
 

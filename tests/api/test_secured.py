@@ -17,6 +17,7 @@ from typing import Any
 import boto3
 import pytest
 from botocore.exceptions import ClientError
+from botocore.httpsession import URLLib3Session
 
 from agent.docker.api import DockerApi
 from synod.cli.app import run
@@ -179,6 +180,7 @@ def test_keys_are_rotated_and_rights_changed_while_the_api_runs(secured: Secured
     assert outcome(old.list_clusters) == outcome(new.list_clusters) == ""
     assert first[0] in secured.synod("user", "rotate", "ann", code=1)
     assert "exists already" in secured.synod("user", "create", "ann", "--admin", code=1)
+    assert "named default-*" in secured.synod("user", "create", "bob", "--team", "default-2", code=1)
     assert second[0] in secured.synod("user", "list")
     assert second[1] in (secured.home / "credentials").read_text()
     secured.synod("user", "rm", "ann", "--key", first[0])
@@ -189,6 +191,21 @@ def test_keys_are_rotated_and_rights_changed_while_the_api_runs(secured: Secured
     assert "ann: " in secured.synod("blame", "cluster/ann")
     secured.synod("user", "rm", "ann")
     until(lambda: "UnrecognizedClient" in outcome(new.list_clusters))
+
+
+def test_boto3_may_repeat_a_call_and_nobody_a_request(secured: Secured) -> None:
+    sqs, sent = secured.client("sqs", secured.team), []
+    queue = sqs.create_queue(QueueName="default-once")["QueueUrl"]
+    sqs.meta.events.register("before-send", lambda request, **_: sent.append(request))
+    sqs.meta.events.register(
+        "needs-retry.sqs.SendMessage", lambda attempts, **_: 0.001 if attempts == 1 else None
+    )
+    for _ in range(5):
+        sqs.send_message(QueueUrl=queue, MessageBody="the same")
+    with closing(URLLib3Session(verify=str(secured.cluster.trusted))) as again:
+        assert all(b"InvalidSignature" in again.send(request).content for request in sent)
+    held = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["All"])["Attributes"]
+    assert held["ApproximateNumberOfMessages"] == "10"
 
 
 def test_apply_calls_as_the_operator_or_by_a_profile(secured: Secured) -> None:
@@ -282,6 +299,13 @@ def test_boto3_in_a_task_has_the_rights_of_its_role(secured: Secured, runtime: s
     assert "UnrecognizedClient" in outcome(as_task.list_tasks)
 
 
+def test_keys_are_there_at_the_first_moment_in_a_tasks_own_network(secured: Secured) -> None:
+    secured.synod("user", "create", "default-quick", "--role", "--read-only")
+    container = {"command": ["sh", "-c", FETCH, ""]}
+    task = secured.start("docker", container, taskRoleArn="default-quick", networkMode="awsvpc")
+    assert secured.reaches(task, "STOPPED")["containers"][0]["exitCode"] == 0
+
+
 def test_a_task_whose_role_does_not_exist_runs_without_keys(secured: Secured) -> None:
     command = ["sh", "-c", 'test -z "$AWS_CONTAINER_CREDENTIALS_FULL_URI"']
     task = secured.start("process", {"command": command}, taskRoleArn="arn:aws:iam::1:role/default-of-aws")
@@ -321,6 +345,49 @@ def test_exec_finds_every_form_of_secret_in_a_task(secured: Secured, runtime: st
     begun, ended = audited(secured.cluster.agent_folder(1 if runtime == "process" else 2) / "audit.log")[-2:]
     assert (begun["event"], begun["task"], ended["event"]) == ("exec.begun", task, "exec.ended")
     assert begun["who"].startswith("operator/") and "3" in ended["how"]
+    secured.ecs.stop_task(task=task)
+
+
+def test_a_team_reaches_its_own_tasks_with_nothing_but_a_key(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task = secured.start("process", {"command": ["sh", "-c", "echo one; echo twö; exec sleep 600"]})
+    secured.reaches(task, "RUNNING")
+    secured.user("db", "--team", "db")
+    secured.user("leaver", "--team", "default")
+    with monkeypatch.context() as elsewhere:
+        elsewhere.setenv("SYNOD_DIR", str(secured.home / "none"))
+        elsewhere.setenv("AWS_PROFILE", "ci")
+        much = "typed\n" * 100_000
+        assert secured.program("synod", "exec", task[:8], "--", "sh", "-c", "cat; exit 3", given=much) == (
+            3,
+            much,
+        )
+        assert secured.program("synod", "logs", task[:8], "-n", "1") == (0, "twö\n")
+        assert "no service none" in secured.synod("logs", "--service", "none", code=1)
+        for words in (("logs", task[:8]), ("exec", "--no-tty", task[:8], "true")):
+            refusal = secured.synod(*words, "--profile", "db", code=1)
+            assert "user/db is not authorized" in refusal and task not in refusal
+            assert "has no container x" in secured.synod(*words, "--container", "x", code=1)
+    entries = audited(secured.cluster.identity("api") / "audit" / "audit.log")
+    ran = [(each["who"], each["command"]) for each in entries if each["event"] == "exec.begun"]
+    assert ran == [("ci", "sh -c 'cat; exit 3'")]
+
+    with ExitStack() as stack:
+        running = []
+        for verb, *rest in (
+            ("logs", "-f"),
+            ("exec", "--tty", "--", "sh", "-c", "test -t 0 && echo one; cat"),
+        ):
+            command = [sys.executable, "-m", "synod", verb, "--profile", "leaver", task, *rest]
+            process: Any = stack.enter_context(
+                subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            )
+            stack.callback(process.kill)
+            running.append(process)
+        assert [each.stdout.readline().strip() for each in running] == [b"one", b"one"]
+        secured.synod("user", "rm", "leaver")
+        assert all(each.wait(DEADLINE_S) != 0 for each in running)
     secured.ecs.stop_task(task=task)
 
 

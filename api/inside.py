@@ -1,0 +1,168 @@
+"""``synod exec`` and ``synod logs`` for those who have an access key and no certificate.
+
+As for the console's terminal, this process checks the user's rights and asks the agent under its own
+identity. Both routes take ``cluster``, ``id`` (the start of a task's) and ``container``.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from functools import partial
+from http import HTTPStatus
+
+import trio
+
+from agent.logs.client import LogReader, LogsAway
+from agent.logs.follow import FOLLOW_INTERVAL_S, Selection, written
+from agent.places import names_of, only_container
+from agent.reach import notice_loss
+from agent.sessions.client import relay
+from agent.sessions.command import Wanted
+from agent.sessions.frames import PROTOCOL, Frame, Kind
+from api.aws.errors import THROTTLED, ApiError, invalid
+from api.console import wire
+from api.console.rows import Json
+from api.iam.needs import Need
+from api.routes import Route, Visit
+from api.settings import EXEC_PATH, LOGS_PATH
+from cluster.ops import ClusterError, find_task
+from cluster.records.logs import group_of
+from cluster.records.tasks import SERVICE_GROUP
+from cluster.state import ClusterState, TaskView
+from journal.http import Reply
+from journal.security.access import find_access
+
+OPEN_MAX = 128
+OPEN_OF_USER_MAX = 16
+"""Commands and logs together."""
+
+
+class Inside:
+    """The two routes of one process."""
+
+    def __init__(self) -> None:
+        self._open: Counter[str] = Counter()
+        self.routes = Route(EXEC_PATH, self._exec), Route(LOGS_PATH, self._logs)
+
+    async def _exec(self, visit: Visit) -> Reply:
+        """Hand the connection over to the frames of a session (``agent.sessions.frames``)."""
+        request, credentials = visit.request, visit.api.journal.credentials
+        state = await _state(visit, "POST")
+        view = _task(visit, state)
+        need = wire.viewer_of(visit).on("tasks", view.id, "ecs:ExecuteCommand")
+        visit.require(need)
+        try:
+            container = only_container(state, view, request.query.get("container"))
+            wanted = Wanted.unpack(request.body, task=view.id, container=container)
+        except (ClusterError, ValueError) as error:
+            raise invalid(str(error)) from None
+        if request.headers.get("upgrade", "").lower() != PROTOCOL:
+            raise invalid(f"{EXEC_PATH} takes Upgrade: {PROTOCOL}, which a proxy must pass on.")
+        machine = state.instance(view.cluster, view.instance)
+        if machine is None or not machine.record.logs or credentials is None:
+            raise invalid(f"Task {view.id} is out of reach: both this API and its agent need an identity.")
+
+        async def use(stream: trio.abc.Stream) -> None:
+            notice_loss(stream)
+            try:
+                with self._counted(visit):
+                    visit.audit.ran(request.caller, visit.who, need.resource, shlex.join(wanted.command))
+                    await relay(stream, credentials, machine.record.logs, machine.id, wanted)
+            except (ClusterError, ApiError) as error:
+                with suppress(trio.BrokenResourceError):
+                    await stream.send_all(Frame(Kind.FAILED, str(error).encode()).pack())
+
+        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
+
+    async def _logs(self, visit: Visit) -> Reply:
+        """Stream lines, their bytes as Latin-1. The last object is ``{"end": true}``, or an error."""
+        state, viewer, query = await _state(visit, "GET"), wire.viewer_of(visit), visit.request.query
+        one = None if "service" in query else _task(visit, state)
+        service = "" if one else wire.name(visit, "service")
+        if service:
+            visit.require(viewer.on("services", service))
+            if state.service(viewer.cluster, service) is None:
+                raise wire.not_found(f"service {service} in cluster {viewer.cluster}")
+        selection = Selection(
+            container=query.get("container"),
+            since_ms=wire.number(visit, "since") or 0,
+            lines=wire.number(visit, "lines"),
+            follow=bool(wire.number(visit, "follow")),
+            is_one_task=one is not None,
+        )
+        allowed: set[str] = set()
+
+        def choose(state: ClusterState) -> Sequence[TaskView]:
+            views: Sequence[TaskView]
+            if one is None:
+                views = state.tasks(viewer.cluster, group=SERVICE_GROUP + service)
+            else:
+                views = [state.task(viewer.cluster, one.id) or one]
+            for view in views:
+                if view.id not in allowed:
+                    visit.require(*_to_read(visit, state, view, selection.container))
+                    allowed.add(view.id)
+            return views
+
+        async def parts() -> AsyncGenerator[Json, None]:
+            own, pause = visit.api.journal.credentials, partial(trio.sleep, FOLLOW_INTERVAL_S)
+            with self._counted(visit):
+                try:
+                    async with (
+                        LogReader(access=find_access(own) if own else None) as reader,
+                        aclosing(written(reader, lambda: live.state, choose, pause, selection)) as pieces,
+                    ):
+                        async for piece in pieces:
+                            yield {**piece._asdict(), "data": piece.data.decode("latin-1")}
+                except LogsAway as error:
+                    raise ApiError("LogsAway", str(error)) from None
+                except ClusterError as error:
+                    raise invalid(str(error)) from None
+            yield {"end": True}
+
+        live = visit.api.live
+        choose(state)
+        return wire.streamed(visit, parts())
+
+    @contextmanager
+    def _counted(self, visit: Visit) -> Iterator[None]:
+        user = visit.who.label
+        if self._open[user] >= OPEN_OF_USER_MAX or self._open.total() >= OPEN_MAX:
+            most = f"{OPEN_OF_USER_MAX} a user, {OPEN_MAX} in all"
+            raise ApiError(THROTTLED, f"Too many commands and logs are open: at most {most}.")
+        self._open[user] += 1
+        try:
+            yield
+        finally:
+            self._open -= Counter([user])
+
+
+async def _state(visit: Visit, method: str) -> ClusterState:
+    if visit.request.method != method:
+        raise ApiError("MethodNotAllowed", f"Only {method}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
+    return await visit.api.live.latest()
+
+
+def _task(visit: Visit, state: ClusterState) -> TaskView:
+    """Return the task that a request names. Rights come first: a refusal must not complete an id."""
+    viewer, start = wire.viewer_of(visit), wire.name(visit, "id")
+    visit.require(viewer.on("tasks", start))
+    try:
+        view = find_task(state, viewer.cluster, start)
+        visit.require(viewer.on("tasks", view.id))
+        names_of(state, view, visit.request.query.get("container"))
+    except ClusterError as error:
+        raise invalid(str(error)) from None
+    return view
+
+
+def _to_read(visit: Visit, state: ClusterState, view: TaskView, container: str | None) -> Iterator[Need]:
+    viewer, at = wire.viewer_of(visit), state.definition(view.task.task_definition)
+    yield viewer.on("tasks", view.id)
+    containers = at.record.container_definitions if at else ()
+    for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
+        arn = viewer.arns.arn("logs", f"log-group:{group or view.cluster}:log-stream:")
+        yield Need("logs:GetLogEvents", arn)
