@@ -100,7 +100,9 @@ def idle(side: Side, seconds: float) -> dict[str, float]:
     time.sleep(seconds)
     cpu = {name: (sum(each.cpu_times()[:2]) - before[name]) / seconds for name, each in processes.items()}
     mib = {name: each.memory_full_info().pss / 2**20 for name, each in processes.items()}
-    print(", ".join(f"{name} {cpu[name]:.1%} {mib[name]:.0f} MiB" for name in processes), file=sys.stderr)
+    for name in processes:
+        said = f"{before[name]:.1f} s of CPU in all; idle {cpu[name]:.1%}, {mib[name]:.0f} MiB"
+        print(f"  {name}: {said}", file=sys.stderr)
     return {"cpu": sum(cpu.values()), "mib": sum(mib.values())}
 
 
