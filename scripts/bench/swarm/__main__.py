@@ -121,6 +121,8 @@ def inside(name: str, folder: Path, tasks: int, idle_s: float) -> dict[str, floa
     dockerd.options = ("--cgroup-parent", f"/{folder.name}")
     dockerd.start()
     dockerd.import_image()
+    # The engine reads all tracked connections whenever a container ends, and the load makes thousands.
+    Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait").write_text("1")
     with Engine(dockerd) as engine, SIDES[name](engine, folder, tasks) as side:
         return trio.run(changes, side, engine, tasks) | idle(side, idle_s)
 

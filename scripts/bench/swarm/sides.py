@@ -129,12 +129,13 @@ def _synod(cluster: LocalCluster, *words: str) -> None:
 @contextmanager
 def synod(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
     """Synod with its defaults, but for pulls: one process of each kind, speaking TLS as Swarm does."""
+    # --logs gives the machine its address: requests to 127.0.0.1 would take a detour through docker-proxy.
     cluster = LocalCluster.create(
         folder / "synod",
         nodes=1,
         schedulers=1,
         api_port=API_PORT,
-        agent_args=("--pull", "prefer-cached", "--cgroup-parent", folder.name),
+        agent_args=("--pull", "prefer-cached", "--cgroup-parent", folder.name, "--logs", f"{MACHINE}:8500"),
         tls="local",
     )
     keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "region_name": "us-east-1"}
