@@ -41,6 +41,7 @@ from cluster.records import (
 from journal.client import Journal, connect
 from journal.offers import Offer, Put
 from schedulers.run_task import RunRequest, run_tasks
+from synod.local.balancers import stop_proxies
 from tests.agent.enclosed.conftest import run
 from tests.dockerd import IMAGE, dockerd
 from tests.names.world import BEYOND, SHOP, WEB, Beyond
@@ -180,6 +181,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         for process in reversed(machines.processes.values()):
             process.terminate()
             process.wait()
+        stop_proxies(machines.folder, machines.processes)
 
 
 async def until(holds: Callable[[], bool]) -> None:
