@@ -55,7 +55,9 @@ export async function signed({ method, path, query, body, headers }, region, ser
   if (!keys) return headers;
   const at = stamp(nowMs);
   const scope = [at.slice(0, 8), region, service, "aws4_request"];
-  const sent = { ...headers, "x-amz-date": at };
+  // With these, the API serves a signature exactly once: a copy of a keystroke types nothing.
+  const once = { "amz-sdk-invocation-id": crypto.randomUUID(), "amz-sdk-request": "attempt=1" };
+  const sent = { ...headers, ...once, "x-amz-date": at };
   const covered = Object.entries({ ...sent, host: location.host }).sort();
   const names = covered.map(([name]) => name).join(";");
   const lines = covered.map(([name, value]) => `${name}:${value}\n`).join("");
