@@ -36,11 +36,18 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
     for entry in entries:
         if registry := state.names.registries.get(entry.registry):
             _check_registry(entry, at.record, needs_port="SRV" in registry.record.ttls)
-        elif entry not in known:
+        elif entry not in known and _are_names_used(state):
             raise invalid(f"serviceRegistries: Cloud Map has no service {entry.registry_arn[:200]!r}.")
     if connect:
         _check_ports(connect, at.record)
         _check_aliases(state, cluster, service.service_name, connect)
+        if _are_names_used(state) and any(port.extra.get("tls") for port in connect.services):
+            raise unsupported(f"{CONNECT}: tls is not supported here; connections are passed on as they are.")
+
+
+def _are_names_used(state: ClusterState) -> bool:
+    """Until they are, what holds only at AWS is kept and not acted on, as in the first release."""
+    return bool(state.names.namespaces or state.balancer_processes)
 
 
 def _check_registry(entry: ServiceRegistry, definition: TaskDefinition, *, needs_port: bool) -> None:
@@ -75,14 +82,14 @@ def _check_ports(connect: ServiceConnect, definition: TaskDefinition) -> None:
             raise invalid(
                 f"{CONNECT}: portName {port.port_name!r} names no TCP port mapping of {definition.name}."
             )
-        if port.extra.get("tls"):
-            raise unsupported(f"{CONNECT}: tls is not supported here; connections are passed on as they are.")
 
 
 def _check_aliases(state: ClusterState, cluster: str, service: str, connect: ServiceConnect) -> None:
     namespace = namespace_of(state, cluster, connect)
     wanted = list(asked_for(cluster, service, namespace, connect))
     if wanted and not namespace:
+        if not _are_names_used(state):
+            return
         raise invalid(f"{CONNECT}: namespace is missing or unknown, and not the cluster's default either.")
     if len(wanted) > ALIASES_MAX:
         raise invalid(f"{CONNECT} can have at most {ALIASES_MAX} clientAliases.")

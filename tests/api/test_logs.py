@@ -197,3 +197,5 @@ def test_a_stream_outlives_its_task(served, ecs, logs, tmp_path):
     finally:
         agent.terminate()
         agent.wait(20)
+        for arn in ecs.list_container_instances(filter="attribute:forgets == yes")["containerInstanceArns"]:
+            ecs.deregister_container_instance(containerInstance=arn, force=True)

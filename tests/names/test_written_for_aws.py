@@ -1,0 +1,37 @@
+"""Services that name what only AWS has are kept, as in the first release, until names are used here."""
+
+from __future__ import annotations
+
+import pytest
+
+from api.aws.errors import ApiError
+from api.ecs.names import check_names
+from cluster import keys
+from cluster.records import Service
+from tests.names.world import SHOP, WEB, C, World
+
+AT_AWS = "arn:aws:servicediscovery:eu-west-1:123456789012"
+PORT = {"portName": "http", "clientAliases": [{"port": 80}]}
+
+
+def connect(namespace, **port):
+    return {
+        "serviceConnectConfiguration": {"enabled": True, "namespace": namespace, "services": [PORT | port]}
+    }
+
+
+@pytest.mark.parametrize(
+    ("extra", "why"),
+    [
+        ({"serviceRegistries": [{"registryArn": f"{AT_AWS}:service/srv-1"}]}, "has no service"),
+        (connect(f"{AT_AWS}:namespace/ns-1"), "namespace is missing or unknown"),
+        (connect("shop", tls={"roleArn": "r"}), "tls is not supported"),
+    ],
+)
+def test_it_is_refused_only_where_names_are_used(extra, why):
+    world, service = World(), Service(service_name="old", task_definition="web:1", extra=extra)
+    with pytest.raises(ApiError, match=why):
+        check_names(world.state, C, service)
+    world.put(keys.registry(WEB.id), None)
+    world.put(keys.namespace(SHOP.id), None)
+    check_names(world.state, C, service)
