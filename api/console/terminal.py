@@ -106,7 +106,7 @@ class Terminals:
         )
         name = secrets.token_hex(16)
         self._open[name] = _Terminal(user, need, Screen(ROWS, columns))
-        visit.api.log.info("console.exec", user=user or "root", task=view.id, program=command[0])
+        visit.audit.ran(visit.request.caller, visit.who, need.resource, shlex.join(command))
         self._nursery.start_soon(
             self._run, visit, name, at_agent(credentials, machine.record.logs, machine.id), wanted
         )

@@ -220,7 +220,7 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
         me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
 
 
-def test_a_shell_in_the_terminal_ends_with_its_page(me):
+def test_a_shell_in_the_terminal_ends_with_its_page(me, stage):
     me.opens_a_task()
     me.the("button", "Exec").click()
     expect(me.page.get_by_label("Terminal input")).to_be_focused()
@@ -231,6 +231,8 @@ def test_a_shell_in_the_terminal_ends_with_its_page(me):
     expect(screen).to_contain_text(said)
     shell = Path("/proc", said.search(screen.inner_text())[1])
     assert shell.exists()
+    audited = (stage.cluster.identity("api") / "audit/audit.log").read_text().splitlines()
+    assert any("exec.begun" in line and "boss" in line for line in audited)
     me.open("cluster")
     until(lambda: not shell.exists())
 
