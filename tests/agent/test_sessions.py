@@ -70,6 +70,12 @@ class There:
         lines = (self.folder / "audit.log").read_text().splitlines()
         return [each for each in map(json.loads, lines) if each["event"] == event]
 
+    async def all_ended(self) -> list[dict[str, object]]:
+        """A session's end is noted after its client has heard of it."""
+        while len(ended := self.audited("exec.ended")) < len(self.audited("exec.begun")):  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        return ended
+
 
 class Revocations:
     """As much of a journal as an agent's port follows."""
@@ -170,7 +176,7 @@ async def input_outputs_and_exit_code(there: There) -> None:
     script = "cat; echo oops >&2; exit 3"
     given = bytes(range(256)) * (AHEAD_MAX // 100)  # more than may be under way
     assert await there.run("sh", "-c", script, given=given) == (3, given, b"oops\n")
-    begun, ended = there.audited("exec.begun"), there.audited("exec.ended")
+    begun, ended = there.audited("exec.begun"), await there.all_ended()
     assert begun[0]["who"] == "operator/ann" and begun[0]["command"] == f"sh -c '{script}'"
     assert (begun[0]["task"], begun[0]["session"]) == (there.task, ended[0]["session"])
     assert ended[0]["how"] == "exit code 3"
@@ -226,8 +232,7 @@ async def nothing_left_running(there: There, terminal: bool) -> None:
                     scope.cancel()
 
             await running.run(say)
-    while len(ended := there.audited("exec.ended")) < len(there.audited("exec.begun")):  # noqa: ASYNC110
-        await trio.sleep(0.05)
+    ended = await there.all_ended()
     assert not _running(mark)
     assert ended[-1]["how"] in ("the other end hung up", "the connection broke off")
 

@@ -181,9 +181,8 @@ def test_a_stream_outlives_its_task(served, ecs, logs, tmp_path):
         container = {"command": ["echo", "it was cold"], "logConfiguration": log}
         define(ecs, "nightly", container=container)
         only = [{"type": "memberOf", "expression": "attribute:forgets == yes"}]
-        until(
-            lambda: ecs.list_container_instances(filter="attribute:forgets == yes")["containerInstanceArns"]
-        )
+        there = "attribute:forgets == yes and agentConnected == true"
+        until(lambda: ecs.list_container_instances(filter=there)["containerInstanceArns"])
         [task] = ecs.run_task(taskDefinition="nightly", placementConstraints=only)["tasks"]
         until(lambda: ecs.describe_tasks(tasks=[task["taskArn"]])["failures"])
         name = f"night/main/{task['taskArn'].rpartition('/')[2]}"
