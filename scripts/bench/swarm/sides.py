@@ -13,6 +13,7 @@ import boto3
 import httpx
 
 from synod.local import LocalCluster
+from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from tests.dockerd import IMAGE, Dockerd
 
@@ -146,6 +147,7 @@ def synod(engine: Engine, folder: Path, tasks: int) -> Iterator[Side]:
         cluster.start_api()
         cluster.start_agent(1, memory=4 * tasks * MEMORY_MIB, docker_socket=str(engine.socket))
         cluster.wait_agents(120)
+        wait_api(cluster, 120)
         _synod(cluster, "status", "--wait", "120")
         with closing(boto3.client("ecs", endpoint_url=f"http://127.0.0.1:{API_PORT}", **keys)) as ecs:
             for version in ("v1", "v2"):
