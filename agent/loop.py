@@ -73,6 +73,8 @@ NOTHING = ContainerState()
 RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
+GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.002, 0.15
+"""A round looks at every task. Where there are many, news gathers between rounds, or starting n costs n²."""
 LOOK_AGAIN_S = 60.0
 """At least so often everything is looked at again: stopped tasks grow old without an event."""
 
@@ -330,6 +332,8 @@ class Agent:
                 self._settled_until,
             )
             with trio.move_on_at(deadline):
+                if (many := len(self._local) - len(self._settled) - GATHER_FROM_TASKS) > 0:
+                    await trio.sleep(min(many * GATHER_S_A_TASK, GATHER_S_MAX))
                 await self._changed.wait()
 
     def _view(self) -> View:

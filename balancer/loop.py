@@ -43,6 +43,7 @@ DRAINING_LOOK_S = 0.1
 """...and so often while one drains."""
 IDLE_SHARE, LOOK_S_MAX = 0.01, 5.0
 """With many slots it is asked less often, so that watching them takes about this share of a core."""
+BUSY_SHARE, REST_S_MAX = 0.1, 0.1
 RETRY_S = 2.0
 JOURNAL_S = 5.0
 """How long a round waits for the journal."""
@@ -104,7 +105,8 @@ class Balancing:
                     came_round()
                 cost_s = time.process_time() - began
                 idle_s = min(LOOK_S_MAX, max(LOOK_S, cost_s / IDLE_SHARE))
-                await trio.sleep(cost_s)  # however busy the cluster: half a core at most
+                # However busy the cluster: half a core at most, and less where that delays nothing much.
+                await trio.sleep(max(cost_s, min(cost_s / BUSY_SHARE, REST_S_MAX)))
                 with trio.move_on_after(DRAINING_LOOK_S if self._holds.leaving else idle_s):
                     await self._changed.wait()
 
