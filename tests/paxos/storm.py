@@ -172,7 +172,7 @@ class Storm:
         host = self.host()
         if not self.memberships or host is None or not host.core.can_propose:
             return
-        # One change of a voter at a time; the way a node joins is another matter (issue 3).
+        # One change of a voter at a time; the way a node joins is another matter.
         core = host.core
         if len(core._memberships.since(core.chosen + 1)) > 1 or core.slots_in_flight:
             return

@@ -6,32 +6,10 @@ import ssl
 
 import pytest
 
-from journal.security.authority import Authority, new_key, write_identity
-from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of, identity_of
-from journal.security.identity import Role, identity
-
-
-def made(folder, authority, role="agent", name="a1", hosts=()):
-    private, public = new_key()
-    certificate = authority.sign(identity("prod", role, name), public, hosts)
-    write_identity(folder, private, certificate, [authority.pem])
-    return Credentials(folder)
-
-
-def shaken(server, client, name):
-    """Let two identities meet in memory; return whom each of them sees."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    there = server.server_context().wrap_bio(to_server, to_client, server_side=True)
-    here = client.client_context().wrap_bio(to_client, to_server, server_hostname=name)
-    over = set()
-    while len(over) < 2:
-        for side in (here, there):
-            try:
-                side.do_handshake()
-                over.add(side)
-            except ssl.SSLWantReadError:
-                pass
-    return identity_of(there.getpeercert()), identity_of(here.getpeercert())
+from journal.security.authority import Authority
+from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
+from journal.security.identity import Role
+from tests.security.identities import made, shaken
 
 
 def test_both_sides_see_who_the_other_one_is(tmp_path):
