@@ -64,9 +64,10 @@ class Certificates:
             try:
                 await self._install(name, await self._fetch(name, wanted[name]))
                 self.troubles.pop(name, None)
-            except (Unusable, SecretMissing, PermissionDenied) as error:
+            except (Unusable, SecretMissing) as error:
                 self.troubles[name] = f"certificate {name}: {error}"
-            except VaultClosed as error:  # it may open without any secret changing
+            except (VaultClosed, PermissionDenied) as error:
+                # Either may end without any secret changing: a listener went, and another one names it.
                 self.troubles[name] = f"certificate {name}: {error}"
                 continue
             fresh.add(name)

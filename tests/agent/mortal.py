@@ -61,19 +61,21 @@ def die_at(step: str, when: str, nth: int) -> None:
         last = is_last()
         if last and when == "before":
             end()
-        result = await act(*arguments, **options)
-        if last:
-            end()
-        return result
+        try:
+            return await act(*arguments, **options)
+        finally:  # also where a stop cancels it
+            if last:
+                end()
 
     def mortal(*arguments: Any, **options: Any) -> Any:
         last = is_last()
         if last and when == "before":
             end()
-        result = act(*arguments, **options)
-        if last:
-            end()
-        return result
+        try:
+            return act(*arguments, **options)
+        finally:
+            if last:
+                end()
 
     setattr(owner, name, mortal_async if inspect.iscoroutinefunction(act) else mortal)
 

@@ -237,7 +237,7 @@ def test_a_key_with_an_empty_passphrase_holds_up_no_other_listener(world):
     world.secrets.create_secret(Name="locked", SecretString=key + pem[pem.index("-----BEGIN CERT") :])
     listener, _ = world.listener(fixed(""), Protocol="HTTPS", Certificates=[{"CertificateArn": "locked"}])
     try:
-        assert "certificate locked: the secret is not" in until(lambda: troubles(world))
+        until(lambda: "certificate locked: the secret is not" in troubles(world))
         world.reload()
     finally:
         world.elb.delete_listener(ListenerArn=listener)

@@ -244,10 +244,11 @@ def test_connections_are_left_in_time_before_their_certificate_ends(tmp_path, no
 
     @guest
     async def run():
-        monkeypatch.setattr(time, "time", lambda now=time.time: now() + 19.95)
         async with served(access=Access(node, Tls.REQUIRE)) as here:
             by_tls = channel(here.endpoint, soon)
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            assert callers(here)
+            monkeypatch.setattr(time, "time", lambda now=time.time: now() + 19.95)
             await until(lambda: not callers(here))
             await bridge.host().run(by_tls.close)
 
