@@ -9,7 +9,7 @@ from journal.security.authority import Authority
 from journal.security.identity import Role
 from journal.security.tokens import JoinToken
 from synod.cli.app import run
-from tests.security.test_credentials import made
+from tests.security.identities import made
 
 NODES = "--endpoints 127.0.0.1:7401"
 
