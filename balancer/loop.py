@@ -178,7 +178,7 @@ class Balancing:
         for group, slots in self.running.slots.items():
             if group not in groups and not self._refused[0]:
                 continue  # listeners send to it until the reload that takes it away
-            after = arrange(slots, wanted[group], ready[group], held[group])
+            after = arrange(slots, wanted[group], ready[group], held[group], is_warm=self._is_warm)
             changes = [
                 new
                 for old, new in zip(slots, after, strict=True)

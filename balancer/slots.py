@@ -35,13 +35,23 @@ class Slot(NamedTuple):
 
 
 def arrange(
-    slots: Sequence[Slot], wanted: Set[Address], ready: Set[Address], held: Set[Address]
+    slots: Sequence[Slot],
+    wanted: Set[Address],
+    ready: Set[Address],
+    held: Set[Address],
+    *,
+    is_warm: bool = True,
 ) -> list[Slot]:
     """Return what the slots of a group are to become.
 
     What is not ``wanted`` is closed. What is ``ready`` is opened, as far as there are slots. The slot of what
     is ``held`` goes to nobody else: its sessions show when that target has drained.
+
+    Until a balancer that has just started has tried its targets (``is_warm``), it keeps the held ones rather
+    than none: a deployment may have gone on without it.
     """
+    if wanted and not (is_warm or ready or any(slot.is_open and slot.address in wanted for slot in slots)):
+        wanted = held
     missing = set(ready) - {slot.address for slot in slots if slot.is_open}
     homeless = sorted(missing - {slot.address for slot in slots}, reverse=True)
     after = []

@@ -62,3 +62,16 @@ def test_wildcards_mean_what_they_mean_in_a_shell():
     for _ in range(3000):
         pattern, text = ("".join(rng.choices(letters, k=rng.randint(0, 6))) for letters in ("ab.**?", "ab."))
         assert bool(re.fullmatch(glob(pattern), text)) == fnmatch.fnmatchcase(text, pattern), (pattern, text)
+
+
+def test_a_balancer_that_missed_a_deployment_keeps_the_old_targets_until_it_has_tried_the_new():
+    old, new = ("127.0.0.1", 5001), ("127.0.0.1", 5002)
+    slots = grown([Slot("s1", old, is_open=True)], 2)
+
+    def served(wanted, ready, held, is_warm=False):
+        return {slot.address for slot in arrange(slots, wanted, ready, held, is_warm=is_warm) if slot.is_open}
+
+    assert served({new}, set(), {old}) == {old}
+    assert served({new}, {new}, {old, new}) == {new}
+    assert not served({new}, set(), {old, new}, is_warm=True)
+    assert not served({new}, set(), set()) and not served(set(), set(), {old})
