@@ -101,6 +101,12 @@ GOOD: dict[str, dict[str, Any]] = {
         "taskDefinition": "web:1",
         "containerDefinitions": [CONTAINER],
         "desiredCount": 1,
+        "value": "enabled",
+        "key": "web",
+        "settings": [{"name": "containerInsights", "value": "disabled"}],
+        "serviceDeploymentArns": arn("ecs", f"service-deployment/{CLUSTER}/web/1"),
+        "serviceRevisionArns": arn("ecs", f"service-revision/{CLUSTER}/web/1"),
+        "force": True,
     },
     "elbv2": {"Name": "web", "Port": 8080, "Protocol": "HTTP", "Field": "path-pattern", "Values": "/a"},
     "events": {
@@ -120,11 +126,12 @@ GOOD: dict[str, dict[str, Any]] = {
         "RoleArn": "arn:aws:iam::123456789012:role/web",
         "ClientToken": "web",
         "Mode": "OFF",
+        "ResourceArn": arn("scheduler", "schedule-group/web"),
     },
     "secretsmanager": {"SecretString": "web", "SecretIdList": "web"},
     "servicediscovery": {"NamespaceName": "web", "Attributes": {"AWS_INSTANCE_IPV4": "127.0.0.1"}},
     "sqs": {"QueueUrl": QUEUE},
-    "ssm": {"Type": "String", "Path": "/", "ResourceType": "Parameter"},
+    "ssm": {"Type": "String", "Path": "/", "ResourceType": "Parameter", "Overwrite": True},
 }
 """By the name of a member, where it is optional or the word web will not do; of a list, its one item."""
 KEYS = {
@@ -132,6 +139,20 @@ KEYS = {
     "servicediscovery": ("AWS_INSTANCE_PORT", "AWS_INSTANCE_IPV4"),
 }
 """Of maps, those that mean something."""
+NAMES = {"Name", "QueueName", "serviceName", "clusterName", "logGroupName"}
+ATTRIBUTES = {
+    "ModifyListenerAttributes": "routing.http.response.server.enabled",
+    "ModifyLoadBalancerAttributes": "deletion_protection.enabled",
+    "ModifyTargetGroupAttributes": "stickiness.enabled",
+}
+REFUSED = {
+    "ecs": {"SubmitContainerStateChange", "SubmitTaskStateChange", "UpdateContainerAgent", "DeleteCluster"},
+    "elbv2": {"AddListenerCertificates", "RemoveListenerCertificates"},
+    "events": {"CreateApiDestination", "CreateConnection", "DescribeApiDestination"},
+    "logs": {"GetLogEvents"},
+    "secretsmanager": {"RotateSecret"},
+}
+"""Operations whose good request is refused too: always, or for what this API lacks (a certificate, a log)."""
 
 
 def sample(shape: Any, good: dict[str, Any], name: str = "") -> Any:
@@ -196,9 +217,9 @@ def filled(request: Request, value: str, is_text: bool) -> Request:
     )
 
 
-async def furnish(app: App, service: str, task: str) -> dict[str, Any]:
-    """Make the things that a service's calls are about, unless they are there; return the good values."""
-    good = dict(GOOD.get(service, {}))
+async def furnish(app: App, service: str, called: str, task: str) -> dict[str, Any]:
+    """Make the things that a call is about, unless they are there; return the good values."""
+    good, fresh = dict(GOOD.get(service, {})), f"n{app.api.rng.getrandbits(32)}"
 
     async def make(operation: str, of: str = service, **params: Any) -> Any:
         shape = model_of(of, None).operation_model(operation).input_shape
@@ -216,10 +237,9 @@ async def furnish(app: App, service: str, task: str) -> dict[str, Any]:
             instance = made["containerInstance"]["containerInstanceArn"]
             good |= {"task": task, "tasks": task, "service": "web"}
             good |= dict.fromkeys(("containerInstance", "containerInstances", "targetId"), instance)
+            await make("PutAttributes")
         case "elbv2":
-            group = (await make("CreateTargetGroup", Name=f"g{app.api.rng.getrandbits(32)}"))["TargetGroups"][
-                0
-            ]
+            group = (await make("CreateTargetGroup", Name=fresh))["TargetGroups"][0]
             action = {"Type": "forward", "TargetGroupArn": group["TargetGroupArn"]}
             await make("CreateLoadBalancer")
             good |= {
@@ -230,25 +250,47 @@ async def furnish(app: App, service: str, task: str) -> dict[str, Any]:
             await make("CreateListener", DefaultActions=[action])
             good |= {"ListenerArn": (await make("DescribeListeners"))["Listeners"][0]["ListenerArn"]}
             await make("CreateRule", Actions=[action])
-            good |= {"RuleArn": (await make("DescribeRules"))["Rules"][0]["RuleArn"], "Priority": 2}
+            good |= {"RuleArn": (await make("DescribeRules"))["Rules"][0]["RuleArn"]}
             good |= dict.fromkeys(("TargetGroupArn", "ResourceArns"), group["TargetGroupArn"])
+            good |= {"DefaultActions": [action], "Actions": [action], "Port": 8081}
+            good["Priority"] = 2 + app.api.rng.randrange(40_000)
+            good["Id"] = (await Client(app, "ecs")("ListContainerInstances", cluster=CLUSTER))[
+                "containerInstanceArns"
+            ][0].rpartition("/")[2]
+            if called in ATTRIBUTES:
+                good["Attributes"] = [{"Key": ATTRIBUTES[called], "Value": "false"}]
         case "events":
             await make("PutRule")
         case "logs":
             await make("CreateLogGroup")
+            await make("PutLogGroupDeletionProtection", deletionProtectionEnabled=False)
         case "scheduler":
+            await make("CreateScheduleGroup")
             await make("CreateSchedule")
         case "secretsmanager":
             await make("RestoreSecret")
             await make("CreateSecret")
+            if called == "UpdateSecretVersionStage":
+                good["MoveToVersionId"] = (await make("GetSecretValue"))["VersionId"]
         case "servicediscovery":
-            await make("CreateHttpNamespace")
-            good["NamespaceId"] = (await make("ListNamespaces"))["Namespaces"][0]["Id"]
-            await make("CreateService")
-            found = (await make("ListServices"))["Services"][0]
-            good |= {"ServiceId": found["Id"], "Id": found["Id"], "ResourceARN": found["Arn"]}
+            kind = "PrivateDns" if "PrivateDns" in called else "Http"
+            good["OperationId"] = (await make(f"Create{kind}Namespace", Name=fresh))["OperationId"]
+            good["NamespaceId"] = good["Id"] = (await make("GetOperation"))["Operation"]["Targets"][
+                "NAMESPACE"
+            ]
+            good["NamespaceName"] = fresh
+            if "Namespace" not in called:
+                made = (await make("CreateService", HealthCheckCustomConfig={}))["Service"]
+                good |= {"ServiceId": made["Id"], "Id": made["Id"], "ResourceARN": made["Arn"]}
+            if "Instance" in called:
+                await make("RegisterInstance")
+        case "sqs" if "ChangeMessageVisibility" in called or "DeleteMessage" in called:
+            await make("SendMessage")
+            good["ReceiptHandle"] = (await make("ReceiveMessage"))["Messages"][0]["ReceiptHandle"]
         case "ssm":
             await make("PutParameter")
+    if called.startswith("Create"):
+        good |= dict.fromkeys(NAMES, f"{fresh}-new")
     return good
 
 
@@ -256,28 +298,30 @@ async def faults_of(app: App, service: Any, operations: Any, task: str) -> dict[
     """Return, by place, a value that gave a 500."""
     model, faults = model_of(service.name, service.version), {}
     signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/us-east-1/{model.signing_name}/aws4_request"
-    succeeded = set()
+    refused = {}
+
+    async def respond(request: Request) -> Any:
+        return await app.respond(replace(request, headers={**request.headers, "authorization": signed}))
+
     for name in operations:
         shape, rng = model.operation_model(name).input_shape, random.Random(name)
-        good = await furnish(app, service.name, task)
+        good = await furnish(app, service.name, name, task)
+        if (reply := await respond(sent(model, name, sample(shape, good) if shape else {}))).status >= 300:
+            refused[name] = reply.body
+        good = await furnish(app, service.name, name, task)
         found = places(shape, sample(shape, good), good, KEYS.get(service.name, ())) if shape else ()
         for number, (path, usual, params) in enumerate(found):
             values = texts(usual) if isinstance(usual, str) else NUMBERS
             for count, value in enumerate(rng.sample(values, min(VALUES, len(values)))):
                 if name.startswith("Create"):  # else all but the first would end at "it exists"
-                    names = params.keys() & {"Name", "QueueName", "serviceName", "clusterName"} - {path[0]}
+                    names = params.keys() & NAMES - {path[0]}
                     params.update(dict.fromkeys(names, f"web-{number}-{count}"))
-                request = filled(sent(model, name, params), value, isinstance(usual, str))
-                reply = await app.respond(
-                    replace(request, headers={**request.headers, "authorization": signed})
-                )
-                if reply.status < 300:
-                    succeeded.add(name)
+                reply = await respond(filled(sent(model, name, params), value, isinstance(usual, str)))
                 if reply.status >= 500:
                     faults[f"{name} {'.'.join(path)}"] = (
                         f"{value[:30]!a}…{value[-9:]!a}: {reply.body[:150]!r}"
                     )
-    assert faults or succeeded or service.name in ("sts", "ec2"), "no request got through its handler"
+    assert refused.keys() == REFUSED.get(service.name, set()) & {*operations}, str(refused)
     return faults
 
 

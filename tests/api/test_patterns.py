@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 
 import pytest
 import trio
+import trio.testing
 
 from api.aws.errors import ApiError
 from api.aws.model import load
@@ -211,20 +212,14 @@ async def test_an_allowed_pattern_may_need_backtracking(pattern: str, allowed: s
 
 
 async def test_backtracking_ends_and_does_not_hold_the_loop() -> None:
-    turns = 0
-
-    async def count() -> None:
-        nonlocal turns
-        while True:
-            await trio.sleep(0.001)
-            turns += 1
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(count)
+    async def check() -> None:
         with pytest.raises(ApiError, match="more than 1 s of CPU time"):
             await allowed_pattern.check(r"(a+)+\1b", "a" * 100)
-        nursery.cancel_scope.cancel()
-    assert turns > 5
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(check)
+        await trio.testing.wait_all_tasks_blocked()
+        assert nursery.child_tasks, "this task runs while the match is under way"
 
 
 async def test_what_earlier_releases_accepted_is_accepted(tmp_path, monkeypatch):
