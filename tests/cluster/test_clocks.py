@@ -91,6 +91,30 @@ async def test_a_process_starts_beside_nodes_that_answer_slowly(delay_s, monkeyp
     assert clock.problem() == ""
 
 
+async def test_nothing_acts_on_the_time_while_it_is_in_doubt(monkeypatch, autojump_clock):
+    monkeypatch.setattr("journal.program.clock._uptime", trio.current_time)
+    monkeypatch.setattr(time, "time", lambda: own + trio.current_time())
+    own, acted = AHEAD, trio.Event()
+
+    async def heartbeat(_endpoint, _heartbeat, *, timeout_s):
+        return replace(said(1), members=(), time_ms=int((NOW + trio.current_time()) * 1000))
+
+    async def act():
+        acted.set()
+
+    clock, journal = Clock(get_logger()), SimpleNamespace(endpoints=["one"], heartbeat=heartbeat)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(clock.run, journal, Heartbeat("api", "a"))
+        nursery.start_soon(clock.when_certain, act)
+        with trio.move_on_after(600):
+            await acted.wait()
+        assert not acted.is_set()
+        own = NOW
+        with trio.fail_after(60):
+            await acted.wait()
+        nursery.cancel_scope.cancel()
+
+
 def test_a_node_lists_a_process_for_a_while_and_only_so_many():
     heartbeats = Heartbeats()
     heartbeats.hear(Heartbeat("scheduler", "s"), 0)
