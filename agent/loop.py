@@ -155,6 +155,7 @@ class Agent:
         self.machine = Machine(
             runtime, under_way=self._under_way, wake=self._wake, look_at=self._look_at, log=log
         )
+        self.machine.expect(self._local)
 
     @property
     def local(self) -> Mapping[str, LocalTask]:
@@ -175,7 +176,6 @@ class Agent:
         """Register, take back what runs, and run tasks until cancelled. Raises ``AgentError``."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.machine.expect(self._local)
             nursery.start_soon(self.machine.runtime.run)
             nursery.start_soon(self.machine.adopt)
             nursery.start_soon(self.machine.notice_starts)

@@ -57,20 +57,29 @@ class Machine:
         self._refused: set[str] = set()
         self._started: set[tuple[str, str]] = set()
         """Containers whose start was heard, and that were not seen running since."""
+        self._expected: dict[tuple[str, str], trio.Event] = {}
+        """Containers from before the agent's start that were not inspected yet."""
 
     def expect(self, tasks: Mapping[str, LocalTask]) -> None:
         """Take every container that was written down for one that may run, until it was looked at."""
         where = [(local.id, c.name) for local in tasks.values() for c in local.containers]
         self.containers.update(dict.fromkeys(where, ContainerState(phase=Phase.STARTING)))
+        self._expected = {each: trio.Event() for each in where}
+
+    async def adopted(self, where: tuple[str, str]) -> None:
+        """Wait until the state of a container from before the agent's start is known."""
+        if where in self._expected:
+            await self._expected[where].wait()
 
     async def adopt(self) -> None:
         """Look at every container that is expected; wait for those that run."""
-        where = list(self.containers)
+        where = list(self._expected)
         limit = trio.CapacityLimiter(ADOPTED_AT_ONCE_MAX)
 
         async def look(task: str, container: str) -> None:
             async with limit:
                 self._know(task, container, await self._inspect(task, container))
+            self._expected.pop((task, container)).set()
 
         async with trio.open_nursery() as nursery:
             for task, container in where:

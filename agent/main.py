@@ -312,9 +312,11 @@ async def _log_keeper(
     )
     source = None if engine is None else of_engine(engine)
     states = agent.machine.containers
-    return await trio.to_thread.run_sync(
+    keeper = await trio.to_thread.run_sync(
         partial(LogKeeper, folder.path, source, lambda: agent.local, states, limits, wall=wall, log=log)
     )
+    keeper.adopted = agent.machine.adopted
+    return keeper
 
 
 def _is_over(agent: Agent, task: str) -> bool:

@@ -76,6 +76,8 @@ class LogKeeper:
     ) -> None:
         """Blocks while it opens the store. ``engine``: None for processes. ``tasks`` and ``states``: of what
         is on this machine."""
+        self.adopted: Callable[[Key], Awaitable[None]] = _at_once
+        """Waits until ``states`` is right about a container from before the agent's start."""
         share = (limits.bytes_max or limits.plain_bytes_max) // SEGMENTS_MIN
         self._store = Store(folder / STORE, min(SEGMENT_BYTES, max(share, BLOCK_BYTES)))
         self._retention = Retention(self._store, limits)
@@ -127,11 +129,19 @@ class LogKeeper:
     async def read(self, task: str, container: str, wanted: Wanted) -> Lines:
         """Return a page, which includes what was written before this call. Raises ``OSError``.
 
-        If the collector is too far behind for that, or has failed, the page says that there is more.
+        If the collector is too far behind for that, has failed or cannot begin yet, the page says that there
+        is more.
         """
         key, definition = (task, container), self._definition((task, container))
         if self._engine is None and definition is not None and not group_of(definition):
             return await trio.to_thread.run_sync(files.read, self._folder, task, container, wanted)
+        with trio.move_on_after(READ_WAIT_S) as adopting:
+            await self.adopted(key)
+        if adopting.cancelled_caught:
+            page = await self._page(key, wanted)
+            if not page.lines:
+                raise OSError("the agent has restarted and has not inspected the container yet")
+            return replace(page, more=True)
         job = self._job(key)
         if job is None or self._is_drained(job):
             return await self._page(key, wanted)
@@ -327,6 +337,10 @@ class LogKeeper:
             self._store.close(key)
         else:
             self._store.remove(key)
+
+
+async def _at_once(_key: Key) -> None:
+    pass
 
 
 def _listed(stream: Stream) -> Kept:

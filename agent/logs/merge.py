@@ -87,7 +87,9 @@ async def _tail(read: Read, wanted: Wanted, count: int) -> tuple[Lines, int | No
     wanted = replace(wanted, newest=True, limit=min(max(count, 1), LINES_MAX))
     page = await read(wanted)
     while page.more and (not page.lines or page.lines[-1].at_ms < asked_ms):
-        page = await read(wanted)  # the agent is still collecting: these are not the last lines
+        # These are not the last lines. If the agent cannot collect the rest, reading on raises the reason.
+        await read(replace(wanted, newest=False, after=page.next, limit=1))
+        page = await read(wanted)
     if not count:
         return Lines((), page.next), None
     found = len(page.lines)

@@ -11,18 +11,21 @@ from typing import Any, cast
 import pytest
 import trio
 
+from agent.decide.model import ContainerState
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.logs.client import LogReader, LogsAway, LogsRemoved
 from agent.logs.engine import PART_BYTES, of_engine
 from agent.logs.follow import Selection, written
 from agent.logs.lines import LINE_BYTES_MAX, Line, Lines, Wanted, split
 from agent.logs.store import DROPPED, About, Store
+from agent.machine import Machine as Containers
 from agent.process.spec import LogLimits
 from cluster.records import LastStatus
 from synod.local import LocalCluster
 from tests.agent.test_docker import ended, host, started
-from tests.agent.test_inside import cluster, console, container, start
-from tests.agent.test_log_collection import Machine, Spooled, awslogs, no_room, process
+from tests.agent.test_inside import DEADLINE_S, cluster, console, container, start
+from tests.agent.test_log_collection import STOPPED, Machine, Spooled, awslogs, no_room, process
+from tests.agent.test_logs import LOG
 from tests.dockerd import Dockerd
 
 __all__ = ["cluster"]
@@ -134,6 +137,51 @@ async def test_a_page_is_not_the_last_if_collecting_failed(
         machine.place = 0
         with pytest.raises(OSError, match="No space"):
             await machine.new(keeper)
+
+
+async def test_the_last_lines_fail_if_collecting_does(tmp_path: Path) -> None:
+    class Stuck(Agents):
+        reads = 0
+
+        async def read(self, state: Any, task: Any, name: str, wanted: Wanted) -> Lines:
+            self.reads += 1
+            assert self.reads < 10, "it would ask for ever"
+            page = await super().read(state, task, name, wanted)
+            if not page.lines:
+                raise LogsAway("no space")
+            return replace(page, more=True)
+
+    agents = Stuck(tmp_path)
+    agents.write("a", ["1"])
+    with pytest.raises(LogsAway):
+        await agents.logs([view("a")], 1)
+    assert agents.troubles == ["no space"]
+
+
+async def test_a_log_is_not_complete_before_its_container_is_adopted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wrote, here = Spooled(tmp_path, monkeypatch), process(tmp_path)
+
+    async def inspect(_task: str, _container: str) -> ContainerState:
+        return STOPPED
+
+    nothing: Any = lambda *_: None  # noqa: E731
+    runtime: Any = SimpleNamespace(inspect=inspect)
+    machine = Containers(runtime, under_way=nothing, wake=nothing, look_at=nothing, log=LOG)
+    here.states = machine.containers
+    for text in ("first", "second"):  # without a stored stream, and with one
+        wrote.write(f"{text}\n")
+        machine.expect(here.tasks)
+        async with here.life() as keeper, trio.open_nursery() as nursery:
+            keeper.adopted = machine.adopted
+            with monkeypatch.context() as impatient:
+                impatient.setattr("agent.logs.keeper.READ_WAIT_S", 0)
+                with pytest.raises(OSError, match="has not inspected the container"):
+                    await keeper.read("t", "main", Wanted(after=100))
+            monkeypatch.setattr("agent.logs.keeper.READ_WAIT_S", DEADLINE_S)
+            nursery.start_soon(machine.adopt)
+            assert await here.new(keeper) == [text]
 
 
 @pytest.mark.parametrize("character", "é€😀")
