@@ -7,10 +7,10 @@ import os
 import time
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
-from itertools import pairwise
+from dataclasses import dataclass, replace
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -144,6 +144,24 @@ class Output:
         found = self.read(place, place + LINE_BYTES_MAX).find(b"\n")
         return place if found < 0 else place + found + 1
 
+    def line_at(self, place: int, floor: int) -> int:
+        """Return the start of the line that holds a place. ``floor``: the start of a line not after it.
+
+        Where a long line is cut depends on where it began, so it is cut again from there.
+        """
+        start = max(place, floor)
+        while start > floor:
+            low = max(floor, start - LINE_BYTES_MAX)
+            found = self.read(low, start).rfind(b"\n")
+            start = low + found + 1
+            if found >= 0:
+                break
+        while line := next(split(self.read(start, start + LINE_BYTES_MAX + 1), ended=False), None):
+            if start + line[1] > place:
+                break
+            start += line[1]
+        return start
+
 
 def read(agent_folder: Path, task: str, container: str, wanted: Wanted) -> Lines:
     """Return the lines that are wanted, and a notice in place of those that rotation has removed.
@@ -154,23 +172,28 @@ def read(agent_folder: Path, task: str, container: str, wanted: Wanted) -> Lines
         oldest = output.line_from(output.start) if wanted.after < output.start else wanted.after
         start = oldest
         if wanted.since_ms:
-            start = max(start, output.line_from(output.place_at(wanted.since_ms)))
+            start = output.line_at(output.place_at(wanted.since_ms), start)
         end = output.end if wanted.before is None else min(output.end, wanted.before)
         if wanted.newest:
             if wanted.until_ms is not None:
-                end = min(end, output.line_from(output.place_at(wanted.until_ms)))
+                end = min(end, output.place_at(wanted.until_ms))
             if end - start > BYTES_MAX:
-                start = output.line_from(end - BYTES_MAX)
-        data = output.read(start, min(end, start + BYTES_MAX))
-        is_last = start + len(data) >= output.end
+                start = output.line_at(end - BYTES_MAX + LINE_BYTES_MAX, start)
+        more = end - start > BYTES_MAX
+        # Only what follows ``end`` shows where the last line before it is cut.
+        data = output.read(start, start + BYTES_MAX if more else end + LINE_BYTES_MAX + 1)
         found: list[Line] = []
         if wanted.after < oldest == start:
             gap = notice(wanted.after, start, output.time_of(output.start), OVERFLOWED)
             found += [gap] if wanted.fits(gap) else []
         place = start
-        pieces: Iterable[tuple[int, int, bytes]] = split(data, ended=output.ended and is_last)
+        ended = output.ended and start + len(data) >= output.end
+        pieces = takewhile(lambda piece: start + piece[0] < end, split(data, ended=ended))
         for first, last, text in deque(pieces, wanted.limit) if wanted.newest else pieces:
             line = Line(start + first, start + last, output.time_of(start + first), text)
+            if wanted.before is not None and line.end > wanted.before:
+                # Rotation took the start of a long line, so it is cut elsewhere than on the previous page.
+                line = replace(line, end=wanted.before, data=text[: wanted.before - line.place])
             if wanted.until_ms is not None and line.at_ms >= wanted.until_ms:
                 return Lines(tuple(found[-wanted.limit :]), place)
             if not wanted.newest and len(found) == wanted.limit:
@@ -178,7 +201,7 @@ def read(agent_folder: Path, task: str, container: str, wanted: Wanted) -> Lines
             place = line.end
             if wanted.fits(line):
                 found.append(line)
-        return Lines(tuple(found[-wanted.limit :]), place, more=not is_last and start < place < end)
+        return Lines(tuple(found[-wanted.limit :]), place, more=more and start < place)
 
 
 def batches(agent_folder: Path, task: str, container: str, cursor: Any) -> Generator[Batch, None, None]:

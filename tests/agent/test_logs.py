@@ -124,6 +124,51 @@ def test_a_line_without_an_end_is_one_when_nothing_follows(
     assert [len(line.data) for line in wrote.all(1, rest.next)] == [0, LINE_BYTES_MAX, LINE_BYTES_MAX, 5]
 
 
+def backward(wrote: Wrote, rng: random.Random, before: int | None = None, **times: int) -> list[Line]:
+    found: list[Line] = []
+    while lines := wrote.read(newest=True, before=before, limit=rng.choice([1, 2, 50]), **times).lines:
+        found[:0] = lines
+        before = lines[0].place
+    return found
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_long_lines_are_paged_alike_in_both_directions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    wrote, rng = Wrote(tmp_path, monkeypatch, size=700_000, files=100), random.Random(seed)
+    sent = []
+    for _ in range(8):
+        character = rng.choice("xé€😀")
+        size = rng.choice([0, 1, 1, 2, 5]) * LINE_BYTES_MAX + rng.choice([-1, 0, 1, rng.randrange(99_999)])
+        sent.append("a" * rng.randrange(2) + character * (size // len(character.encode())))
+    text = "\n".join(sent) + rng.choice(["\n", "z"])
+    for start in range(0, len(text), 100_000):
+        wrote.write(text[start : start + 100_000])
+    wrote.end()
+    lines = wrote.all(rng.choice([1, 3, 50]))
+    assert "".join(texts(lines)) == text.replace("\n", "")
+    assert [line.place for line in lines] == [0, *(line.end for line in lines[:-1])]
+    assert backward(wrote, rng) == lines
+    for _ in range(4):
+        since, until = sorted(rng.choice(lines).at_ms + rng.choice([0, 1]) for _ in range(2))
+        within = [line for line in lines if since <= line.at_ms < until]
+        assert backward(wrote, rng, since_ms=since, until_ms=until) == within
+        assert list(wrote.read(since_ms=since, until_ms=until, limit=1).lines) == within[:1]
+
+
+def test_paging_backward_survives_the_loss_of_a_long_lines_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wrote = Wrote(tmp_path, monkeypatch, size=400_000, files=3)
+    text = "".join(f"{number:010}" for number in range(119_000))
+    wrote.write(text + "\n")
+    [last] = wrote.read(newest=True, limit=1).lines
+    wrote.write("y" * 20_000)
+    gap, *rest = texts([*backward(wrote, random.Random(0), last.place), last])
+    assert gap == f"[synod] {OVERFLOWED}" and "".join(rest) == text[400_000:]
+
+
 def test_a_log_without_times_is_read_as_well(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wrote = Wrote(tmp_path, monkeypatch)
     (wrote.container / "log").write_text("old\n")
