@@ -15,17 +15,19 @@ import errno
 import re
 import socket
 import zlib
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from itertools import chain
+from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qsl
 
 from agent.docker.api import CALL_S_MAX, SECOND_NS, DockerApi, DockerError, Frames
 from agent.docker.log_driver import LOCAL
 from agent.docker.spec import container_name
+from agent.logs import overflow
 from agent.logs.collect import Batches, Source
 from agent.logs.lines import (
     BATCH_LINES_MAX,
@@ -37,7 +39,7 @@ from agent.logs.lines import (
     notice,
     piece_end,
 )
-from agent.process.spec import size_of
+from agent.logs.overflow import PART_BYTES
 
 MILLISECOND_NS = 1_000_000
 PLACE_STEP = 1000
@@ -45,12 +47,6 @@ PLACE_STEP = 1000
 SHORT_TAIL = 8
 TAILS = tuple(SHORT_TAIL * 4**power for power in range(1, 11))
 READ_BYTES = 1 << 18
-JSON_BYTES = 68
-"""What the engine's file holds of a message beside its text, at least."""
-LOCAL_BYTES, LOCAL_PART_BYTES = 27, 160
-"""The same for the driver ``local``, and what it adds at most for a part of a long line and the next one."""
-PART_BYTES = 1 << 14
-"""The engine cuts a long line into parts of this size, and a shorter last one."""
 
 _STAMP = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z ")
 _STAMP_BYTES = 31
@@ -72,16 +68,10 @@ def of_engine(api: DockerApi) -> Source:
             raise OSError(errno.EIO, str(error)) from error
         config = found["HostConfig"].get("LogConfig", {})
         log = EngineLog(api.socket, path, bool(found["Config"].get("Tty")), config.get("Type") == LOCAL)
-        full = _full_bytes(config.get("Config") or {})
+        full = overflow.full_bytes(config.get("Config") or {})
         return partial(batches, log, has_ended=not found["State"]["Running"], full_bytes=full)
 
     return source
-
-
-def _full_bytes(options: Mapping[str, str]) -> int | None:
-    """Return the size from which a log may have lost its oldest file; None if that is not known."""
-    size, files = size_of(options.get("max-size", "")), options.get("max-file", "")
-    return size * (int(files) - 1) if size and files.isdecimal() and int(files) > 1 else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,16 +95,24 @@ class EngineLog:
                         text += b"\n"
                     yield is_error, data[:_STAMP_BYTES], text
 
-    def file_bytes(self, text: bytes) -> int:
-        """Return about how much of the engine's file a message takes."""
-        if not self.is_local:
-            return len(text) + JSON_BYTES
-        length_bytes = len(text) > 128  # its length takes a second byte
-        return len(text) + LOCAL_BYTES + length_bytes + LOCAL_PART_BYTES * (len(text) >= PART_BYTES)
+    def has_reached(self, size: int) -> bool:
+        """Say whether its files may hold ``size`` bytes or more. Raises ``OSError``."""
+        of_text = overflow.local_bytes if self.is_local else overflow.json_bytes
+        extra = overflow.attribute_bytes(self._attributes())
+        with closing(self.messages(None)) as messages:
+            return any(total >= size for total in accumulate(of_text(text) + extra for *_, text in messages))
 
-    def _body(self, tail: int | None) -> Generator[bytes, None, None]:
+    def _attributes(self) -> dict[bytes, bytes]:
+        """Return what the engine stores with each message; it is the same for all of them."""
+        with closing(self._body(1, details=True)) as body:
+            _, data = next(_unframed(body) if self.is_raw else _framed(body), (False, b""))
+        pairs = data[_STAMP_BYTES:].partition(b" ")[0].decode("latin-1") if _STAMP.match(data) else ""
+        found = parse_qsl(pairs, keep_blank_values=True, separator=",")
+        return {name.encode(): value.encode() for name, value in found}
+
+    def _body(self, tail: int | None, *, details: bool = False) -> Generator[bytes, None, None]:
         # HTTP/1.0, because 1.1 makes a chunk of every message, and parsing those takes most of the time.
-        query = f"stdout=1&stderr=1&timestamps=1&tail={'all' if tail is None else tail}"
+        query = f"stdout=1&stderr=1&timestamps=1&details={details:d}&tail={'all' if tail is None else tail}"
         with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb", READ_BYTES) as response:
             connection.settimeout(CALL_S_MAX)
             connection.connect(str(self.socket))
@@ -217,18 +215,25 @@ def batches(
     log: EngineLog, cursor: Any, *, has_ended: bool, full_bytes: int | None = None
 ) -> Generator[Batch, None, None]:
     """Yield what a container has written after ``cursor`` (None: from the start). Raises ``OSError``."""
-    reader, size = _Reader(cursor), 0
+    reader = _Reader(cursor)
+    unchecked = None if cursor else full_bytes
+
+    def batch() -> Batch:
+        # The first batch must tell, before anybody reads its lines. A log that was full when this pass
+        # opened it is still full, so checking afterwards misses nothing.
+        nonlocal unchecked
+        size, unchecked = unchecked, None
+        return reader.batch(lacks_start=size is not None and log.has_reached(size))
+
     with closing(_after(log, reader) if cursor else log.messages(None)) as messages:
         for message in messages:
             reader.take(message)
-            size += 0 if cursor or full_bytes is None else log.file_bytes(message[2])
             if reader.size >= BYTES_MAX or len(reader.lines) >= BATCH_LINES_MAX:
-                yield reader.batch()
+                yield batch()
     if has_ended:
         reader.end_lines()
-    lacks_start = not cursor and full_bytes is not None and size >= full_bytes
-    if reader.lines or reader.size or lacks_start:
-        yield reader.batch(lacks_start=lacks_start)
+    if reader.lines or reader.size:
+        yield batch()
 
 
 def _after(log: EngineLog, reader: _Reader) -> Generator[Message, None, None]:

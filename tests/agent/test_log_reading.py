@@ -14,13 +14,14 @@ import trio
 from agent.decide.model import ContainerState
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.logs.client import LogReader, LogsAway, LogsRemoved
-from agent.logs.engine import PART_BYTES, of_engine
+from agent.logs.engine import of_engine
 from agent.logs.follow import Selection, written
 from agent.logs.lines import LINE_BYTES_MAX, Line, Lines, Wanted, split
+from agent.logs.overflow import PART_BYTES, full_bytes
 from agent.logs.store import DROPPED, About, Store
 from agent.machine import Machine as Containers
 from agent.process.spec import LogLimits
-from cluster.records import LastStatus
+from cluster.records import LastStatus, LogConfiguration
 from synod.local import LocalCluster
 from tests.agent.test_docker import ended, host, started
 from tests.agent.test_inside import DEADLINE_S, cluster, console, container, start
@@ -230,6 +231,51 @@ async def test_a_buffer_that_overflowed_before_the_first_read_is_marked(
         async with machine.life() as keeper:
             found = await machine.new(keeper)
     assert (found[0], found[-1]) == (f"[synod] {DROPPED}" if has_lost else "1", str(count))
+
+
+@pytest.mark.parametrize(
+    ("line", "options", "has_terminal"),
+    [
+        ("plain", {}, False),
+        (r'\t"<&>"\\ \033 \377 \342\200\250 €', {}, False),
+        ("plain", {"tag": "<a, b> {{.Name}}", "labels-regex": "synod"}, False),
+        ("plain", {"tag": "x"}, True),
+    ],
+    ids=["plain", "escapes", "attributes", "terminal"],
+)
+async def test_the_size_of_a_json_log_is_never_underestimated(
+    docker: Dockerd, tmp_path: Path, line: str, options: dict[str, str], has_terminal: bool
+) -> None:
+    logs = LogConfiguration(log_driver="json-file", options=options)
+    async with host(docker, tmp_path) as here:
+        script = f"for _ in $(seq 300); do printf '{line}\\n'; done"
+        local = here.task("sh", "-c", script, log_configuration=logs, pseudo_terminal=has_terminal)
+        runtime = here.agent()
+        await started(runtime, local)
+        await ended(runtime, local)
+        size = Path((await here.found(local))["LogPath"]).stat().st_size
+        batches: Any = await of_engine(here.api)(local.id, "main")
+        for full, has_reached in (size, True), (size + size // 5, False):
+            assert next(batches(None, full_bytes=full)).lacks_start is has_reached
+
+
+async def test_the_first_batch_of_a_json_log_tells_of_its_overflow(docker: Dockerd, tmp_path: Path) -> None:
+    logs = LogConfiguration(log_driver="json-file", options={"max-size": "10k", "max-file": "65"})
+    async with host(docker, tmp_path) as here:
+        local, runtime = here.task("seq", "20000", log_configuration=logs), here.agent()
+        await started(runtime, local)
+        await ended(runtime, local)
+        batches = await of_engine(here.api)(local.id, "main")
+        assert batches is not None
+        assert [batch.lacks_start for batch in batches(None)] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("size", "files", "full"),
+    [("100", "3", 200), ("1.5M", "2", 1_500_000), ("1kb", "2", 1000), ("1m", "1", None), ("-1", "2", None)],
+)
+def test_sizes_are_read_as_the_engine_does(size: str, files: str, full: int | None) -> None:
+    assert full_bytes({"max-size": size, "max-file": files}) == full
 
 
 @pytest.mark.parametrize(("runtime", "agent"), [("process", 1), ("docker", 2)])
