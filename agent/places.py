@@ -10,6 +10,7 @@ from pathlib import Path
 from agent.docker.spec import container_name
 from agent.folder import FolderError, Identity, container_folder, log_files, read_identity
 from cluster.ops import ClusterError
+from cluster.records import ContainerDefinition
 from cluster.state import ClusterState, TaskView
 
 
@@ -60,6 +61,13 @@ def names_of(state: ClusterState, view: TaskView, container: str | None) -> tupl
     if container not in names:
         raise ClusterError(f"task {view.id} has no container {container}, but {', '.join(names)}")
     return (container,)
+
+
+def definition_of(state: ClusterState, view: TaskView, container: str) -> ContainerDefinition | None:
+    """Return the definition of a task's container, if the state has it."""
+    found = state.definition(view.task.task_definition)
+    containers = found.record.container_definitions if found else ()
+    return next((each for each in containers if each.name == container), None)
 
 
 def only_container(state: ClusterState, view: TaskView, container: str | None) -> str:

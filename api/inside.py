@@ -16,6 +16,7 @@ from http import HTTPStatus
 import trio
 
 from agent.logs.client import LogReader, LogsAway
+from agent.logs.deletions import Deletions
 from agent.logs.follow import FOLLOW_INTERVAL_S, Selection, written
 from agent.places import names_of, only_container
 from agent.reach import notice_loss
@@ -113,7 +114,9 @@ class Inside:
                 try:
                     async with (
                         LogReader(access=find_access(own) if own else None) as reader,
-                        aclosing(written(reader, lambda: live.state, choose, pause, selection)) as pieces,
+                        aclosing(
+                            written(reader, lambda: live.state, choose, pause, selection, deletions)
+                        ) as pieces,
                     ):
                         async for piece in pieces:
                             yield {**piece._asdict(), "data": piece.data.decode("latin-1")}
@@ -123,7 +126,7 @@ class Inside:
                     raise invalid(str(error)) from None
             yield {"end": True}
 
-        live = visit.api.live
+        live, deletions = visit.api.live, Deletions(visit.api.journal)
         choose(state)
         return wire.streamed(visit, parts())
 

@@ -25,7 +25,7 @@ from agent.logs.engine import of_engine
 from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
 from agent.logs.store import STORE, About, Key, Store, Stream, folder_of, load
-from agent.places import Place, TaskElsewhere, find_place
+from agent.places import Place, TaskElsewhere, definition_of, find_place
 from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import group_of
@@ -70,7 +70,7 @@ class FallbackReader(LogReader):
                     raise away from None
                 if folder_of(place.folder / ARCHIVE, key).exists():  # only an agent converts that format
                     raise
-                self._direct[key] = _Direct(place, _definition(state, view, container), self._engine(place))
+                self._direct[key] = _Direct(place, definition_of(state, view, container), self._engine(place))
                 self._cleanup.callback(self._direct[key].close)
         try:
             return await self._direct[key].read(wanted, has_stopped=view.stopped)
@@ -82,12 +82,6 @@ class FallbackReader(LogReader):
             self._engines[place.socket] = DockerApi(place.socket)
             self._cleanup.push_async_callback(self._engines[place.socket].aclose)
         return self._engines[place.socket] if place.is_docker else None
-
-
-def _definition(state: ClusterState, view: TaskView, container: str) -> ContainerDefinition | None:
-    found = state.definition(view.task.task_definition)
-    containers = found.record.container_definitions if found else ()
-    return next((each for each in containers if each.name == container), None)
 
 
 class _Direct:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import NamedTuple
 
 from agent.logs.client import LogReader, LogsAway, LogsRemoved
+from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
 from agent.logs.merge import Stream, merged
-from agent.places import names_of
+from agent.places import definition_of, names_of
 from cluster.records import LastStatus
 from cluster.state import ClusterState, TaskView
 
@@ -45,6 +47,7 @@ async def written(
     choose: Callable[[ClusterState], Sequence[TaskView]],
     pause: Callable[[], Awaitable[None]],
     selection: Selection,
+    deletions: Deletions | None = None,
 ) -> AsyncGenerator[Piece, None]:
     """Yield the lines of the tasks that ``choose`` finds. Raises ``LogsAway`` at the end if some lack.
 
@@ -67,6 +70,11 @@ async def written(
             names_of(state(), next(iter(views.values())), selection.container)  # raises, with their names
         for stream in streams.values():
             stream.view = views.get(stream.view.id, stream.view)
+        if deletions is not None:
+            containers = [definition_of(state(), each.view, each.container) for each in streams.values()]
+            times = await deletions.times_ms(containers)
+            for stream, deleted_ms in zip(streams.values(), times, strict=True):
+                stream.wanted = replace(stream.wanted, since_ms=max(selection.since_ms, deleted_ms))
         has_names = not selection.is_one_task or len(numbers) > 1
         keys = list(streams)
         async with aclosing(merged(list(streams.values()), reader, state)) as found:

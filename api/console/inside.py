@@ -10,6 +10,7 @@ import trio
 from agent import usage as agents_usage
 from agent.ask import Agents
 from agent.logs.client import LogReader, LogsAway
+from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
 from agent.reach import AgentAway
 from api.aws.errors import ApiError, invalid
@@ -55,8 +56,9 @@ async def logs(past: Past, visit: Visit) -> Json:
     group = viewer.arns.arn("logs", f"log-group:{group_of(container) or view.cluster}:log-stream:")
     visit.require(Need("logs:GetLogEvents", group))
     after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
-    wanted = Wanted(after=after, until_ms=until, limit=LINES_MAX, newest=True)
     try:
+        [deleted_ms] = await Deletions(visit.api.journal).times_ms([container])
+        wanted = Wanted(after=after, since_ms=deleted_ms, until_ms=until, limit=LINES_MAX, newest=True)
         async with LogReader(ASK_TIMEOUT_S, _access(visit)) as reader:
             found = await reader.read(visit.api.live.state, view, container.name, wanted)
     except LogsAway as error:

@@ -11,7 +11,7 @@ import click
 
 from synod.cli.api_client import KeyTarget, target_or_key_options
 from synod.cli.common import Target, examples, print_from, until_interrupted, with_journal
-from synod.cli.failures import CommandFailed, misuse
+from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
 from synod.cli.output import emit_bytes
 from synod.cli.tasks import cluster_name_option, open_feed
 
@@ -75,13 +75,16 @@ def logs(
     access = find_access(target.identity, target.tls)
 
     async def show(journal: Journal) -> None:
+        from agent.logs.client import LogsAway
+        from agent.logs.deletions import Deletions
         from agent.logs.fallback import has_files
-        from agent.places import TaskElsewhere, find_place
+        from agent.places import TaskElsewhere, definition_of, find_place
         from cluster.ops import ClusterError, find_task
         from cluster.records.tasks import SERVICE_GROUP
 
         async with open_feed(journal, target) as feed:
-            merged = partial(print_merged, feed, access, selection=selection)
+            deletions = Deletions(journal)
+            merged = partial(print_merged, feed, access, selection=selection, deletions=deletions)
             if service is not None:
                 if feed.state.service(cluster_name, service) is None:
                     raise ClusterError(f"there is no service {service} in cluster {cluster_name}")
@@ -98,9 +101,17 @@ def logs(
             def choose(state: ClusterState) -> list[TaskView]:
                 return [state.task(cluster_name, view.id) or view]
 
+            async def has_deleted_lines(names: tuple[str, ...]) -> bool:
+                try:
+                    return any(
+                        await deletions.times_ms([definition_of(feed.state, view, each) for each in names])
+                    )
+                except LogsAway as error:
+                    raise CommandFailed(str(error), code=UNAVAILABLE) from None
+
             if place is None or since is not None or (view.stopped and not has_files(place)):
                 await merged(choose)
-            elif place.is_docker:
+            elif place.is_docker or await has_deleted_lines(place.containers):
                 await merged(choose, has_names=False)
             else:
                 await _process_logs(feed, view, place, follow, lines)

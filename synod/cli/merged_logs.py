@@ -23,6 +23,7 @@ from synod.cli.output import emit_bytes
 from synod.cli.terminal import screen
 
 if TYPE_CHECKING:
+    from agent.logs.deletions import Deletions
     from cluster.feed import ClusterFeed
     from cluster.state import ClusterState, TaskView
     from journal.security.access import Access
@@ -54,6 +55,7 @@ async def print_merged(
     selection: Selection,
     *,
     has_names: bool = True,
+    deletions: Deletions | None = None,
 ) -> None:
     """Print the lines of all tasks that ``choose`` finds. ``access``: as whom agents are asked.
 
@@ -68,7 +70,7 @@ async def print_merged(
     try:
         async with (
             FallbackReader(access) as reader,
-            aclosing(written(reader, lambda: feed.state, choose, pause, selection)) as pieces,
+            aclosing(written(reader, lambda: feed.state, choose, pause, selection, deletions)) as pieces,
         ):
             async for piece in pieces:
                 print_piece(piece if has_names else piece._replace(task=""))

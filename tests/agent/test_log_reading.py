@@ -14,6 +14,7 @@ import trio
 from agent.decide.model import ContainerState
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.logs.client import LogReader, LogsAway, LogsRemoved
+from agent.logs.deletions import Deletions
 from agent.logs.engine import of_engine
 from agent.logs.follow import Selection, written
 from agent.logs.lines import LINE_BYTES_MAX, Line, Lines, Wanted, split
@@ -22,6 +23,8 @@ from agent.logs.store import DROPPED, About, Store
 from agent.machine import Machine as Containers
 from agent.process.spec import LogLimits
 from cluster.records import LastStatus, LogConfiguration
+from cluster.records.logs import LogGroupDeletion
+from journal.errors import Unavailable
 from synod.local import LocalCluster
 from tests.agent.test_docker import ended, host, started
 from tests.agent.test_inside import DEADLINE_S, cluster, console, container, start
@@ -124,6 +127,23 @@ async def test_only_a_stopped_task_of_a_service_may_have_lost_its_log(tmp_path: 
     agents.errors["old"] = LogsAway("serves no logs", is_gone=True)
     with pytest.raises(LogsAway, match="1 of 2"):
         await agents.logs([old, view("new")])
+
+
+async def test_a_follower_remembers_deletions_while_the_journal_is_unavailable() -> None:
+    async def get_many(_keys: Any) -> Any:
+        if not answers:
+            raise Unavailable("no leader")
+        return SimpleNamespace(records=[None, SimpleNamespace(value=answers.pop().pack())])
+
+    answers = [LogGroupDeletion(name="g", deleted_at=7.0)]
+    journal: Any = SimpleNamespace(get_many=get_many)
+    deletions, plain = Deletions(journal), container("plain", "")
+    logged = container("main", "", log_configuration=awslogs())
+    for _ in range(2):
+        assert await deletions.times_ms([logged, plain, None]) == [7000, 0, 0]
+    assert await Deletions(journal).times_ms([plain]) == [0]
+    with pytest.raises(LogsAway, match="whether the log group was deleted: no leader"):
+        await Deletions(journal).times_ms([logged])
 
 
 async def test_a_page_is_not_the_last_if_collecting_failed(

@@ -8,12 +8,15 @@ from collections.abc import Iterator
 from typing import Any
 
 import boto3
+import httpx
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from api.aws.errors import ApiError
+from api.console.routes import DATA
 from api.logs.patterns import matcher
+from api.settings import LOGS_PATH
 from tests.api.world import KEYS, Ecs, Served, aws, define, until
 
 GROUP = "/ecs/web"
@@ -176,8 +179,27 @@ def test_a_deleted_group_loses_its_lines_unless_it_is_protected(served: Served, 
     assert len(logs.get_log_events(**stream)["events"]) == 1
     [folder] = served.cluster.folder.glob(f"**/logs/{task}.main")
     size = (folder / "0.log").stat().st_size
+    endpoints = ",".join(served.cluster.endpoints)
+
+    def shown() -> list[bool]:
+        """Whether the API's route for `synod logs`, the console and `synod logs` show the line."""
+        routes = LOGS_PATH, f"{DATA}logs"
+        asked = {"cluster": "default", "id": task}
+        texts = [
+            httpx.get(f"http://{served.endpoints[0]}{route}", params=asked, trust_env=False, timeout=60)
+            .raise_for_status()
+            .text
+            for route in routes
+        ]
+        for options in ("--since", "1d"), ():
+            line = [sys.executable, "-m", "synod", "logs", "--endpoints", endpoints, task, *options]
+            texts.append(subprocess.run(line, capture_output=True, text=True, check=True).stdout)
+        return ["secret" in text for text in texts]
+
+    assert shown() == [True] * 4
     logs.put_log_group_deletion_protection(logGroupIdentifier="gone", deletionProtectionEnabled=False)
     logs.delete_log_group(logGroupName="gone")
+    assert shown() == [False] * 4
     assert logs.describe_log_groups(logGroupNamePrefix="gone")["logGroups"] == []
     with pytest.raises(ClientError, match="log group does not exist"):
         logs.get_log_events(**stream)
