@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -174,9 +175,8 @@ async def test_the_last_lines_fail_if_collecting_does(tmp_path: Path) -> None:
 
     agents = Stuck(tmp_path)
     agents.write("a", ["1"])
-    with pytest.raises(LogsAway):
+    with pytest.raises(LogsAway, match="the log could not be read"):
         await agents.logs([view("a")], 1)
-    assert agents.troubles == ["no space"]
 
 
 async def test_a_log_is_not_complete_before_its_container_is_adopted(
@@ -273,7 +273,7 @@ async def test_the_size_of_a_json_log_is_never_underestimated(
         runtime = here.agent()
         await started(runtime, local)
         await ended(runtime, local)
-        size = Path((await here.found(local))["LogPath"]).stat().st_size
+        size = (await trio.Path((await here.found(local))["LogPath"]).stat()).st_size
         batches: Any = await of_engine(here.api)(local.id, "main")
         for full, has_reached in (size, True), (size + size // 5, False):
             assert next(batches(None, full_bytes=full)).lacks_start is has_reached
@@ -298,30 +298,43 @@ def test_sizes_are_read_as_the_engine_does(size: str, files: str, full: int | No
     assert full_bytes({"max-size": size, "max-file": files}) == full
 
 
+async def follow_until(command: list[str], word: bytes) -> str:
+    """Run a follower until a line begins with ``word``; return its first line."""
+    with start(command, stdout=subprocess.PIPE) as follower:
+
+        def read() -> str:
+            assert follower.stdout is not None
+            first = line = follower.stdout.readline()
+            while line.split()[:1] != [word]:
+                assert line, "the follower has ended"
+                line = follower.stdout.readline()
+            return first.decode().strip()
+
+        try:
+            return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
+        finally:
+            follower.kill()
+
+
 @pytest.mark.parametrize(("runtime", "agent"), [("process", 1), ("docker", 2)])
 async def test_a_local_log_is_read_whole_without_its_agent(
     cluster: LocalCluster, runtime: str, agent: int, tmp_path: Path
 ) -> None:
     """Half of it is in the agent's store and half in the buffer, where the engine's files rotate."""
     rest = "seq 15001 40000 | sed 's/$/ " + "x" * 400 + "/'"
-    script = (
-        f"echo $$; trap 'go=1' USR1; seq 15000; until [ $go ]; do sleep 0.1; done; {rest}; exec sleep 600"
-    )
+    script = f"exec 2>/dev/null; sleep 600 & echo $!; seq 15000; wait; {rest}; exec sleep 600"
     expected = [f"{number}{' ' + 'x' * 400 if number > 15_000 else ''}" for number in range(1, 40_001)]
     async with console(cluster) as here:
         task = await here.run(runtime, container("main", script, log_configuration=awslogs()))
         since = "logs", task.id, "--since", "1h"  # read as the tasks of a service are
-        while (await here.synod(*since, "-n", "1"))[1] != "15000\n":  # noqa: ASYNC110
-            await trio.sleep(0.05)
-        shell = (await here.synod(*since))[1].split()[0]
-        tell = "exec", task.id, "--", "sh", "-c", f"kill -USR1 {shell}"
+        gate = await follow_until(here.command(*since, "-f"), b"15000")
+        tell = "exec", task.id, "--", "sh", "-c", f"kill {gate}"
         await trio.to_thread.run_sync(cluster.kill_agent, agent)
         with (tmp_path / "out").open("wb") as out:
             follower = start(here.command("logs", task.id, "-f"), stdout=out.fileno())
         try:
             assert (await here.synod(*tell))[0] == 0
-            while not (said := await here.synod(*since, "-n", "1"))[1].startswith("40000 "):
-                assert said[0] == 0, said[2]
+            await follow_until(here.command(*since, "-f", "-n", "1"), b"40000")
             code, text, err = await here.synod(*since, "-n", "30000")
             assert (code, err) == (0, "") and text.splitlines() == expected[-30_000:]
             await trio.to_thread.run_sync(cluster.start_agent, agent)
@@ -330,4 +343,4 @@ async def test_a_local_log_is_read_whole_without_its_agent(
         finally:
             follower.kill()
             follower.wait()
-    assert (tmp_path / "out").read_text().splitlines() == [shell, *expected]
+    assert (tmp_path / "out").read_text().splitlines() == [gate, *expected]
