@@ -2,7 +2,7 @@
 
 * ``decide``: PURE. What to do next, from what is desired and what is there.
 * ``loop``: what it hears, and what it does about it. ``presence``: registration and lease.
-  ``machine``: starts, stops and watches containers.
+  ``replica``: its copy of the instance's records. ``machine``: starts, stops and watches containers.
 * ``runtime``: the port to whatever runs a container, and the in-memory one for tests. ``process`` and
   ``docker`` are the real ones; ``supervisor`` with ``supervision``, ``cgroups`` and ``ports`` are for
   processes.

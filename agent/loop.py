@@ -3,7 +3,7 @@
 Tasks in one nursery, and one short task per offer, start or stop under way:
 
 * ``Presence`` (``agent.presence``) keeps the instance registered and alive;
-* ``_follow`` tails what is desired of this instance;
+* ``InstanceReplica`` (``agent.replica``) tails what is desired of this instance;
 * ``Machine`` (``agent.machine``) knows and changes what runs here, through the runtime;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it.
 
@@ -14,9 +14,8 @@ because the journal is away: without it they wait, and what runs goes on running
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -43,34 +42,28 @@ from agent.decide.reconcile import (
 from agent.decide.resolvers import Resolvers
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
-from agent.folder import AgentFolder, FolderError
+from agent.folder import AgentFolder
 from agent.given import Giver
 from agent.machine import MACHINE_RETRY_S, Machine
 from agent.ports import busy_ports
-from agent.presence import Deregistered, Presence, StaleState, TakenOver
+from agent.presence import Deregistered, Presence
+from agent.replica import InstanceReplica
 from agent.runtime import Runtime
 from agent.succession import take_in
 from cluster import keys, offers
-from cluster.codec import Record, RecordInvalid
 from cluster.confinement import Confinement
-from cluster.keys import Kind
 from cluster.records import (
-    Alive,
     ContainerInstance,
     DesiredStatus,
     LastStatus,
-    SeenTargets,
-    Task,
     TaskDefinition,
     TaskStatus,
 )
 from cluster.state import At
-from journal.client import Journal, OfferRejected, SnapshotPage, at_least
+from journal.client import Journal, OfferRejected, at_least
 from journal.client.reach import delayed
-from journal.errors import JournalError, RevisionInFuture, WrongCluster
+from journal.errors import JournalError
 from journal.types import Revision
-
-R = TypeVar("R", bound=Record)
 
 NOTHING = ContainerState()
 RETRY_S = 0.5
@@ -135,16 +128,20 @@ class Agent:
         self._keep_stopped_s = keep_stopped_s
         # What is known.
         self.traffic = Traffic()
-        self._desired: dict[str, At[Task]] | None = None
-        self._unreadable: set[str] = set()
         self._definitions: dict[str, TaskDefinition | None] = {}
         self._given: dict[str, Given] = {}
-        self._reported: dict[str, At[TaskStatus]] = {}
         self._local: dict[str, LocalTask] = dict(folder.tasks())
-        self._gone: set[str] = set()
         self._settled: set[str] = set()
         self._settled_until = float("-inf")
-        self._revision = Revision(0)
+        self._records = InstanceReplica(
+            journal,
+            folder,
+            self.presence,
+            self.traffic,
+            changed=self._look_at,
+            reloaded=self._settled.clear,
+            log=log,
+        )
         self._deregistered = False
         self._empty = trio.Event()
         # What is under way: an offer or read is not made twice at once.
@@ -165,12 +162,12 @@ class Agent:
     @property
     def reported(self) -> Mapping[str, At[TaskStatus]]:
         """What the journal has of this agent's reports, by task."""
-        return self._reported
+        return self._records.reported
 
     @property
     def revision(self) -> Revision:
         """How much of the journal this agent knows."""
-        return self._revision
+        return self._records.revision
 
     async def run(self) -> None:
         """Register, take back what runs, and run tasks until cancelled. Raises ``AgentError``."""
@@ -180,7 +177,7 @@ class Agent:
             nursery.start_soon(self.machine.adopt)
             nursery.start_soon(self.machine.notice_starts)
             nursery.start_soon(self._stay)
-            nursery.start_soon(self._follow)
+            nursery.start_soon(self._records.follow)
             nursery.start_soon(self._act)
 
     async def _stay(self) -> None:
@@ -193,125 +190,6 @@ class Agent:
             self._wake()
             await self._empty.wait()
             raise
-
-    # -- what is desired ----------------------------------------------------------------
-
-    async def _follow(self) -> None:
-        """Tail everything of this instance. Raises ``StaleState`` or ``TakenOver``."""
-        own = (keys.instance(self.cluster, self.instance), keys.alive(self.cluster, self.instance))
-        tasks = [of(self.cluster, self.instance) for of in (keys.tasks_of, keys.statuses_of, keys.targets_on)]
-        items: list[tuple[bytes, bytes | None, Revision]] = []
-        try:
-            async with self._journal.tail(None, tasks, keys=own, snapshot=True) as tail:
-                async for message in tail:
-                    if isinstance(message, SnapshotPage):
-                        items = [] if message.first else items
-                        items.extend((key, record.value, record.mod) for key, record in message.items)
-                        if message.last:
-                            await self._remember(message.revision)
-                            self._load(items, message.revision)
-                        continue
-                    changes = [
-                        (change.key, change.value, commit.revision)
-                        for commit in message.commits
-                        for change in commit.changes
-                    ]
-                    if changes:
-                        await self._remember(message.last)
-                    self._hear(changes, message.last)
-        except RevisionInFuture as error:
-            raise StaleState(f"the journal lost what this agent has seen: {error}") from error
-        except WrongCluster as error:
-            raise self.presence.foreign(error) from error
-
-    async def _remember(self, revision: Revision) -> None:
-        """Write durably down, before it is acted on, how new the state is. Waits for a disk that is full."""
-        is_told = False
-        while True:
-            try:
-                self._folder.update(seen=max(self._folder.identity.seen, revision))
-            except FolderError as error:
-                if not is_told:
-                    self._log.error("machine.refused", action="remember", reason=str(error))
-                is_told = True
-                await trio.sleep(MACHINE_RETRY_S)
-            else:
-                return
-
-    def _load(self, items: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
-        seen = max(self._folder.identity.seen, self._revision)
-        if revision < seen:
-            raise StaleState(
-                f"the journal is at revision {revision}, and this agent has acted on revision {seen}: it was"
-                " restored from an older copy, or is another journal; nothing is touched"
-            )
-        self._desired, self._unreadable = {}, set()
-        self._reported = {}
-        self.traffic.clear()
-        self._settled.clear()
-        self._hear(items, revision)
-        self._log.info("journal.heard", revision=revision, tasks=len(self._desired))
-
-    def _hear(self, changes: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
-        """Take in what was committed up to ``revision``."""
-        is_news = False
-        for key, value, modified in changes:
-            parsed = keys.parse(key)
-            if parsed is None or parsed.instance != self.instance:
-                continue
-            is_news = True
-            self._settled.discard(parsed.task)
-            if parsed.kind is Kind.TASK:
-                self._hear_task(parsed.task, value, modified)
-            elif parsed.kind is Kind.STATUS:
-                self._hear_status(parsed.task, value, modified)
-            elif parsed.kind is Kind.SEEN_TARGETS:
-                hold = self._decode(SeenTargets, value, f"hold on task {parsed.task}") if value else None
-                self.traffic.hear_hold(parsed.task, parsed.name, hold)
-            else:
-                self._hear_instance(parsed.kind, value, modified)
-        self._revision = max(self._revision, revision)
-        if is_news:
-            self._wake()
-
-    def _hear_task(self, task: str, value: bytes | None, revision: Revision) -> None:
-        assert self._desired is not None
-        self._unreadable.discard(task)
-        self._desired.pop(task, None)
-        if value is None:
-            return
-        self._gone.discard(task)
-        record = self._decode(Task, value, f"task {task}")
-        if record is None:
-            self._unreadable.add(task)
-        else:
-            self._desired[task] = At(record, revision)
-
-    def _hear_status(self, task: str, value: bytes | None, revision: Revision) -> None:
-        known = self._reported.get(task)
-        if known is not None and known.revision > revision:
-            return  # our own report was answered before the tail brought its predecessor
-        record = self._decode(TaskStatus, value, f"status of task {task}") if value is not None else None
-        self.traffic.hear_status(task, record)
-        if record is None:
-            self._reported.pop(task, None)
-        else:
-            self._reported[task] = At(record, revision)
-
-    def _hear_instance(self, kind: Kind, value: bytes | None, revision: Revision) -> None:
-        if kind is Kind.ALIVE and value is not None:
-            alive = self._decode(Alive, value, "liveness")
-            if alive is not None and self.presence.is_rival(alive, revision):
-                raise TakenOver(
-                    f"another agent registered as container instance {self.instance}: was its folder copied?"
-                )
-
-    def _decode(self, kind: type[R], value: bytes, what: str) -> R | None:
-        try:
-            return kind.unpack(value)
-        except RecordInvalid as error:
-            self._log.warning("record.invalid", what=what, reason=str(error))
-            return None
 
     # -- what to do ---------------------------------------------------------------------
 
@@ -352,15 +230,15 @@ class Agent:
         return View(
             room=Room(cpu, memory, busy, self.traffic.held_ports()),
             draining=self.traffic.draining(self._is_to_stop, trio.current_time()),
-            desired=self._desired,
-            unreadable=frozenset(self._unreadable),
+            desired=self._records.desired,
+            unreadable=frozenset(self._records.unreadable),
             definitions=self._definitions,
             given=self._given,
-            reported=self._reported,
+            reported=self._records.reported,
             local=self._local,
             containers=self._stamps.corrected(self.machine.containers, self.machine_wall(), self.wall()),
             signalled=self.machine.signalled,
-            gone=frozenset(self._gone),
+            gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
             settled=self._settled,
             now=trio.current_time(),
@@ -370,7 +248,7 @@ class Agent:
         )
 
     def _is_to_stop(self, task: str) -> bool:
-        at = (self._desired or {}).get(task)
+        at = (self._records.desired or {}).get(task)
         return self._deregistered or (at is not None and at.record.desired_status is DesiredStatus.STOPPED)
 
     def _perform(self, action: Action) -> bool:
@@ -439,9 +317,9 @@ class Agent:
 
     def has_stopped(self, task: str) -> bool:
         """Say whether nothing of a task runs, or ever will."""
-        reported = self._reported.get(task)
+        reported = self._records.reported.get(task)
         is_reported = reported is not None and reported.record.last_status is LastStatus.STOPPED
-        return (is_reported or task in self._gone) and not self._is_left(task)
+        return (is_reported or task in self._records.gone) and not self._is_left(task)
 
     async def release(self, task: str) -> bool:
         """Remove a task that has stopped from this machine before its time; return whether it is gone."""
@@ -473,7 +351,7 @@ class Agent:
         self._given.pop(task, None)
         self.machine.forget(local)
         self._confirmed_at.pop(task, None)
-        self._gone.discard(task)
+        self._records.gone.discard(task)
 
     # -- towards the journal --------------------------------------------------------------
 
@@ -500,9 +378,9 @@ class Agent:
             delayed(self._log, self._journal, "report.delayed", error, task=action.task)
             await self._pause()
         else:
-            known = self._reported.get(action.task)
+            known = self._records.reported.get(action.task)
             if known is None or known.revision < revision:
-                self._reported[action.task] = At(action.status, revision)
+                self._records.reported[action.task] = At(action.status, revision)
             self._log.info(
                 "task.reported",
                 task=action.task,
@@ -522,11 +400,13 @@ class Agent:
             await self._pause()
             return
         value = record.value if record is not None else None
-        in_use = {at.record.task_definition for at in (self._desired or {}).values()}
+        in_use = {at.record.task_definition for at in (self._records.desired or {}).values()}
         for unused in self._definitions.keys() - in_use:
             del self._definitions[unused]
         self._definitions[name] = (
-            self._decode(TaskDefinition, value, f"task definition {name}") if value is not None else None
+            self._records.decode(TaskDefinition, value, f"task definition {name}")
+            if value is not None
+            else None
         )
 
     async def _give(self, local: LocalTask) -> None:
@@ -554,7 +434,7 @@ class Agent:
         if record is None:
             if self._is_left(task):  # else it has ended, and most likely this agent deleted its records
                 self._log.warning("task.orphaned", task=task, why="the journal does not have it any more")
-            self._gone.add(task)
+            self._records.gone.add(task)
 
     def _is_left(self, task: str) -> bool:
         """Say whether something of a task may still run here."""
@@ -592,9 +472,9 @@ class Agent:
             await trio.sleep(LOOK_AGAIN_S)  # nothing waits for it, and thousands of tasks may be due
         else:
             # The response may come before the tail does, and the records would be deleted a second time.
-            if (self._desired or {}).get(action.task) == action.desired:
-                self._hear_task(action.task, None, action.desired.revision)
-                self._hear_status(action.task, None, action.reported.revision)
+            if (self._records.desired or {}).get(action.task) == action.desired:
+                self._records.hear_task(action.task, None, action.desired.revision)
+                self._records.hear_status(action.task, None, action.reported.revision)
 
     async def _pause(self) -> None:
         await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 
 from agent.decide.model import ContainerState, Phase
 from agent.folder import AgentFolder, FolderLocked
-from agent.loop import Agent
+from agent.replica import InstanceReplica
 from cluster import keys
 from cluster.ops import TaskNotFound, set_instance_status, stop_task
 from cluster.records import (
@@ -491,16 +491,17 @@ async def test_an_orphan_is_stopped_after_a_consistent_read(
 
 
 async def test_a_task_is_forgotten_once_although_the_tail_is_slow(
-    tmp_path: Path, autojump_clock: MockClock
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Slow(Agent):
+    class Slow(InstanceReplica):
         async def _remember(self, revision: Revision) -> None:
             await trio.sleep(5)
             await super()._remember(revision)
 
+    monkeypatch.setattr("agent.loop.InstanceReplica", Slow)
     async with world(tmp_path) as here:
         runtime = memory_runtime()
-        agent = await here.start_agent(runtime, make=Slow, keep_stopped_s=1.0)
+        agent = await here.start_agent(runtime, keep_stopped_s=1.0)
         await here.until_connected()
         task = await here.run_one(await here.define())
         await here.until_status(task, "RUNNING")

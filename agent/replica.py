@@ -1,0 +1,174 @@
+"""The agent's copy of its instance's records in the journal, kept up to date by a tail."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.decide.traffic import Traffic
+from agent.folder import AgentFolder, FolderError
+from agent.machine import MACHINE_RETRY_S
+from agent.presence import Presence, StaleState, TakenOver
+from cluster import keys
+from cluster.codec import Record, RecordInvalid
+from cluster.keys import Kind
+from cluster.records import Alive, SeenTargets, Task, TaskStatus
+from cluster.state import At
+from journal.client import Journal, SnapshotPage
+from journal.errors import RevisionInFuture, WrongCluster
+from journal.types import Revision
+
+R = TypeVar("R", bound=Record)
+
+
+class InstanceReplica:
+    """What the journal says of one instance's tasks."""
+
+    def __init__(
+        self,
+        journal: Journal,
+        folder: AgentFolder,
+        presence: Presence,
+        traffic: Traffic,
+        *,
+        changed: Callable[[str], None],
+        reloaded: Callable[[], None],
+        log: FilteringBoundLogger,
+    ) -> None:
+        """``changed``: called with the task of each changed record. ``reloaded``: a snapshot replaces all."""
+        self.desired: dict[str, At[Task]] | None = None
+        """None until the first snapshot has arrived."""
+        self.unreadable: set[str] = set()
+        self.reported: dict[str, At[TaskStatus]] = {}
+        self.gone: set[str] = set()
+        """Tasks that a consistent read did not find, and that have not appeared since."""
+        self.revision = Revision(0)
+        self._cluster, self._instance = folder.identity.cluster, folder.identity.instance
+        self._journal = journal
+        self._folder = folder
+        self._presence = presence
+        self._traffic = traffic
+        self._changed = changed
+        self._reloaded = reloaded
+        self._log = log
+
+    async def follow(self) -> None:
+        """Tail everything of this instance. Raises ``StaleState`` or ``TakenOver``."""
+        own = (keys.instance(self._cluster, self._instance), keys.alive(self._cluster, self._instance))
+        tasks = [
+            of(self._cluster, self._instance) for of in (keys.tasks_of, keys.statuses_of, keys.targets_on)
+        ]
+        items: list[tuple[bytes, bytes | None, Revision]] = []
+        try:
+            async with self._journal.tail(None, tasks, keys=own, snapshot=True) as tail:
+                async for message in tail:
+                    if isinstance(message, SnapshotPage):
+                        items = [] if message.first else items
+                        items.extend((key, record.value, record.mod) for key, record in message.items)
+                        if message.last:
+                            await self._remember(message.revision)
+                            self._load(items, message.revision)
+                        continue
+                    changes = [
+                        (change.key, change.value, commit.revision)
+                        for commit in message.commits
+                        for change in commit.changes
+                    ]
+                    if changes:
+                        await self._remember(message.last)
+                    self._hear(changes, message.last)
+        except RevisionInFuture as error:
+            raise StaleState(f"the journal lost what this agent has seen: {error}") from error
+        except WrongCluster as error:
+            raise self._presence.foreign(error) from error
+
+    async def _remember(self, revision: Revision) -> None:
+        """Write durably down, before it is acted on, how new the state is. Waits for a disk that is full."""
+        is_told = False
+        while True:
+            try:
+                self._folder.update(seen=max(self._folder.identity.seen, revision))
+            except FolderError as error:
+                if not is_told:
+                    self._log.error("machine.refused", action="remember", reason=str(error))
+                is_told = True
+                await trio.sleep(MACHINE_RETRY_S)
+            else:
+                return
+
+    def _load(self, items: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
+        seen = max(self._folder.identity.seen, self.revision)
+        if revision < seen:
+            raise StaleState(
+                f"the journal is at revision {revision}, and this agent has acted on revision {seen}: it was"
+                " restored from an older copy, or is another journal; nothing is touched"
+            )
+        self.desired, self.unreadable = {}, set()
+        self.reported = {}
+        self._traffic.clear()
+        self._reloaded()
+        self._hear(items, revision)
+        self._log.info("journal.heard", revision=revision, tasks=len(self.desired))
+
+    def _hear(self, changes: Sequence[tuple[bytes, bytes | None, Revision]], revision: Revision) -> None:
+        """Take in what was committed up to ``revision``."""
+        for key, value, modified in changes:
+            parsed = keys.parse(key)
+            if parsed is None or parsed.instance != self._instance:
+                continue
+            self._changed(parsed.task)
+            if parsed.kind is Kind.TASK:
+                self.hear_task(parsed.task, value, modified)
+            elif parsed.kind is Kind.STATUS:
+                self.hear_status(parsed.task, value, modified)
+            elif parsed.kind is Kind.SEEN_TARGETS:
+                hold = self.decode(SeenTargets, value, f"hold on task {parsed.task}") if value else None
+                self._traffic.hear_hold(parsed.task, parsed.name, hold)
+            else:
+                self._hear_instance(parsed.kind, value, modified)
+        self.revision = max(self.revision, revision)
+
+    def hear_task(self, task: str, value: bytes | None, revision: Revision) -> None:
+        """Apply a write of a task's record; None: its deletion."""
+        assert self.desired is not None
+        self.unreadable.discard(task)
+        self.desired.pop(task, None)
+        if value is None:
+            return
+        self.gone.discard(task)
+        record = self.decode(Task, value, f"task {task}")
+        if record is None:
+            self.unreadable.add(task)
+        else:
+            self.desired[task] = At(record, revision)
+
+    def hear_status(self, task: str, value: bytes | None, revision: Revision) -> None:
+        """Apply a write of a task's status; None: its deletion."""
+        known = self.reported.get(task)
+        if known is not None and known.revision > revision:
+            return  # our own report was answered before the tail brought its predecessor
+        record = self.decode(TaskStatus, value, f"status of task {task}") if value is not None else None
+        self._traffic.hear_status(task, record)
+        if record is None:
+            self.reported.pop(task, None)
+        else:
+            self.reported[task] = At(record, revision)
+
+    def _hear_instance(self, kind: Kind, value: bytes | None, revision: Revision) -> None:
+        if kind is Kind.ALIVE and value is not None:
+            alive = self.decode(Alive, value, "liveness")
+            if alive is not None and self._presence.is_rival(alive, revision):
+                raise TakenOver(
+                    f"another agent registered as container instance {self._instance}: was its folder copied?"
+                )
+
+    def decode(self, kind: type[R], value: bytes, what: str) -> R | None:
+        """Return a record; None, with a warning in the log, if it is invalid."""
+        try:
+            return kind.unpack(value)
+        except RecordInvalid as error:
+            self._log.warning("record.invalid", what=what, reason=str(error))
+            return None
