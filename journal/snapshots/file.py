@@ -1,10 +1,14 @@
-"""Snapshot files on the disk: written beside their name, synced, and only then given it."""
+"""Snapshot files on the disk: written beside their name, synced, and only then given it.
+
+They hold the whole journal, so only their owner can read them, from the first byte on.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 
@@ -24,7 +28,7 @@ class SnapshotWriter:
         self.bytes = 0
         if path.exists():
             raise FileExistsError(f"{path} is there already: choose another name, or remove it")
-        self._file = self.partial.open("xb")
+        self._file = open(self.partial, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
 
     def header(self, header: Header) -> None:
         """Write what comes first."""

@@ -97,7 +97,7 @@ async def save_folders(
     scratch = file.with_name(f".{file.name}.scratch-{os.getpid()}")
     opened: list[_Opened] = []
     try:
-        scratch.mkdir()
+        scratch.mkdir(mode=0o700)  # it holds copies of the folders
         for number, folder in enumerate(folders):
             on_progress(str(folder))
             copy = scratch / str(number)

@@ -30,6 +30,8 @@ from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 
+import trio
+
 from journal.errors import DataFolderError, RevisionCompacted, RevisionInFuture, SnapshotDamaged
 from journal.paxos.membership import Member, Membership
 from journal.snapshots.file import reading, sync_folder
@@ -157,6 +159,7 @@ _DROPPED = (MEMBERSHIP, MEMBERSHIP_AGAIN)
 async def _copy_past(file: Path, storage: Storage, at: Revision, raise_by: int, scratch: Path) -> None:
     """Store the space as it was at ``at``, read from a copy of the whole in ``scratch``."""
     shutil.rmtree(scratch, ignore_errors=True)
+    await trio.Path(scratch).mkdir(mode=0o700)
     whole = LevelDBStorage(scratch)
     try:
         await _copy(file, whole)
