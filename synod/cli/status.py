@@ -23,7 +23,7 @@ from synod.cli.common import (
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit_json, size, table
 from synod.cli.retention import retention_warnings
-from synod.cli.status_warnings import exposure_alarms, process_warnings
+from synod.cli.status_warnings import agent_warnings, exposure_alarms, process_warnings
 from synod.cli.waiting import wait_option, wait_ready
 
 if TYPE_CHECKING:
@@ -82,6 +82,7 @@ def status(
         cluster_id, access = cluster.cluster_id, cluster.access
         api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
     warnings = process_warnings([view.said for view in views if view.said], timeout_s, access)
+    warnings += agent_warnings(views, timeout_s, access)
     show_views(views, cluster_id, as_json, api, programs, warnings)
     target = partial(find_target, endpoints, folder, None, timeout_s, as_json, identity, tls)
     for alarm in exposure_alarms(views, target):
@@ -93,7 +94,7 @@ def status(
 
 def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
     """Return the nodes behind addresses: nothing is known of them but what they say."""
-    from synod.admin.probe import statuses
+    from journal.once import statuses
     from synod.local.cluster import NodeView
 
     views = []

@@ -1,4 +1,4 @@
-"""The warnings of ``synod status``: missing processes, wrong clocks, and tasks that could read keys."""
+"""The warnings of ``synod status``: missing processes and agents, wrong clocks, and exposed keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Access | None) -> list[Alarm]:
     """Return the warnings. Running members that are not among ``known`` are asked too."""
     from cluster.processes import warnings
-    from synod.admin.probe import statuses
+    from journal.once import statuses
 
     now = time.time()
     running = {peer.node for status in known for peer in status.peers if peer.connected}
@@ -26,6 +26,26 @@ def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Acce
     endpoints = {member.endpoint for status in known for member in status.members if member.node in unasked}
     answers = statuses(sorted(endpoints), known[0].cluster, timeout_s, access) if endpoints else {}
     return list(warnings([*known, *(each for each in answers.values() if not isinstance(each, str))], now))
+
+
+def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access | None) -> list[Alarm]:
+    """Return a warning for each ECS cluster whose agents are all unreachable, or why that is unknown."""
+    from journal.errors import JournalError
+    from journal.status import Alarm
+    from synod.admin.absent_agents import clusters_without_agents, scan_at
+
+    ready = [
+        (view.said.lag, view.endpoint, view.said.cluster) for view in views if view.said and view.said.leader
+    ]
+    if not ready:
+        return []  # nothing current can be read, and the nodes' rows say so
+    _lag, endpoint, cluster = min(ready)
+    try:
+        names = clusters_without_agents(scan_at(endpoint, cluster, timeout_s, access))
+    except JournalError as error:
+        return [Alarm("agents_unknown", f"could not check whether agents are connected: {error}")]
+    advice = "no task can start there. Start its agents, or deregister the instances that are gone"
+    return [Alarm("no_agent", f"No agent of cluster {name} is reachable: {advice}") for name in names]
 
 
 def exposure_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:

@@ -368,7 +368,7 @@ class LocalCluster(ClusterPlan):
         askable = [plan.endpoint for plan in state.nodes if plan.name in alive and plan.name not in paused]
         answers: dict[str, NodeStatus | str] = {}
         if askable:
-            from synod.admin.probe import statuses
+            from journal.once import statuses
 
             answers = statuses(askable, state.cluster, timeout_s, self.access)
         return [
