@@ -295,8 +295,8 @@ def alarms_of(
     empty where there is one. ``write_s``: how long a write to the disk has been under way by now.
     ``snapshot``: what it is about with one, where it needs one to catch up.
     ``disk_full``: whose disk stops offers; ``damaged``: which records are; ``identity``: what is wrong with
-    its certificate; ``unbounded``: how its history grows; ``refused``: why the leader does not listen to it;
-    empty where that is not so."""
+    its certificate; ``unbounded``: how its history grows; ``refused``: why the leader does not listen to it
+    or, without a leader, which peers do not and why; empty where that is not so."""
     found = []
     if stopping:
         found.append(Alarm("stopping", "stopping"))
@@ -306,6 +306,8 @@ def alarms_of(
         found.append(Alarm("removed", "was removed from the cluster: stop it"))
     elif leaderless:
         found.append(Alarm("no_leader", leaderless))
+        if refused:
+            found.append(Alarm("refused", refused))
     elif refused:
         found.append(Alarm("refused", f"the leader refuses it, so it has no vote: {refused}"))
     elif lag > lag_max or snapshot:
@@ -336,9 +338,8 @@ _UNFIT = ("stopping", "disowned", "removed", "no_leader", "refused")
 
 def not_ready(alarms: tuple[Alarm, ...], lag: int) -> str:
     """Return why a node should be sent no clients at present; empty where it is ready."""
-    for alarm in alarms:
-        if alarm.name in _UNFIT:
-            return alarm.text
+    if unfit := tuple(alarm for alarm in alarms if alarm.name in _UNFIT):
+        return health_of(unfit)
     if lag > READY_LAG_SLOTS_MAX:
         return f"{lag} slots behind, ready from {READY_LAG_SLOTS_MAX}"
     return ""

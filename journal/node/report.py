@@ -39,13 +39,15 @@ class Report:
     def alarms(self, *, stopping: bool) -> tuple[Alarm, ...]:
         """Return what is wrong with this node, the gravest first."""
         core, node = self._parts.core, self._config.node
-        leaderless = ""
+        leaderless = refused = ""
         if core.leader is None:
-            refused = [f"; refused by node {by}: {why}" for by, why in self._parts.identities.refused.items()]
+            refusals = sorted(self._parts.identities.refused.items())
+            refused = "; ".join(f"refused by node {by}: {why}" for by, why in refusals)
             joining = "" if node in core.endpoints else " and not a member: `synod member add` lets it in"
             unreached = why_unreached(node, core.endpoints, self._peers()) if not refused else ""
-            leaderless = f"no leader{joining}{''.join(sorted(refused))}{unreached and f'; {unreached}'}"
-        to_leader = None if core.leader is None or core.leader == node else self._links().get(core.leader)
+            leaderless = f"no leader{joining}{unreached and f'; {unreached}'}"
+        elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
+            refused = to_leader.why
         return alarms_of(
             stopping=stopping,
             disowned=self._parts.identities.disowned,
@@ -60,7 +62,7 @@ class Report:
             disk_free_bytes_min=self._config.disk_free_bytes_min,
             write_s=self._parts.writer.under_way_s,
             identity=self._identity_text(),
-            refused=to_leader.why if to_leader is not None and to_leader.is_refused else "",
+            refused=refused,
             unbounded=self._parts.room.unbounded_text(),
         )
 

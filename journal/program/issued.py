@@ -24,7 +24,7 @@ from journal.security.access import Access, terms
 from journal.security.credentials import OWN
 from journal.security.identity import Role
 from journal.security.keyring import OPERATOR
-from journal.security.records import ISSUED, issued_key, read_issued
+from journal.security.records import ISSUED, issued_key, read_issued, revoked_key
 from journal.security.registrar import Registrar
 from journal.snapshots.origin import Origin
 from journal.versions import Record
@@ -56,6 +56,8 @@ async def list_issued(node: Node, access: Access, origin: Origin | None, log: Fi
                     if origin is not None:
                         stored = await journal.scan(*prefix_range(ISSUED))
                         await journal.offer_many(disown(stored.items, origin, int(time.time())))
+                        revoked = await journal.scan(*prefix_range(revoked_key(f"{Role.NODE}/")))
+                        await journal.offer_many(forget_revoked_nodes(revoked.items, origin))
                     for file in (*first, *notes):
                         await _enter(journal, registrar, file, node.config.cluster)
                 for file in notes:
@@ -86,6 +88,15 @@ def disown(stored: Iterable[tuple[bytes, Record]], origin: Origin, now_s: int) -
             change = Delete(key) if is_node else Put(key, old.pack())
             offers.append(Offer((change,), expect=((key, record.mod),), label="issued before the restore"))
     return offers
+
+
+def forget_revoked_nodes(stored: Iterable[tuple[bytes, Record]], origin: Origin) -> list[Offer]:
+    """Return the offers that drop revocations of the old nodes: new ones of their numbers are not revoked."""
+    return [
+        Offer((Delete(key),), expect=((key, record.mod),), label="revoked before the restore")
+        for key, record in stored
+        if record.mod <= origin.revision
+    ]
 
 
 async def _enter(journal: Journal, registrar: Registrar, file: Path, cluster: str) -> None:

@@ -141,9 +141,13 @@ def caller_of(address: Any, tls: ssl.SSLObject | ssl.SSLSocket | None) -> Caller
     where = endpoint_of(host, port) if host else ""
     if tls is None:
         return Caller(address=where)
-    certificate = tls.getpeercert() or {}
-    serial = int(str(certificate.get("serialNumber", "0")), 16)
-    return Caller(identity_of(certificate), where, True, serial)
+    return caller_by(tls.getpeercert(), where)
+
+
+def caller_by(certificate: dict[str, Any] | None, address: str) -> Caller:
+    """Return who is at the other end of a TLS connection, by the certificate that it has shown."""
+    serial = int(str((certificate or {}).get("serialNumber", "0")), 16)
+    return Caller(identity_of(certificate), address, True, serial)
 
 
 def identity_of(certificate: dict[str, Any] | None) -> Identity | None:

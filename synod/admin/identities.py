@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence, Set
+from contextlib import suppress
 from typing import NamedTuple
+
+import trio
 
 from cluster.feed import follow
 from cluster.ops import ClusterError, InstanceNotFound, near
 from cluster.state import InstanceView
 from journal.client import Journal, OfferRejected
-from journal.errors import InvalidRequest
+from journal.errors import InvalidRequest, JournalError
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.security.authority import new_serial, serial_of
 from journal.security.identity import Role, identity
@@ -30,11 +33,13 @@ from journal.security.records import (
 )
 from journal.security.registrar import fingerprint_of
 from journal.security.tokens import LIFE_S, JoinToken
-from journal.status import NodeStatus
+from journal.status import NodeMember, NodeStatus
 from synod.admin.enrolment import new_token
 
 AHEAD_S = 300
 """Longer than an offer takes, and than clocks differ."""
+ASK_S = 2.0
+"""How long a node may take to say when its certificate expires."""
 SILENT_S = 3.0
 """A node that was not heard for so long is taken to be down: peers say something each second."""
 TOKENS_KEPT_S = 86_400
@@ -46,8 +51,8 @@ class Known(NamedTuple):
 
     who: str
     """Role and name."""
-    expires_s: int
-    """Since 1970."""
+    expires_s: int | None
+    """Since 1970. None: the journal has no record of its certificate, and it did not say."""
     is_revoked: bool
     before_restore: bool = False
     """Whether its certificate names the cluster that this one was restored from."""
@@ -57,6 +62,8 @@ class Known(NamedTuple):
             return "revoked"
         if self.before_restore:
             return "old cluster"
+        if self.expires_s is None:
+            return "unknown"
         return "expired" if self.expires_s <= now else "valid"
 
 
@@ -195,7 +202,38 @@ async def identities(journal: Journal) -> list[Known]:
         stop = revoked.get(revoked_key(who))
         is_revoked = stop is not None and certificate.serial < revoked_below(stop.value)
         found.append(Known(who, certificate.expires_s, is_revoked, certificate.before_restore))
-    return sorted(found, key=lambda known: (known.expires_s, known.who))
+    return _by_expiry(found)
+
+
+async def all_identities(journal: Journal) -> list[Known]:
+    """Return ``identities``, and those that the journal has no certificate of: members, and who was revoked.
+
+    The first nodes get their certificates before there is a journal, so they are asked.
+    """
+    found = {each.who: each for each in await identities(journal)}
+    found |= {who: Known(who, None, True) for who in await revoked_names(journal) - found.keys()}
+    has_tls = (await journal.status()).tls not in ("", "off")
+
+    async def add(who: str, member: NodeMember) -> None:
+        with suppress(JournalError):
+            status = await journal.status(member.endpoint, timeout_s=ASK_S)
+            if status.node == member.node:
+                if status.identity_ends_s:  # else it runs without an identity
+                    found[who] = Known(who, int(status.identity_ends_s), False)
+                return
+        if has_tls:
+            found[who] = Known(who, None, False)
+
+    members = await journal.members()
+    async with trio.open_nursery() as nursery:
+        for member in members:
+            if (who := f"{Role.NODE}/{member.node}") not in found:
+                nursery.start_soon(add, who, member)
+    return _by_expiry(found.values())
+
+
+def _by_expiry(found: Iterable[Known]) -> list[Known]:
+    return sorted(found, key=lambda known: (known.expires_s is None, known.expires_s or 0, known.who))
 
 
 async def revoked_names(journal: Journal) -> set[str]:

@@ -63,7 +63,10 @@ class Rotation(NamedTuple):
 
 
 async def node_keys(journal: Journal, access: Access, request: pb.KeysRequest) -> list[NodeKeys]:
-    """Send a request to every member but those that were revoked."""
+    """Send a request to every member but those that were revoked.
+
+    Those count as failures: a member can sign itself a new certificate, and fetch the new key with it.
+    """
     found: list[NodeKeys] = []
 
     async def call(member: NodeMember) -> None:

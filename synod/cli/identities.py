@@ -280,9 +280,9 @@ def renew(target: Target) -> None:
 @target_options
 def list_(target: Target) -> None:
     """List the identities, and until when they last. Those first that end first."""
-    from synod.admin.identities import identities
+    from synod.admin.identities import all_identities
 
-    found = with_journal(target, identities)
+    found = with_journal(target, all_identities)
     now = time.time()
     if target.as_json:
         emit_json({"identities": [known._asdict() | {"state": known.state(now)} for known in found]})
@@ -292,7 +292,7 @@ def list_(target: Target) -> None:
         [
             (
                 known.who,
-                time.strftime("%F %T", time.gmtime(known.expires_s)),
+                "-" if known.expires_s is None else time.strftime("%F %T", time.gmtime(known.expires_s)),
                 known.state(now),
             )
             for known in found

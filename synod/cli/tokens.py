@@ -190,9 +190,11 @@ def revoke(target: Target, name: str, unlisted: bool, force: bool) -> None:
     if tokens:
         click.echo(f"unused join tokens cancelled: {tokens}")
     if who.startswith("node/"):
+        node = who.partition("/")[2]
         click.echo(
-            "A node receives commits while it is a member. It has the authority's key, and can sign itself"
-            " a new certificate. If it is compromised,"
-            f" cut it off the network, then `synod member remove {who.partition('/')[2]}`,"
+            "Its peers send it nothing more. It stays a member: to let it back in, start it with a token from"
+            f" `synod token create node --name {node}`.\n"
+            "It has the authority's key, and can sign itself a new certificate. If it is compromised,"
+            f" cut it off the network, then `synod member remove {node}`,"
             " `synod ca rotate --now` and `synod secret rotate-key` (docs/security.md)."
         )

@@ -24,6 +24,7 @@ from journal.rpc.pb.vault_pb2 import OpenRequest
 from journal.security.access import find_access
 from journal.security.credentials import Credentials
 from journal.security.keyring import Keyring
+from journal.security.records import pack_revoked, revoked_key
 from journal.security.vault import Vault
 from synod.local import LocalCluster
 from synod.local.api import health
@@ -58,6 +59,10 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 @pytest.fixture(autouse=True)
 def _found(secure: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SYNOD_DIR", str(secure.folder))
+
+
+def states(synod: Synod, *target: str) -> dict[str, str]:
+    return {each["who"]: each["state"] for each in synod("ca", "list", "--json", *target).json["identities"]}
 
 
 def issued(synod: Synod, secure: LocalCluster, folder: Path, role: str, *more: str) -> Path:
@@ -138,7 +143,7 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
 
 def test_the_authority_is_rotated_under_load(synod: Synod, secure: LocalCluster, tmp_path: Path) -> None:
     """Every process renews for that, and none is restarted."""
-    until(lambda: len(synod("ca", "list", "--json").json["identities"]) >= len(secure.programs()))
+    until(lambda: sum(not who.startswith("node/") for who in states(synod)) >= len(secure.programs()))
     old, running = issued(synod, secure, tmp_path / "old", "operator"), secure.running()
     with Load(b"rotated/", secure.endpoints, identity=secure.identity()) as load:
         [new] = synod_alone("ca", "rotate", "--json", timeout_s=150).json["trusted"]
@@ -283,7 +288,9 @@ def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
 ) -> None:
     sealed = Vault(secure.identity("node-1")).seal(b"kept", b"hunter2")
     file, at = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)[0]}"
+    assert synod("put", revoked_key("node/1").decode(), pack_revoked(1).decode()).code == 0  # an old one
     assert synod("snapshot", "save", file).code == 0
+    assert synod("del", revoked_key("node/1").decode()).code == 0
     assert b"PRIVATE KEY" not in Path(file).read_bytes()
     restore = ("snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={at}")
     assert "holds no authority" in synod(*restore, "--keys", str(secure.identity())).err
@@ -296,6 +303,9 @@ def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
             assert "call it with an identity" in synod("get", "a", "--endpoints", at).err
             asked = OpenRequest(name=b"kept", sealed=sealed)
             assert ask(at, OPEN, asked, (), 60, find_access(told["operator"])).data == b"hunter2"
+            new = ("--endpoints", at, "--identity", told["operator"], "--timeout", "60")
+            until(lambda: synod("get", revoked_key("node/1").decode(), *new).code == 1)
+            until(lambda: states(synod, *new)["node/1"] == "valid")
         finally:
             node.kill()
 

@@ -9,6 +9,7 @@ from trio.testing import MockClock
 from journal.errors import Disowned, JournalError, Unavailable, WrongCluster
 from journal.node import Node
 from journal.paxos.changes import AddLearner, Remove
+from journal.status import LinkStatus, not_ready
 from journal.storage.peers import load_disowned, load_peers
 from journal.types import NodeId
 
@@ -126,8 +127,23 @@ async def test_a_refusal_of_another_kind_is_only_told(autojump_clock: MockClock)
         cluster.isolate(node)
         await trio.sleep(5)
         assert node.status().health == "no leader; refused by node 9: node 9 is elsewhere"
+        assert [alarm.name for alarm in node.alarms()] == ["no_leader", "refused"]
+        assert not_ready(node.alarms(), 0) == node.status().health
         node.peer_refused(NodeId(9), None)
         assert node.status().health == "no leader"
+
+
+async def test_a_node_that_hears_a_leader_which_refuses_it_raises_an_alarm(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As when it was revoked, and the leader's release still writes to it."""
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        node = next(node for node in cluster.nodes.values() if node is not leader)
+        await cluster.until(lambda: node.status().health == "ok")
+        link = LinkStatus(connected=False, heard_ago_s=0, round_trip_s=None, why="revoked", is_refused=True)
+        monkeypatch.setattr(node._report, "_links", lambda: {leader.config.node: link})
+        assert node.alarms() == (("refused", "the leader refuses it, so it has no vote: revoked"),)
 
 
 async def test_a_node_that_stops_answers_who_waits_to_be_admitted(autojump_clock: MockClock) -> None:

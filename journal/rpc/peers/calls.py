@@ -27,8 +27,9 @@ from journal.rpc.http2.tunnel import SpeaksPlain, Tunnel
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers.outgoing import DirectStream, Ended, GrpcStream, Stream
 from journal.security.access import Access
-from journal.security.credentials import identity_of
+from journal.security.credentials import caller_by
 from journal.security.identity import is_node
+from journal.security.policy import NOBODY, Caller
 from journal.types import NodeId
 
 DIAL_S = 2.5
@@ -53,6 +54,9 @@ class End(NamedTuple):
 
 class PeerCall(Protocol):
     """A stream that was asked for."""
+
+    peer: Caller
+    """Whose certificate the other end has shown; nobody's on a plain connection."""
 
     async def answer(self) -> Answer:
         """Return what the peer says of itself; where it refuses, that does not name it (``MD_NODE``)."""
@@ -90,6 +94,8 @@ async def call_peer(
 
 class GrpcCall:
     """By gRPC."""
+
+    peer = NOBODY
 
     def __init__(
         self, channel: grpc.aio.Channel, endpoint: str, metadata: Metadata, log: FilteringBoundLogger
@@ -135,7 +141,8 @@ class GrpcCall:
 class SecureCall:
     """By TLS."""
 
-    def __init__(self, dialed: Dialed, endpoint: str, metadata: Metadata) -> None:
+    def __init__(self, dialed: Dialed, peer: Caller, endpoint: str, metadata: Metadata) -> None:
+        self.peer = peer
         self._endpoint = endpoint
         self._stream = DirectStream(dialed, endpoint, metadata)
         self._stream.by = "TLS"
@@ -175,8 +182,8 @@ async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: 
         return None
     except TimeoutError:
         raise Unavailable(f"{endpoint} did not show in time who it is") from None
-    who = identity_of(dialed.certificate)
-    if not is_node(who, peer):
+    shown = caller_by(dialed.certificate, endpoint)
+    if not is_node(shown.identity, peer):
         dialed.close()
-        raise NotTrusted(f"{endpoint}: {who} is there, and not node {peer}")
-    return SecureCall(dialed, endpoint, metadata)
+        raise NotTrusted(f"{endpoint}: {shown.identity} is there, and not node {peer}")
+    return SecureCall(dialed, shown, endpoint, metadata)

@@ -5,14 +5,16 @@
   that the first words of an election are not lost to a connection being made, and what
   is older has been said again by then;
 * all that gathered while a write was under way goes out in one parcel; a parcel larger
-  than a gRPC message may be travels in parts.
+  than a gRPC message may be travels in parts;
+* nothing is written to a peer whose certificate was revoked. It is dialled again every few seconds, and
+  may show a new one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Protocol
 
@@ -29,6 +31,7 @@ from journal.rpc.peers.calls import End, PeerCall, call_peer
 from journal.rpc.peers.outgoing import Stream
 from journal.rpc.peers.pulse import PING_INTERVAL_S, Pulse
 from journal.security.access import Access
+from journal.security.policy import Caller
 from journal.status import LinkStatus
 from journal.types import NodeId
 
@@ -99,6 +102,10 @@ class Home(Protocol):
         """Return when ``peer`` is known as the one that it says it is. Raises ``JournalError``."""
         ...
 
+    def is_revoked(self, peer: Caller) -> bool:
+        """Whether the certificate that a peer has shown was revoked."""
+        ...
+
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
         """``peer`` does not take the stream, or (None) takes it."""
         ...
@@ -135,6 +142,8 @@ class Link:
         self._is_refused = False
         self._stream: Stream | None = None
         """While it may be written to."""
+        self._recheck: Callable[[], None] | None = None
+        """Ends that stream if the certificate at its other end was revoked."""
         self._unwritten: deque[bytes] = deque()
         """Parts of the parcel that is being written."""
         self._due = False
@@ -228,6 +237,11 @@ class Link:
         self._dropped += 1
         self._dropped_ever += 1
 
+    def end_if_revoked(self) -> None:
+        """Write nothing more, from this call on, if the peer's certificate was revoked."""
+        if self._recheck is not None:
+            self._recheck()
+
     def close(self) -> None:
         self._task.cancel()
         if self._news_timer is not None:
@@ -281,8 +295,11 @@ class Link:
         return task is not None and task.cancelling() > 0
 
     async def _write_to(self, call: PeerCall, patience_s: float | None) -> None:
+        revoked = f"the certificate of node/{self._peer} was revoked"
         async with asyncio.timeout(patience_s):
             answer = await call.answer()
+        if self._home.is_revoked(call.peer):  # before ``admit`` believes what it says
+            raise WrongCluster(revoked)
         if methods.MD_NODE not in answer:
             return
         await self._home.admit(self._peer, answer)
@@ -297,6 +314,11 @@ class Link:
             else:
                 broken.set_exception(error)
 
+        def recheck() -> None:
+            if self._home.is_revoked(call.peer):
+                self._stream = None
+                end(Unavailable(revoked))
+
         stream = await call.stream(answer, self.flush, end)
         self._connected = True
         self._trouble = None
@@ -305,12 +327,13 @@ class Link:
         self._log.info("peer.connected", by=stream.by)
         pings = self._loop.create_task(self._wake_for_pings(self._home.pulse(self._peer)))
         self._unwritten.clear()
-        self._stream = stream
+        self._stream, self._recheck = stream, recheck
         try:
+            recheck()  # it may have been revoked while it was admitted
             self.wake()
             await broken
         finally:
-            self._stream = None
+            self._stream = self._recheck = None
             stream.close()
             pings.cancel()
 

@@ -114,6 +114,7 @@ class GrpcTransport:
         self._deliver: Callable[[Envelope], None] | None = None
         self._hung_up: Callable[[NodeId], None] = lambda _node: None
         self._registry: Registry | None = None
+        self._is_revoked: Callable[[Caller], bool] = lambda _peer: False
         self._members: frozenset[NodeId] | None = None
         self._endpoints: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
@@ -277,12 +278,25 @@ class GrpcTransport:
         if isinstance(result, JournalError):
             raise result
 
+    def is_revoked(self, peer: Caller) -> bool:
+        """Whether the certificate that a peer has shown was revoked."""
+        return self._is_revoked(peer)
+
     def refused(self, peer: NodeId, error: JournalError | None) -> None:
         """A link was refused by ``peer``, or (None) accepted."""
         if self._registry is not None:
             self._registry.peer_refused(peer, error)
 
     # -- the server's side ----------------------------------------------------------------
+
+    def exclude(self, is_revoked: Callable[[Caller], bool]) -> None:
+        """End the streams to peers whose certificates were revoked, and write to no new one.
+
+        All that a node sends to a peer goes by these streams: commits, snapshots and repairs.
+        """
+        self._is_revoked = is_revoked
+        for link in self._links.values():
+            link.end_if_revoked()
 
     def check(self, metadata: Mapping[str, str | bytes], caller: Caller = NOBODY) -> NodeId:
         """Return who opens a stream. Raises ``WrongCluster`` with the reason for a refusal."""

@@ -1,4 +1,7 @@
-"""Ends what a revoked identity has open. What it asks for anew is refused where it comes in (``door``)."""
+"""Ends what a revoked identity has open, and this node's stream to it if it is a peer.
+
+What it asks for anew is refused where it comes in (``door``).
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 
 from journal.errors import JournalError, Unavailable
+from journal.rpc.peers.transport import GrpcTransport
 from journal.rpc.server.edge import Edge
 from journal.security.policy import Caller
 from journal.security.records import REVOKED, is_revoked
@@ -20,12 +24,14 @@ Disconnect = Callable[[Callable[[Caller], bool], JournalError], None]
 class Revocations:
     """Of one node, from when it serves until it does not."""
 
-    def __init__(self, edge: Edge, disconnect: Disconnect) -> None:
+    def __init__(self, edge: Edge, transport: GrpcTransport, disconnect: Disconnect) -> None:
         self._edge = edge
+        self._transport = transport
         self._disconnect = disconnect
         self._due: asyncio.TimerHandle | None = None
         self._not_before = 0.0
         edge.node.tails.mentions[REVOKED] = self._noted
+        transport.exclude(self.concern)
 
     def close(self) -> None:
         self._edge.node.tails.mentions.pop(REVOKED, None)
@@ -46,5 +52,6 @@ class Revocations:
 
     def _end(self) -> None:
         self._due, self._not_before = None, self._edge.loop.time() + PAUSE_S
+        self._transport.exclude(self.concern)
         # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
         self._disconnect(self.concern, Unavailable("the certificate that this came by was revoked"))

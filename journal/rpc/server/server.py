@@ -135,7 +135,7 @@ class Server:
             methods.LEASE_KEEP_ALIVE: service.lease_keep_alive,
         }
         if self._access is not None:
-            self._revocations = Revocations(self.edge, self.disconnect)
+            self._revocations = Revocations(self.edge, self._transport, self.disconnect)
         if self._direct_listen or self._access is not None:
             self._direct = Listener(
                 self.edge,
