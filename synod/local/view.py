@@ -115,12 +115,13 @@ def what_is_missing(views: Sequence[NodeView]) -> str:
         if view.said is None:
             return f"node {view.node} does not answer yet ({view.why})"
     leaders = {view.said.leader for view in running if view.said}
-    if len(leaders) != 1 or leaders == {None}:
-        return "the nodes have not elected a leader yet"
+    unelected = "the nodes have not elected a leader yet"
+    if len(leaders - {None}) != 1:
+        return unelected
     for view in running:
         if view.said and view.said.lag > READY_LAG_SLOTS_MAX:
             return f"node {view.node} is {view.said.lag} slots behind"
         for peer in view.said.peers if view.said else ():
             if peer.node in leaders and not peer.connected:
                 return f"node {view.node} has no stream to the leader: {peer.why}"
-    return ""
+    return unelected if None in leaders else ""
