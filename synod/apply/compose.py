@@ -49,13 +49,17 @@ class Converted:
     definitions: list[dict[str, Any]] = field(default_factory=list)
     services: list[dict[str, Any]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    absorbed: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """By service: see ``files.Service.absorbs``."""
+    project: str = ""
 
 
 def convert(document: Mapping[str, Any], project: Project) -> Converted:
     """Return what a file of Docker Compose describes. Raises ``Unfit``."""
     return _Conversion(document, project).result()
+
+
+def service_name(project: str, first: str) -> str:
+    """Return the ECS service, and family, of the group that begins with the Compose service ``first``."""
+    return f"{project}-{first}".replace(".", "-")
 
 
 class _Conversion:
@@ -77,7 +81,7 @@ class _Conversion:
                 self._made.notes.append(f"{name} has no counterpart, and is left out")
             elif name not in _TOP and not name.startswith("x-"):
                 raise unknown(name, _TOP, "")
-        self._name = self._project_name()
+        self._name = self._made.project = self._project_name()
         self._volumes = as_map(self._document.get("volumes") or {}, "volumes")
         self._services = self._enabled()
 
@@ -240,8 +244,7 @@ class _Conversion:
                 ]
             containers.append(container)
             self._note_rest(name)
-        family, *others = (f"{self._name}-{name}".replace(".", "-") for name in group)
-        self._made.absorbed[family] = tuple(others) if volumes else ()
+        family = service_name(self._name, group[0])
         definition: dict[str, Any] = {"family": family, "containerDefinitions": containers}
         if volumes:
             definition["volumes"] = list(volumes.values())

@@ -55,8 +55,8 @@ class Service:
     """Of CreateService, its cluster aside."""
     cluster: str
     source: str
-    absorbs: tuple[str, ...] = ()
-    """Names under which its containers may have run before they were grouped, with the same volumes."""
+    project: str = ""
+    """The Compose project that it is part of, if any."""
 
     @property
     def name(self) -> str:
@@ -152,10 +152,7 @@ class _Found:
         made = convert(value, self._project)
         for definition in made.definitions:
             self._definition(definition, where, checked=True)
-        self.services += [
-            Service(service, DEFAULT_CLUSTER, self._source, made.absorbed[service["serviceName"]])
-            for service in made.services
-        ]
+        self.services += [Service(one, DEFAULT_CLUSTER, self._source, made.project) for one in made.services]
         self.notes += [f"{self._source}: {note}" for note in made.notes]
 
     def _definition(self, value: dict[str, Any], where: str, *, checked: bool = False) -> None:

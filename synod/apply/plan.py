@@ -6,14 +6,15 @@ what the file says is changed: the number of tasks stays what somebody scaled it
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from api.aws import model
 from cluster.records.pins import REPLACES
 from synod.apply.difference import Change, changes
 from synod.apply.files import Definition, Described, Service, name_of, settled
+from synod.apply.regroup import conflict, writers
 
 REGISTER, CREATE, UPDATE, KEEP = "register", "create", "update", "keep"
 
@@ -44,6 +45,8 @@ class There:
     """Answers of DescribeTaskDefinition, by family or family:revision."""
     services: Mapping[tuple[str, str], Mapping[str, Any] | None]
     """By cluster and name."""
+    deployed: Mapping[tuple[str, str], Sequence[Mapping[str, Any]]] = field(default_factory=dict)
+    """For those of ``services`` that may be of a Compose project: the definitions of their deployments."""
 
 
 def needed(described: Described) -> list[str]:
@@ -61,6 +64,7 @@ def _names(service: Service) -> bool:
 
 def plan(described: Described, there: There) -> list[Step]:
     """Return the steps, task definitions first. Raises ``PlanInvalid`` where one could not succeed."""
+    _check_regrouped(described, there)
     steps = [_definition(one, there.definitions[one.family]) for one in described.definitions]
     names = {
         one.family: one.family if step.calls else _revision(there.definitions[one.family])
@@ -68,7 +72,6 @@ def plan(described: Described, there: There) -> list[Step]:
     }
     copied = {f"{one.family}:{one.revision}": one.family for one in described.definitions if one.revision}
     for service in described.services:
-        _check_absorbed(service, there)
         wanted = service.params.get("taskDefinition")
         if wanted is not None:
             family = copied.get(wanted, wanted)
@@ -81,15 +84,17 @@ def plan(described: Described, there: There) -> list[Step]:
     return steps
 
 
-def _check_absorbed(service: Service, there: There) -> None:
-    """Raise ``PlanInvalid`` if a container of the service also runs in an older one: both would write."""
-    for name in service.absorbs:
-        old = there.services.get((service.cluster, name)) or {}
-        if any(old.get(count) for count in ("desiredCount", "runningCount", "pendingCount")):
-            raise PlanInvalid(
-                f"{service.source}: service {service.name} takes over the containers of {name}, which still"
-                f" runs on the same volumes: run `synod service scale {name} 0 --wait`, then apply again"
-            )
+def _check_regrouped(described: Described, there: There) -> None:
+    """Raise ``PlanInvalid`` if a container would run in its old service and its new one, on the same data."""
+    for service, wanted in writers(described):
+        for (cluster, name), runs in there.deployed.items():
+            old = there.services[cluster, name]
+            if (
+                cluster == service.cluster
+                and old
+                and (why := conflict(described, service, wanted, old, runs))
+            ):
+                raise PlanInvalid(f"{service.source}: service {service.name} {why}")
 
 
 def lost_volumes(described: Described, there: There) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 DESCRIBED_MAX = 10
 """Services that one call of DescribeServices takes."""
+LISTED_MAX = 100
+"""Services on one page of ListServices."""
 STANDARD_INPUT = "standard input"
 
 
@@ -192,9 +194,10 @@ def _look(api: Any, described: Described) -> There:
     from synod.apply.plan import There, needed
 
     definitions = {name: _definition(api, name) for name in needed(described)}
-    services: dict[tuple[str, str], Any] = {
-        (one.cluster, name): None for one in described.services for name in (one.name, *one.absorbs)
-    }
+    related = _of_projects(api, described)
+    services: dict[tuple[str, str], Any] = dict.fromkeys(
+        [*((one.cluster, one.name) for one in described.services), *related]
+    )
     for cluster in {cluster: None for cluster, _ in services}:
         names = [name for other, name in services if other == cluster]
         for start in range(0, len(names), DESCRIBED_MAX):
@@ -207,7 +210,37 @@ def _look(api: Any, described: Described) -> There:
                 answer = api.describe_services(**asked)
             for each in answer["services"]:
                 services[cluster, each["serviceName"]] = each
-    return There(definitions, services)
+    deployed = {key: _deployed(api, services[key]) for key in related if services[key]}
+    return There(definitions, services, deployed)
+
+
+def _of_projects(api: Any, described: Described) -> list[tuple[str, str]]:
+    """Return the services, by cluster and name, that may be of a Compose project which writes data.
+
+    A list has those that the file no longer names. It lacks those being deleted, and may be denied.
+    """
+    from synod.apply.compose import service_name
+    from synod.apply.files import name_of
+    from synod.apply.regroup import writers
+
+    found = [
+        (one.cluster, service_name(one.project, container["name"]))
+        for one, definition in writers(described)
+        for container in definition["containerDefinitions"]
+    ]
+    for cluster, project in {(one.cluster, one.project): None for one, _ in writers(described)}:
+        with _faults("ListServices"), suppress(api.exceptions.AccessDeniedException):
+            pages = api.get_paginator("list_services").paginate(cluster=cluster, maxResults=LISTED_MAX)
+            names = [name_of(arn) for page in pages for arn in page["serviceArns"]]
+            found += [(cluster, name) for name in names if name.startswith(f"{project}-")]
+    return list(dict.fromkeys(found))
+
+
+def _deployed(api: Any, service: Mapping[str, Any]) -> list[Any]:
+    """Return the task definitions of a service's deployments, also those that were deregistered."""
+    arns = {each["taskDefinition"]: None for each in (service, *service.get("deployments", ()))}
+    with _faults("DescribeTaskDefinition"):
+        return [api.describe_task_definition(taskDefinition=arn)["taskDefinition"] for arn in arns]
 
 
 def _definition(api: Any, name: str) -> Any:

@@ -64,7 +64,7 @@ def test_files_are_applied_once(
     ecs.delete_service(cluster="applied", service="shop-web", force=True)
 
 
-def test_a_running_service_is_joined_to_another_only_when_scaled_to_zero(
+def test_a_database_moves_to_another_service_only_when_the_old_one_has_stopped(
     served: Served, ecs: Ecs, tmp_path: Path
 ) -> None:
     ecs.create_cluster(clusterName="joined")
@@ -78,10 +78,15 @@ def test_a_running_service_is_joined_to_another_only_when_scaled_to_zero(
 
     run("")
     app = "app: {image: busybox, depends_on: [db]}"
-    with pytest.raises(CommandFailed, match="synod service scale joined-db 0"):
+    with pytest.raises(CommandFailed, match="synod service scale joined-db 0 --wait --cluster-name joined"):
         run(app)
     assert ecs.describe_services(cluster="joined", services=["joined-app"])["services"] == []
     ecs.update_service(cluster="joined", service="joined-db", desiredCount=0)
     run(app)
+    ecs.deregister_task_definition(taskDefinition="joined-app:1")
+    with pytest.raises(CommandFailed, match="synod service scale joined-app 0"):
+        run("")  # the file no longer names the service that has the database
+    with pytest.raises(CommandFailed, match="synod service rm joined-app --force"):
+        run("app: {image: busybox}")
     for name in ("joined-app", "joined-db"):
         ecs.delete_service(cluster="joined", service=name, force=True)

@@ -368,19 +368,48 @@ def test_a_small_file_that_stands_for_too_much_is_refused(name: str) -> None:
         _of(given, _env=f"BIG={'x' * 200_000}")
 
 
-@pytest.mark.parametrize("count", ["desiredCount", "runningCount"])
-def test_a_database_is_not_started_again_inside_another_service(count: str) -> None:
-    text = "volumes: {d: {}}\nservices:\n  app: {image: a, depends_on: [db]}\n  db: {image: b, volumes: [%s]}"
-    joined, stateless = _of(text % "'d:/d'"), _of(text % "")
-    assert [one.absorbs for one in (*joined.services, *stateless.services)] == [("shop-db",), ()]
+DB, APP = "db: {image: pg, volumes: ['d:/d']}", "app: {image: a}"
+TIED = "app: {image: a, depends_on: [db]}"
+BOUND = DB.replace("d:/d", "./d:/d")
+SCALE, REMOVE = "`synod service scale shop-%s 0 --wait`", "`synod service rm shop-%s --force --wait`"
 
-    def there(**counts: int) -> There:
-        services = {("default", "shop-app"): None, ("default", "shop-db"): counts}
-        return There({"shop-app": None}, services)
 
-    with pytest.raises(PlanInvalid, match="synod service scale shop-db 0"):
-        plan(joined, there(**{count: 1}))
-    assert [step.action for step in plan(joined, there(**{count: 0}))] == ["register", "create"]
+@pytest.mark.parametrize(
+    ("before", "after", "old", "said"),
+    [
+        ([DB], [TIED, DB], {}, "shop-app takes over container db .* volume shop_d: run " + SCALE % "db"),
+        ([DB], [TIED, DB], {"desiredCount": 0, "runningCount": 1}, SCALE % "db"),
+        ([DB], [TIED, DB], {"desiredCount": 0}, ""),
+        ([DB], [TIED, DB], {"desiredCount": 0, "schedulingStrategy": "DAEMON"}, REMOVE % "db"),
+        ([DB], [TIED, DB], {"desiredCount": 0, "status": "DRAINING"}, "when it is gone"),
+        ([DB], [DB, TIED], {}, ""),
+        ([TIED, DB], [APP, DB], {}, REMOVE % "app"),
+        ([TIED, DB], [APP, DB.replace("pg", "pg:2")], {"desiredCount": 0}, REMOVE % "app"),
+        ([TIED, DB], [APP, DB], {"status": "INACTIVE"}, ""),
+        ([TIED, DB], [DB], {}, SCALE % "app"),
+        ([TIED, DB], [DB, TIED], {}, SCALE % "app"),
+        ([DB, TIED], [DB, APP], {}, ""),
+        ([TIED, BOUND], [APP, BOUND], {}, "write to /srv/shop/d"),
+        ([TIED, DB.replace("/d", "/d:ro")], [APP, DB.replace("/d", "/d:ro")], {}, ""),
+        ([DB], [DB.replace("db", "renamed")], {}, SCALE % "db"),
+        ([DB], [DB, "more: {image: pg, scale: 2, volumes: ['d:/d']}"], {}, ""),
+        ([DB], ["backup: {image: tar, volumes: ['d:/d']}"], {}, ""),
+    ],
+)
+def test_an_edit_never_runs_a_container_twice_on_its_data(
+    before: list[str], after: list[str], old: dict[str, Any], said: str
+) -> None:
+    was, now = (_of(f"volumes: {{d: {{}}}}\nservices: {{{', '.join(each)}}}") for each in (before, after))
+    [first] = was.definitions
+    key = ("default", first.family)
+    service = {"serviceName": first.family, "taskDefinition": f"{first.family}:1", "status": "ACTIVE"}
+    services = {**_there(now).services, key: {**service, "desiredCount": 1, **old}}
+    there = There(dict.fromkeys(needed(now)), services, {key: [first.params]})
+    if said:
+        with pytest.raises(PlanInvalid, match=said):
+            plan(now, there)
+    else:
+        assert plan(now, there)
 
 
 def test_an_anonymous_volume_that_may_start_empty_is_named() -> None:
