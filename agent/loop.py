@@ -59,6 +59,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from cluster.records.tasks import TAKEN_IN
 from cluster.state import At
 from journal.client import Journal, OfferRejected, at_least
 from journal.client.reach import delayed
@@ -320,6 +321,20 @@ class Agent:
         reported = self._records.reported.get(task)
         is_reported = reported is not None and reported.record.last_status is LastStatus.STOPPED
         return (is_reported or task in self._records.gone) and not self._is_left(task)
+
+    def strays(self, task: str) -> list[LocalTask]:
+        """Return what runs here although this journal never placed it, unless ``task`` has started too."""
+        if self._is_left(task):
+            return []
+        return [
+            local for local in self._local.values() if self._is_stray(local.id) and self._is_left(local.id)
+        ]
+
+    def _is_stray(self, task: str) -> bool:
+        if self._desired is None or task in self._unreadable:
+            return task in self._folder.identity.kept
+        at = self._desired.get(task)
+        return at is None or at.record.started_by == TAKEN_IN
 
     async def release(self, task: str) -> bool:
         """Remove a task that has stopped from this machine before its time; return whether it is gone."""

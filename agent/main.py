@@ -264,6 +264,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
             tasks=agent.local,
             has_stopped=agent.has_stopped,
             release=agent.release,
+            strays=agent.strays,
             log=log,
         )
         agent.leaving = partial(_leave, volumes, keeper)

@@ -22,6 +22,7 @@ from cluster.records import (
 )
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, shared_volumes, with_replaced_volumes
+from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
@@ -51,6 +52,34 @@ class Location:
 
 def locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
     """Return where a volume is."""
+    found = _locate(state, cluster, volume)
+    if volume.writes and not found.problem and (tasks := taken_in_writers(state, cluster, volume.name)):
+        others = _other_copies(state, cluster, volume.name, found.instance)
+        return replace(found, problem=in_use(tasks) + others)
+    return found
+
+
+def taken_in_writers(state: ClusterState, cluster: str, name: str) -> list[str]:
+    """Return the tasks that write to a volume and were taken in after a restore.
+
+    No service counts them, so it would start its own task beside them. Those on any instance count: agents
+    may share an engine, and elsewhere such a task has the newer data.
+    """
+    return [
+        view.id
+        for view in state.tasks(cluster, started_by=TAKEN_IN)
+        if not view.stopped and view.task.desired_status is DesiredStatus.RUNNING
+        if any(one.name == name and one.writes for one in volumes_of_task(state, view))
+    ]
+
+
+def in_use(tasks: Iterable[str]) -> str:
+    """Return what is said of a volume that such tasks write to; continues "volume x"."""
+    ids = " ".join(each[:SHOWN] for each in sorted(tasks)[:NAMED_MAX])
+    return f"is written to by a task from before the cluster was restored; to replace it: `synod stop {ids}`"
+
+
+def _locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
     name = volume.name
     home = state.volume(cluster, name)
     if home is not None:
@@ -219,7 +248,8 @@ class Whereabouts:
         for home, name in homes.items():
             view = self._state.instance(self._cluster, home)
             if view is None or view.status is not InstanceStatus.ACTIVE or not view.connected:
-                return f"volume {name} is on {self._described(home)}"
+                others = _other_copies(self._state, self._cluster, name, home)
+                return f"volume {name} is on {self._described(home)}{others}"
         return ""
 
     def conditions(self, instance: str) -> tuple[Offer, ...]:
@@ -290,15 +320,26 @@ def _home_problem(state: ClusterState, cluster: str, home: VolumeHome) -> str:
     inventory = state.inventories(cluster).get(home.instance)
     copy = inventory.record.volumes.get(name) if inventory else None
     if copy is not None and copy.missing:
-        return vanished(name, home.instance)
+        return vanished(name, home.instance, _other_copies(state, cluster, name, home.instance))
     return ""
 
 
-def vanished(name: str, instance: str) -> str:
+def vanished(name: str, instance: str, others: str = "") -> str:
     """Return what is said of a volume that is gone from its home; continues "volume x"."""
     return (
-        f"has vanished from instance {instance[:SHOWN]}; restore it and run `synod volume pin {name}"
-        f" {instance[:SHOWN]}`, or add --empty to start without its data"
+        f"has vanished from instance {instance[:SHOWN]}{others}{'; or' if others else ';'} restore it and run"
+        f" `synod volume pin {name} {instance[:SHOWN]}`, or add --empty to start without its data"
+    )
+
+
+def _other_copies(state: ClusterState, cluster: str, name: str, home: str) -> str:
+    """Return advice on the copies away from a volume's home, such as after a move that a restore undid."""
+    others = [each for each in copies(state, cluster, name) if each != home]
+    if not others:
+        return ""
+    target = others[0][:SHOWN] if len(others) == 1 else "INSTANCE"
+    return (
+        f"; instance {named(others)} has a copy: if that is current, run `synod volume pin {name} {target}`"
     )
 
 

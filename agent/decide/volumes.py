@@ -11,7 +11,16 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from agent.decide.model import LocalTask
-from cluster.records import ContainerDefinition, MountPoint, Volume, VolumeCopy, VolumeHome, VolumeInventory
+from cluster.records import (
+    ContainerDefinition,
+    MountPoint,
+    TaskDefinition,
+    Volume,
+    VolumeCopy,
+    VolumeHome,
+    VolumeInventory,
+)
+from cluster.records.pins import COMPOSE_PROJECT, pinned_volumes, shared_volumes
 from cluster.volumes import SHOWN, vanished
 
 INVENTORY_VOLUMES_MAX = 1_000
@@ -98,6 +107,20 @@ def start_problem(name: str, instance: str, home: VolumeHome | None, inventory: 
         return f"is being {'removed' if home.removing else 'moved'}"
     copy = inventory.volumes.get(name)
     return vanished(name, instance) if copy is not None and copy.missing else ""
+
+
+def guarded_writes(definition: TaskDefinition) -> set[str]:
+    """Return the volumes that a task writes to and that are pinned or, as of a global service, Compose's."""
+    containers = definition.container_definitions
+    written = {
+        mount.source_volume for each in containers for mount in each.mount_points if not mount.read_only
+    }
+    of_compose = {
+        volume.name
+        for volume in shared_volumes(definition)
+        if volume.docker_volume_configuration and COMPOSE_PROJECT in volume.docker_volume_configuration.labels
+    }
+    return written & {*of_compose, *(volume.name for volume in pinned_volumes(definition))}
 
 
 def may_replace(home: VolumeHome, instance: str, *, importing: bool) -> bool:

@@ -6,7 +6,7 @@ that is listed and is not in the store has vanished, and is never created again 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,7 +18,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
-from agent.decide.volumes import start_problem, surveyed
+from agent.decide.volumes import guarded_writes, start_problem, surveyed
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Found, Store, StoreUnavailable, VolumeError, flush
 from cluster import keys, offers
@@ -28,7 +28,7 @@ from cluster.records import DockerVolume, VolumeHome, VolumeInventory
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
 from cluster.state import At
-from cluster.volumes import SHOWN
+from cluster.volumes import SHOWN, in_use
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, PermissionDenied
 from journal.offers import Offer, prefix_range
@@ -48,7 +48,7 @@ SEEDING = "seeding"
 
 class VolumeKeeper:
     """Of one agent. ``tasks``: those on this machine. ``has_stopped`` says whether one of them has, and
-    ``release`` removes such a one from the machine."""
+    ``release`` removes such a one from the machine. ``strays``: see ``Agent.strays``."""
 
     def __init__(
         self,
@@ -61,6 +61,7 @@ class VolumeKeeper:
         tasks: Mapping[str, LocalTask],
         has_stopped: Callable[[str], bool],
         release: Callable[[str], Awaitable[bool]],
+        strays: Callable[[str], Sequence[LocalTask]],
         log: FilteringBoundLogger,
     ) -> None:
         self.store = store
@@ -71,6 +72,7 @@ class VolumeKeeper:
         self._tasks = tasks
         self._has_stopped = has_stopped
         self._release = release
+        self._strays = strays
         self._log = log
         self._reporting = trio.Lock()
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
@@ -207,6 +209,10 @@ class VolumeKeeper:
 
     async def provide(self, local: LocalTask) -> str:
         """Have a task's pinned volumes here; return why it must not start, or "". Raises ``JournalError``."""
+        # A scheduler can place a task before it learns of those that run on from before a restore.
+        for name in sorted(guarded_writes(local.definition)):
+            if ids := [each.id for each in self._strays(local.id) if name in guarded_writes(each.definition)]:
+                return f"CannotCreateVolumeError: volume {name}: it {in_use(ids)}"
         pinned = {volume.name: volume for volume in pinned_volumes(local.definition)}
         for volume in shared_volumes(local.definition):
             assert volume.docker_volume_configuration is not None

@@ -76,13 +76,15 @@ async def restore(
     raise_by: int = 0,
     on_progress: Callable[[str], None] = lambda _text: None,
     check: Callable[[Space], None] | None = None,
+    is_presence: Callable[[bytes], bool] | None = None,
 ) -> Header:
     """Make ``folders``, by node, of a new ``cluster`` with the space of ``file``; return its header.
 
     ``at``: as it was at that revision. ``raise_by``: the new history begins so much above that. Each folder
     is there whole or not at all. ``check`` sees the restored space before any folder is there, and refuses it
-    by raising. Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture``
-    or ``OSError``.
+    by raising. ``is_presence`` picks the keys that say that a program is connected: none is to the new
+    cluster, so their leases expire as soon as it has a leader. Raises ``SnapshotDamaged``,
+    ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture`` or ``OSError``.
     """
     for path in folders.values():
         if path.exists() and any(path.iterdir()):
@@ -114,6 +116,8 @@ async def restore(
                 else:
                     scratch = partial.with_name(f".{path.name}.scratch")
                     await _copy_past(file, storage, then, raise_by, scratch)
+                if is_presence is not None:
+                    await _expire(storage, is_presence)
                 if check is not None and node == min(folders):
                     check(Space.load(storage))
             finally:
@@ -140,6 +144,17 @@ async def _copy(file: Path, storage: Storage) -> None:
         if state is None or (state.applied, state.chain) != (reader.header.slot, reader.header.chain):
             raise SnapshotDamaged(0, "its state is not that of its header", str(file))
         await storage.write([trimmed_write(state.applied)], sync=True)
+
+
+async def _expire(storage: Storage, picks: Callable[[bytes], bool]) -> None:
+    """Leave the leases of some keys 1 ms. The leader then ends them as any other, by a commit."""
+    writes: list[Write] = []
+    for lease, found in Space.load(storage).leases.items():
+        if any(map(picks, found.keys)):
+            key = number_key(LEASE, lease)
+            writes.append((key, seal(key, NUMBER.pack(1) + NUMBER.pack(found.granted_revision))))
+    if writes:
+        await storage.write(writes, sync=True)
 
 
 def comes_back(file: Path, endpoints: Iterable[str]) -> bool:

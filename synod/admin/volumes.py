@@ -21,7 +21,17 @@ from cluster.records import InstanceStatus, VolumeCopy, VolumeHome
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned
 from cluster.state import At, ClusterState, InstanceView, TaskView
-from cluster.volumes import SHOWN, copies, home_of, named, tasks_using, volumes_of_service, volumes_of_task
+from cluster.volumes import (
+    SHOWN,
+    copies,
+    home_of,
+    in_use,
+    named,
+    taken_in_writers,
+    tasks_using,
+    volumes_of_service,
+    volumes_of_task,
+)
 from journal.client import Journal, OfferRejected
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
@@ -255,6 +265,8 @@ class Volumes:
             *await self._listing(target.id, name, VolumeCopy(id=found.id) if found.exists else None),
         )
         await self._stop(elsewhere, f"Volume {name} was pinned to another instance")
+        if tasks := set(taken_in_writers(self._state, self._cluster, name)) - {view.id for view in elsewhere}:
+            self._say(f"volume {name} {in_use(tasks)}")
 
     async def _listing(self, instance: str, name: str, copy: VolumeCopy | None) -> list[Offer]:
         """Return the offer that corrects a volume's entry in an instance's inventory, if it has one."""

@@ -220,6 +220,7 @@ def restore(
                 raise_by=above,
                 on_progress=tell,
                 check=None if keys is None else partial(_check_keys, keys, old, ignore_key_mismatch),
+                is_presence=_is_agent_alive,
             )
             return header, above
 
@@ -259,6 +260,14 @@ def restore(
         click.echo("They have no identities (--keys): anybody may connect, and no secret can be opened.")
     else:
         click.echo(f"You are --identity {shown_path(operator)}. All other programs need new join tokens.")
+
+
+def _is_agent_alive(key: bytes) -> bool:
+    """Say whether a key shows an agent as connected. Restored as it is, it would vouch for its tasks."""
+    from cluster.keys import Kind, parse
+
+    parsed = parse(key)
+    return parsed is not None and parsed.kind is Kind.ALIVE
 
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:

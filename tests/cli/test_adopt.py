@@ -63,7 +63,9 @@ def wait_for(what: str, holds: Any) -> Any:
 
 
 def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_path: Path) -> None:
-    old = LocalCluster.create(tmp_path / "old", nodes=1, agents=2, schedulers=1, node_args=FAST)
+    old = LocalCluster.create(
+        tmp_path / "old", nodes=1, agents=2, schedulers=1, node_args=FAST, agent_args=("--lease-ttl", "300")
+    )
     here = ("--endpoints", old.endpoint(1), "--timeout", "20")
     try:
         old.start()
@@ -88,6 +90,10 @@ def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_p
         ).json  # fmt: skip
         assert restored["begins_at"] > restored["revision"] + 10**6, "programs of the old cluster come here"
         with started(restored["commands"]):
+            wait_for(
+                "no agent has reported here, though their leases in the backup last long",
+                lambda: {row["health"] for row in running(synod, *here).values()} == {"away"},
+            )
             for agent in (1, 2):
                 said = f"this agent follows the journal {old.cluster_id}"
                 wait_for(

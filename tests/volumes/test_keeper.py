@@ -53,6 +53,7 @@ class Machine:
             tasks=self.tasks,
             has_stopped=self.stopped.__contains__,
             release=self.remove,
+            strays=lambda _task: (),
             log=get_logger(),
         )
 

@@ -21,6 +21,7 @@ from cluster.records import (
     MountPoint,
     PortMapping,
     QueuedRun,
+    StopCode,
     TaskDefinition,
     Volume,
     VolumeCopy,
@@ -337,6 +338,29 @@ def test_a_dry_run_says_why_a_volume_cannot_be_mounted(fields, missing: bool, wo
     assert not done.plan.placements and words in done.refusals["a"][0].reason
     assert done.refusals["b"][0].reason == f"does not have volume {DATA}, which is on instance a"
     assert not any("one more instance" in str(change) for change in done.changes)
+
+
+@pytest.mark.parametrize("home_is_away", [False, True])
+def test_a_move_that_a_restore_undid_leads_to_the_copy_and_to_one_writer(home_is_away: bool) -> None:
+    world, defined = World(), definition()
+    world.has("a", DATA, missing=not home_is_away)
+    world.pin("a")
+    if home_is_away:
+        world.disconnect("a")
+    world.has("b", DATA)
+    world.serve(defined)
+    world.must(offers.take_in(CLUSTER, "b", "adopted", task_of(defined, created_at=0)))
+    world.run(30)
+    assert world.says(f"instance b has a copy: if that is current, run `synod volume pin {DATA} b`")
+    world.pin("b")
+    world.run(60)
+    assert not world.tasks() and world.says("`synod stop adopted`")
+    [task] = world.truth.tasks(CLUSTER)
+    assert task.desired is not None
+    at, code = task.desired.revision, StopCode.USER_INITIATED
+    world.must(offers.stop(CLUSTER, "b", task.id, task.task, at, code=code, reason="", now=world.now))
+    world.run_until(world.tasks, 120)
+    assert world.truth.counts(CLUSTER).live == 1 and world.used() == {"b"}
 
 
 def test_a_volume_without_autoprovision_is_found_or_waited_for() -> None:

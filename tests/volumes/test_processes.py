@@ -6,6 +6,7 @@ import random
 import shutil
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from agent.volumes.directories import volume_directory
 from agent.volumes.keeper import SEEDING
 from cluster import keys, offers
 from cluster.feed import follow
-from cluster.records import TaskDefinition, VolumeHome, task_of
+from cluster.records import Task, TaskDefinition, VolumeHome, task_of
 from journal import sync
 from journal.client import connect
 from schedulers.run_task import RunRequest, run_tasks
@@ -66,6 +67,28 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 def site(running: LocalCluster, synod: Synod, monkeypatch: pytest.MonkeyPatch) -> Machines:
     monkeypatch.setenv("SYNOD_DIR", str(running.folder))
     return Machines(running, synod)
+
+
+def test_an_agent_starts_no_task_beside_one_that_was_taken_in(site: Machines) -> None:
+    """Whoever places it: a scheduler may do so before the agent has entered the other task."""
+    site.define("adopted")
+    [first] = site.ecs.run_task(taskDefinition="adopted", startedBy="first")["tasks"]
+    home = site.until_state("adopted", "ok")["instance"]
+    until(lambda: rows(site.data(home, "adopted")))
+    with sync.connect(site.cluster.endpoints) as journal:
+        key = keys.task("default", home, first["taskArn"].rpartition("/")[2])
+        record = journal.get(key)
+        assert record is not None
+        task = Task.unpack(record.value)
+        journal.put(key, replace(task, started_by="taken-in").pack())
+        journal.offer(offers.place("default", home, "second", task, at=journal.revision()))
+
+    def second() -> dict[str, Any]:
+        return next(row for row in site.must("ps", "-a", "--json").json["tasks"] if row["task"] == "second")
+
+    until(lambda: second()["last_status"] != "PENDING")
+    assert "`synod stop " in second()["reason"] and rows(site.data(home, "adopted")) == ["row"]
+    site.must("stop", first["taskArn"].rpartition("/")[2], "--wait")
 
 
 class Killed(BaseException):
