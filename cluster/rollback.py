@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from cluster import keys
 from cluster.fallback import Trust, best_fallback
 from cluster.ops import ClusterError
-from cluster.records import Deployment, DeploymentRollout, Rollout, Service
+from cluster.records import Deployment, DeploymentRollout, Rollout, Service, ServiceStatus
 from cluster.state import ServiceView
 from journal.client import Journal
 from journal.errors import RevisionCompacted
@@ -79,6 +79,8 @@ async def _best_earlier(
         if service is None or service.value is None:
             break
         record, changed_at = Service.unpack(service.value), service.mod
+        if record.status is ServiceStatus.INACTIVE:  # another service, which had this name before
+            break
         progress = Rollout.unpack(rollout.value) if rollout is not None and rollout.value else Rollout()
     if best := best_fallback(seen.values(), view.service.desired_count):
         return best

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.fallback import best_fallback
+from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from tests.schedulers.service_world import ServiceWorld
@@ -128,6 +128,21 @@ def test_the_order_of_fallbacks():
         assert best_fallback(newest_first, 2) == expected[0]
         newest_first.remove(expected)
     assert best_fallback(newest_first, 2) is None
+
+
+def known(name: str, rolls_back: str = "", **progress: Any) -> tuple[Deployment, DeploymentRollout]:
+    deployment = Deployment(id=name, task_definition="web:1", rolls_back=rolls_back)
+    return deployment, DeploymentRollout(id=name, **progress)
+
+
+def test_the_limits_and_ties_of_fallbacks() -> None:
+    _, one_lost_all = known("a", was_healthy=True, failed_tasks=10)
+    assert [trust_in(one_lost_all, desired) for desired in (9, 10)] == [Trust.FAILING, Trust.GOOD]
+    newer, older = known("newer", was_running=True), known("older", was_running=True)
+    assert best_fallback([newer, older], 1) == older[0]
+    best = known("best", was_healthy=True)
+    for second in (known("b", rollout_state=RolloutState.COMPLETED), known("b", rolls_back="c")):
+        assert worth_keeping([best, newer, second], 1) == {"best", "b"}
 
 
 def test_the_last_good_releases_are_remembered_once_each():
