@@ -331,9 +331,9 @@ class Agent:
         ]
 
     def _is_stray(self, task: str) -> bool:
-        if self._desired is None or task in self._unreadable:
+        if self._records.desired is None or task in self._records.unreadable:
             return task in self._folder.identity.kept
-        at = self._desired.get(task)
+        at = self._records.desired.get(task)
         return at is None or at.record.started_by == TAKEN_IN
 
     async def release(self, task: str) -> bool:
