@@ -12,22 +12,22 @@ from pathlib import Path
 
 import trio
 
-from api import replays
-from api.app import App, refusal
-from api.audit import ApiAudit
-from api.calls import Api
+from api.auth import replays
+from api.auth.audit import ApiAudit
+from api.auth.gate import OPEN, Auth, Gate
+from api.auth.limits import Shares
+from api.auth.users import follow_users
+from api.core.app import App, refusal
+from api.core.calls import Api
+from api.core.live import LiveState
+from api.core.queues import Queues
+from api.core.settings import CONNECTIONS_SHARE, ApiSettings
 from api.ecs.arns import EcsArns
 from api.ecs.sweep import sweep
 from api.events.dispatcher import Dispatcher
-from api.gate import OPEN, Auth, Gate
-from api.limits import Shares
-from api.live import LiveState
-from api.queues import Queues
 from api.services import SERVICES, routes
-from api.settings import CONNECTIONS_SHARE, ApiSettings
 from api.stream.hub import Hub
 from api.stream.route import Stream
-from api.users import follow_users
 from cluster.feed import SharedFeed, share
 from journal.client import Journal, connect
 from journal.collector import calm_the_collector

@@ -13,7 +13,7 @@ from journal.program.families import add, counter_by, gauge
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
-    from api.app import App
+    from api.core.app import App
     from api.events.dispatcher import Dispatcher
     from api.stream.route import Stream
 

@@ -7,10 +7,10 @@ from typing import Any
 import trio
 
 from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
-from api.calls import Api, Service
+from api.console.by_key import Inside
 from api.console.routes import console_routes
-from api.inside import Inside
-from api.routes import Route
+from api.core.calls import Api, Service
+from api.core.routes import Route
 from api.stream.route import Stream
 from cluster.feed import SharedFeed
 

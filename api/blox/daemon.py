@@ -9,18 +9,18 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
+from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.aws.protocols import json
 from api.blox import environments
 from api.blox.environments import Change
 from api.blox.progress import deployments_of, service_of
 from api.blox.rest import JSON, NO_PAGE, Call, answer, arns_of, cluster_named, filters, not_found
+from api.core.quotas import share_refusal
+from api.core.routes import Visit
 from api.ecs.expressions import check_constraint
 from api.ecs.find import definition_of, require_cluster
 from api.ecs.rights import to_run
-from api.iam.needs import Need
-from api.quotas import share_refusal
-from api.routes import Visit
 from cluster.codec import Record, RecordInvalid
 from cluster.offers import together
 from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Release, environment_key

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from api.app import refusal
 from api.blox import daemon, state
 from api.blox.rest import port
+from api.core.app import refusal
 from api.ecs.arns import EcsArns
 from api.main import Process, limits_of
 from api.stream.hub import Hub

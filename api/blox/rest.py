@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import replace
 from urllib.parse import parse_qsl, unquote
 
-from api.app import App
 from api.aws.errors import ApiError, invalid
+from api.core.app import App
+from api.core.routes import Route, Visit
 from api.ecs.arns import EcsArns
-from api.routes import Route, Visit
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
 

@@ -9,13 +9,13 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import islice
 
+from api.auth.policy.needs import Need
 from api.aws.errors import invalid
 from api.blox import entities
 from api.blox.entities import Shown
 from api.blox.rest import JSON, Call, answer, arns_of, cluster_named, encoded, filters, not_found
+from api.core.routes import Visit
 from api.ecs import present
-from api.iam.needs import Need
-from api.routes import Visit
 from api.stream.derive import Describing
 from api.stream.event import Position, Type
 from api.stream.hub import Hub

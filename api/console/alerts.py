@@ -9,7 +9,7 @@ import trio
 from api.console.nodes import ASK_TIMEOUT_S
 from api.console.rows import Json
 from api.console.viewer import JOURNAL
-from api.routes import Visit
+from api.core.routes import Visit
 from cluster.processes import warnings
 from journal.client import Journal
 from journal.status import Alarm, NodeStatus

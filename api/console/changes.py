@@ -17,7 +17,7 @@ from api.console.past import Past
 from api.console.rows import Json
 from api.console.timeline import Timeline
 from api.console.viewer import Viewer
-from api.routes import Visit
+from api.core.routes import Visit
 from cluster.state import ClusterState
 from journal.errors import RevisionCompacted
 from journal.http import Reply

@@ -6,15 +6,15 @@ import shlex
 from collections import Counter
 from contextlib import suppress
 
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import User
 from api.console import rows, why, wire
 from api.console.alerts import Alerts
 from api.console.past import Past
 from api.console.rows import Json
 from api.console.viewer import BALANCERS, JOURNAL, USERS, Viewer
+from api.core.routes import Visit
 from api.elbv2.targets import health_in
-from api.iam.needs import Need
-from api.iam.users import User
-from api.routes import Visit
 from cluster import targets, task_keys
 from cluster.codec import RecordInvalid
 from cluster.health import Health, balancer_health, balancer_names, process_health

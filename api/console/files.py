@@ -7,7 +7,7 @@ from functools import cache
 from http import HTTPStatus
 from pathlib import Path
 
-from api.routes import Visit
+from api.core.routes import Visit
 from journal.http import Reply, text
 
 PATH = "/console/"

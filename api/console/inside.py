@@ -13,12 +13,12 @@ from agent.logs.client import LogReader, LogsAway
 from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
 from agent.reach import AgentAway
+from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.console import wire
 from api.console.past import Past
 from api.console.rows import Json
-from api.iam.needs import Need
-from api.routes import Visit
+from api.core.routes import Visit
 from cluster.records import ContainerDefinition
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, TaskView

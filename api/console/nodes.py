@@ -10,7 +10,7 @@ from api.console import wire
 from api.console.rows import Json
 from api.console.timeline import Timeline, commits_between
 from api.console.viewer import JOURNAL
-from api.routes import Visit
+from api.core.routes import Visit
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.security.identity import owner_of

@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any
 
 from api.aws.errors import invalid
-from api.calls import Call
 from api.console import wire
 from api.console.rows import Json
+from api.core.calls import Call
+from api.core.routes import Visit
 from api.ecs.find import definition_of
 from api.ecs.rights import RIGHTS, checking_logs
 from api.ecs.services import update_service
-from api.routes import Visit
-from api.secretsmanager.found import exactly
+from api.secretsmanager.lookup import exactly
 from cluster.records import Deployment
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ServiceView

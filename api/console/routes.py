@@ -17,7 +17,7 @@ from api.console.past import Past
 from api.console.rows import KINDS, Json
 from api.console.terminal import Terminals
 from api.console.timeline import Timeline
-from api.routes import Route, Visit
+from api.core.routes import Route, Visit
 from cluster.feed import SharedFeed
 from journal.client import Journal
 from journal.http import Reply

@@ -16,13 +16,13 @@ import trio
 from agent.sessions.client import at_agent
 from agent.sessions.command import COLUMNS, ROWS, Command, Start, Wanted
 from agent.sessions.frames import Kind
+from api.auth.policy.needs import Need
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.console import wire
 from api.console.inside import container_of
 from api.console.rows import Json
 from api.console.screen import Screen
-from api.iam.needs import Need
-from api.routes import Visit
+from api.core.routes import Visit
 from cluster.ops import ClusterError
 from journal.http import Reply
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from api.auth.policy.documents import Statement, Verdict, judge
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import ROOT, Principal
 from api.ecs.arns import EcsArns
-from api.iam.documents import Statement, Verdict, judge
-from api.iam.needs import Need
-from api.iam.users import ROOT, Principal
 
 JOURNAL = Need("synod:DescribeJournal")
 """Nodes, and the labels and keys of all commits, whatever cluster they are of. Never their values."""

@@ -11,8 +11,8 @@ from http import HTTPStatus
 from api.aws.errors import ApiError, invalid, server
 from api.console.rows import Json
 from api.console.viewer import Viewer
+from api.core.routes import Visit
 from api.ecs.arns import EcsArns
-from api.routes import Visit
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from journal.errors import JournalError, RevisionCompacted, RevisionInFuture
 from journal.http import Reply

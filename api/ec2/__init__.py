@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from api.auth.policy.needs import by_action
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page
-from api.calls import Call, Service
+from api.core.calls import Call, Service
 from api.ecs.present import ZONE
-from api.iam.needs import by_action
 from cluster.query.automaton import Budget, BudgetSpent, Program, wildcards
 from cluster.records import InstanceStatus
 from cluster.state import InstanceView

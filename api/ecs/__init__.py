@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from api.calls import Service
+from api.core.calls import Service
 from api.ecs import (
     account,
     agents,

@@ -6,17 +6,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from api import calls
+from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.aws.model import load
 from api.aws.protocols import json
 from api.aws.shapes import check
+from api.core import calls
 from api.ecs import SERVICE
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import cluster_of
 from api.ecs.run_task import COUNT_MAX, constraints_of, strategy_of, wanted_task
-from api.iam.needs import Need
 from cluster.records import QueuedRun
 
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}

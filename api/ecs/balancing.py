@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from api.calls import Needs
+from api.auth.policy.needs import Need
+from api.core.calls import Needs
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
-from api.iam.needs import Need
 from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
 from cluster.state import ClusterState
 from cluster.targets import group_of_arn, used_groups

@@ -1,8 +1,8 @@
-"""A call of ECS, and what serves it: as ``api.calls`` has them, with ECS's ARNs."""
+"""A call of ECS, and what serves it: as ``api.core.calls`` has them, with ECS's ARNs."""
 
 from __future__ import annotations
 
-from api import calls
+from api.core import calls
 from api.ecs.arns import EcsArns
 
 Call = calls.Call[EcsArns]

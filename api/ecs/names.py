@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.calls import Needs
+from api.core.calls import Needs
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
-from api.iam.needs import Need
 from cluster.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.names import registries_of
 from cluster.records import NetworkMode, Protocol, Service, TaskDefinition

@@ -11,9 +11,10 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from api import calls
+from api.auth.policy.needs import ANY_SUFFIX, Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from api.core import calls
 from api.ecs.arns import EcsArns
 from api.ecs.awslogs import check_log_groups, to_define, to_log
 from api.ecs.balancing import registering
@@ -21,7 +22,6 @@ from api.ecs.calls import Call
 from api.ecs.find import valid_revision
 from api.ecs.names import naming
 from api.ecs.tags import named_by
-from api.iam.needs import ANY_SUFFIX, Need
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS
 from cluster.secrets import references

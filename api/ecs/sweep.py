@@ -21,10 +21,10 @@ from itertools import chain, islice
 import trio
 
 from api.aws.errors import ApiError
-from api.calls import Api
+from api.core.calls import Api
+from api.core.settings import ApiSettings
 from api.ecs import deleted
 from api.ecs.instances import give_up
-from api.settings import ApiSettings
 from cluster import keys, offers
 from cluster.records import InstanceStatus, LastStatus
 from cluster.secrets.store import erase_expired

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from api.aws.arns import Arns
-from api.calls import Handler, Service
+from api.core.calls import Handler, Service
 from api.elbv2 import attributes, balancers, groups, listeners, rights, rules, tags, targets
 
 HANDLERS: Mapping[str, Handler[Arns]] = {

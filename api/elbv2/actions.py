@@ -8,13 +8,7 @@ from ipaddress import ip_network
 from typing import Any
 
 from api.aws.errors import ApiError, invalid
-from api.elbv2.found import (
-    Answer,
-    Call,
-    arn_of,
-    group_of,
-    not_served,
-)
+from api.elbv2.lookup import Answer, Call, arn_of, group_of, not_served
 from cluster.records import (
     Action,
     Condition,

@@ -8,17 +8,9 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
-from api.calls import Handler
+from api.core.calls import Handler
 from api.elbv2.actions import check_form
-from api.elbv2.found import (
-    Answer,
-    Call,
-    balancer_of,
-    change,
-    group_of,
-    listener_of,
-    put,
-)
+from api.elbv2.lookup import Answer, Call, balancer_of, change, group_of, listener_of, put
 from cluster.records import (
     Balancer,
     Listener,

@@ -9,8 +9,9 @@ from string import ascii_lowercase
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Handler
-from api.elbv2.found import (
+from api.core.calls import Handler
+from api.core.quotas import share_refusal
+from api.elbv2.lookup import (
     Answer,
     Call,
     arn_of,
@@ -23,7 +24,6 @@ from api.elbv2.found import (
     put,
 )
 from api.elbv2.tags import tags_of
-from api.quotas import share_refusal
 from cluster import keys
 from cluster.records import (
     Balancer,

@@ -7,9 +7,10 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Handler
+from api.core.calls import Handler
+from api.core.quotas import share_refusal
 from api.elbv2.actions import check_form
-from api.elbv2.found import (
+from api.elbv2.lookup import (
     Answer,
     Call,
     arn_of,
@@ -23,7 +24,6 @@ from api.elbv2.found import (
     put,
 )
 from api.elbv2.tags import tags_of
-from api.quotas import share_refusal
 from cluster import keys
 from cluster.records import (
     TargetGroup,

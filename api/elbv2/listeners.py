@@ -7,10 +7,10 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
-from api.calls import Handler
+from api.core.calls import Handler
 from api.elbv2.actions import actions_of, shown_action
 from api.elbv2.balancers import listeners_of
-from api.elbv2.found import (
+from api.elbv2.lookup import (
     Answer,
     Call,
     arn_of,

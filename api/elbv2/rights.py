@@ -4,13 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from api.auth.policy.needs import Need
 from api.ecs.rights import to_read
-from api.elbv2.found import (
-    SERVICE,
-    Call,
-    resource_of,
-)
-from api.iam.needs import Need
+from api.elbv2.lookup import SERVICE, Call, resource_of
 
 
 def needs(call: Call) -> Iterator[Need]:

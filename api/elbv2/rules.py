@@ -7,9 +7,10 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
-from api.calls import Handler
+from api.core.calls import Handler
 from api.elbv2.actions import actions_of, conditions_of, shown_action, shown_condition
-from api.elbv2.found import (
+from api.elbv2.listeners import RULES_MAX, checked
+from api.elbv2.lookup import (
     Answer,
     Call,
     change,
@@ -23,7 +24,6 @@ from api.elbv2.found import (
     rule_of,
     with_rule,
 )
-from api.elbv2.listeners import RULES_MAX, checked
 from api.elbv2.tags import tags_of
 from cluster.records import (
     Listener,

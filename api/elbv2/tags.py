@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Handler
-from api.elbv2.found import (
+from api.core.calls import Handler
+from api.elbv2.lookup import (
     Answer,
     Call,
     balancer_of,

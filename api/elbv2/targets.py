@@ -7,13 +7,8 @@ from ipaddress import ip_address
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.calls import Handler
-from api.elbv2.found import (
-    Answer,
-    Call,
-    change,
-    group_of,
-)
+from api.core.calls import Handler
+from api.elbv2.lookup import Answer, Call, change, group_of
 from cluster import keys
 from cluster.records import (
     RegisteredTarget,

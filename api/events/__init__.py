@@ -18,7 +18,7 @@
 from __future__ import annotations
 
 from api.aws import errors
-from api.calls import Service
+from api.core.calls import Service
 from api.ecs.arns import EcsArns
 from api.events import bus, rights, rules, targets
 

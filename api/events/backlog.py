@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from sortedcontainers import SortedSet
 
-from api.quotas import NOTHING, SHARE_RULE, Ledger, Tally, Usage
+from api.core.quotas import NOTHING, SHARE_RULE, Ledger, Tally, Usage
 from cluster.records.events import DEAD, OUTBOX, Delivery
 
 MIB = 1024 * 1024

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from api.aws.errors import ApiError
-from api.calls import Api
+from api.core.calls import Api
 from api.ecs.arns import EcsArns
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import trio
 
-from api.calls import Api
+from api.core.calls import Api
 from api.ecs.arns import EcsArns
 from api.events import gaps, routing, timing
 from api.events.outbox import Outbox

@@ -13,7 +13,7 @@ from typing import Any
 import trio
 from sortedcontainers import SortedSet
 
-from api.calls import Api
+from api.core.calls import Api
 from api.ecs.arns import EcsArns
 from api.events import retries
 from api.events.backlog import Backlog

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from api.calls import Needs
+from api.auth.policy.needs import Need, by_action
+from api.core.calls import Needs
 from api.ecs.arns import EcsArns
 from api.ecs.as_target import needs_of
 from api.ecs.calls import Call
 from api.events.arns import Sink, bus_arn, rule_arn, sink_of, webhook_arn
 from api.events.store import rule_name
 from api.events.targets import dead_letter_arn
-from api.iam.needs import Need, by_action
 
 
 def on_rule(call: Call) -> Iterator[Need]:

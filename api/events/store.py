@@ -9,12 +9,12 @@ from typing import Any, TypeVar
 
 from api.aws import pages
 from api.aws.errors import DENIED, ApiError, invalid
-from api.calls import CHANGES_MAX
+from api.core.calls import CHANGES_MAX
+from api.core.quotas import share_refusal
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
 from api.events.arns import NAME
 from api.events.timing import fires, schedules_of, started_by
-from api.quotas import share_refusal
 from api.stream.route import to_read
 from cluster import offers
 from cluster.codec import Record

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Handler, Service
+from api.core.calls import Handler, Service
 from api.logs import events, groups, rights
 
 HANDLERS: Mapping[str, Handler[Arns]] = {**events.HANDLERS, **groups.HANDLERS}

@@ -15,7 +15,7 @@ from agent.logs.merge import Stream, merged
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
 from api.aws.pages import page
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from api.logs.contents import Contents
 from api.logs.groups import PAGE_MAX, find, name_of, not_found, reader_of
 from api.logs.patterns import matcher

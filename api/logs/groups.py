@@ -13,7 +13,7 @@ from agent.logs.client import LogReader
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page
-from api.calls import CHANGES_MAX, Call, Handler
+from api.core.calls import CHANGES_MAX, Call, Handler
 from api.logs.contents import Contents
 from api.logs.streams import families_of
 from cluster import keys

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.calls import Call, Needs
-from api.iam.needs import Need
+from api.core.calls import Call, Needs
 from api.logs.groups import name_of
 
 

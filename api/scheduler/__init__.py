@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from api.auth.policy.needs import Need
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Call, Handler, Service
+from api.core.calls import Call, Handler, Service
 from api.ecs.as_target import needs_of
-from api.iam.needs import Need
 from api.scheduler import groups, queues, schedules
 
 HANDLERS: Mapping[str, Handler[Arns]] = {**groups.HANDLERS, **schedules.HANDLERS}

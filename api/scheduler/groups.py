@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import Page, page
-from api.calls import Call, Handler
-from api.quotas import share_refusal
+from api.core.calls import Call, Handler
+from api.core.quotas import share_refusal
 from cluster import keys, offers
 from cluster.records.schedules import Origin, ScheduleGroup
 from cluster.state import ClusterState, ScheduleView

@@ -8,7 +8,7 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call
+from api.core.calls import Call
 from api.events.arns import Sink, sink_of
 from api.events.targets import dead_letter_arn
 from api.sqs.contents import checked_text

@@ -8,7 +8,7 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from api.ecs.as_target import run_of
 from api.events.arns import Sink, sink_of
 from api.scheduler import groups, queues

@@ -17,9 +17,9 @@ from collections.abc import Mapping
 
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Handler, Service
+from api.core.calls import Handler, Service
 from api.secretsmanager import listing, rights, secrets, values
-from api.secretsmanager.found import sealing
+from api.secretsmanager.lookup import sealing
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
     name: sealing(handler)

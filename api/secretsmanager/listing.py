@@ -8,8 +8,8 @@ from typing import Any, Final
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.pages import Page, page
-from api.calls import Call, Handler
-from api.secretsmanager.found import described, find, named, wrong
+from api.core.calls import Call, Handler
+from api.secretsmanager.lookup import described, find, named, wrong
 from cluster import keys
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.versions import living

@@ -8,16 +8,8 @@ from typing import Any, Final
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
-from api.secretsmanager.found import (
-    arn_of,
-    change,
-    described,
-    find,
-    named,
-    refused,
-    wrong,
-)
+from api.core.calls import Call, Handler
+from api.secretsmanager.lookup import arn_of, change, described, find, named, refused, wrong
 from api.secretsmanager.values import NewValue, new_value, with_value
 from cluster import keys
 from cluster.records import Tag

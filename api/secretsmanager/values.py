@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
-from api.secretsmanager.found import (
+from api.core.calls import Call, Handler
+from api.secretsmanager.lookup import (
     Found,
     arn_of,
     change,

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Service
+from api.core.calls import Service
 from api.servicediscovery import endpoints, namespaces, operations, registries, rights, tags
 
 HANDLERS = {

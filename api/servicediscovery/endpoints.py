@@ -8,13 +8,9 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from api.ecs.present import ZONE
-from api.servicediscovery.found import (
-    namespace_named,
-    paged,
-    registry_of,
-)
+from api.servicediscovery.lookup import namespace_named, paged, registry_of
 from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.names import usable

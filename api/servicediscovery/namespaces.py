@@ -8,17 +8,9 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.calls import Call, Handler
-from api.quotas import share_refusal
-from api.servicediscovery.found import (
-    creation,
-    filtered,
-    namespace_of,
-    paged,
-    repeats,
-    shown_named,
-    write,
-)
+from api.core.calls import Call, Handler
+from api.core.quotas import share_refusal
+from api.servicediscovery.lookup import creation, filtered, namespace_of, paged, repeats, shown_named, write
 from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.records.names import (

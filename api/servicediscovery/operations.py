@@ -8,7 +8,7 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.calls import Call
+from api.core.calls import Call
 
 _ID = re.compile(
     r"(?P<type>(?:create|update|delete)_namespace|update_service|(?:de)?register_instance)"

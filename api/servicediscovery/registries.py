@@ -8,9 +8,9 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
-from api.quotas import share_refusal
-from api.servicediscovery.found import (
+from api.core.calls import Call, Handler
+from api.core.quotas import share_refusal
+from api.servicediscovery.lookup import (
     creation,
     filtered,
     id_of,

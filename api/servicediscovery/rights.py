@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.calls import Call
+from api.core.calls import Call
 from api.ecs.names import need_on
-from api.iam.needs import Need
-from api.servicediscovery.found import id_of, namespace_named
+from api.servicediscovery.lookup import id_of, namespace_named
 from cluster.records.names import (
     namespace_id,
 )

@@ -8,13 +8,9 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from api.ecs.find import TAGS_MAX
-from api.servicediscovery.found import (
-    given_tags,
-    id_of,
-    write,
-)
+from api.servicediscovery.lookup import given_tags, id_of, write
 from cluster.records.names import (
     Namespace,
     Registry,

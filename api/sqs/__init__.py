@@ -7,7 +7,7 @@ from typing import Any
 
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Call, Handler, Service
+from api.core.calls import Call, Handler, Service
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,

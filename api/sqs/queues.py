@@ -9,8 +9,8 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page
-from api.calls import Call, Handler
-from api.quotas import share_refusal
+from api.core.calls import Call, Handler
+from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, commit, name_of, queue_of
 from cluster.keys import NameInvalid

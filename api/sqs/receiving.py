@@ -18,9 +18,9 @@ import trio
 
 from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError
-from api.calls import Call, Handler
-from api.queues import Store
-from api.quotas import NOTHING, ONE, SHARE_RULE, Usage
+from api.core.calls import Call, Handler
+from api.core.queues import Store
+from api.core.quotas import NOTHING, ONE, SHARE_RULE, Usage
 from api.sqs.attributes import WAIT_S_MAX
 from api.sqs.calls import BATCH_MAX, FULL, Entry, Outcome, commit, each, queue_of, single_and_batch, within
 from api.sqs.contents import md5, md5_of_attributes, sequence_number, shown_attribute

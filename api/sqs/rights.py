@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.calls import Call
-from api.iam.needs import Need
+from api.core.calls import Call
 from api.sqs.attributes import read_redrive_policy
 from api.sqs.calls import name_of
 

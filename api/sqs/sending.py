@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call
+from api.core.calls import Call
 from api.sqs.attributes import DELAY_S_MAX
 from api.sqs.calls import FULL, Entry, Outcome, commit, each, queue_of, single_and_batch, within
 from api.sqs.contents import checked_text, md5, md5_of_attributes, read_attributes, sequence_number

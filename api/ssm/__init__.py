@@ -16,7 +16,7 @@ from collections.abc import Mapping
 
 from api.aws import errors
 from api.aws.arns import Arns
-from api.calls import Handler, Service
+from api.core.calls import Handler, Service
 from api.ssm import reading, rights, writing
 from api.ssm.names import sealing
 

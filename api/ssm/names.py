@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records.secrets import ParameterVersion, StoredParameter

@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import Page, foreign_token
-from api.calls import Call, Handler
-from api.iam.needs import Need
+from api.core.calls import Call, Handler
 from api.secretsmanager.listing import page_of
 from api.ssm.names import Asked, Found, arn_of, find, read_name, unpack
 from api.ssm.writing import SECURE

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from api.auth.policy.needs import Need, by_action
 from api.aws.arns import Arns
-from api.calls import Call, Needs
-from api.iam.needs import Need, by_action
+from api.core.calls import Call, Needs
 from api.ssm.names import arn_of, read_name
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.calls import Call, Handler
+from api.core.calls import Call, Handler
 from api.ssm import allowed_pattern
 from api.ssm.names import Asked, check_new, find, read_name, unpack, version_of
 from cluster import keys

@@ -10,11 +10,11 @@ from urllib.parse import parse_qsl
 
 import trio
 
+from api.auth.policy.needs import Need
 from api.aws.errors import THROTTLED, ApiError, invalid
+from api.core.routes import Route, Visit
+from api.core.settings import EVENT_READERS_SHARE
 from api.ecs.arns import EcsArns
-from api.iam.needs import Need
-from api.routes import Route, Visit
-from api.settings import EVENT_READERS_SHARE
 from api.stream.event import Event, Filter, Position, Type
 from api.stream.hub import HEARTBEAT_S, Hub
 from api.stream.reading import earliest

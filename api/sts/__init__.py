@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from api.aws.arns import Arns
-from api.calls import Call, Service
+from api.core.calls import Call, Service
 
 
 async def get_caller_identity(call: Call[Arns]) -> Mapping[str, Any]:

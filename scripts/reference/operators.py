@@ -48,7 +48,7 @@ LIMITS = (
     ),
     ("What a node takes in", "An error names the limit that it ran into.", "journal/limits.py", "Limits"),
     ("Connections and streams of a node", "", "journal/rpc/server/edge.py", "EdgeLimits"),
-    ("The AWS API", "", "api/settings.py", "ApiSettings"),
+    ("The AWS API", "", "api/core/settings.py", "ApiSettings"),
 )
 """A table's title, introduction, file and class; without a class: the constants of the file."""
 

@@ -16,9 +16,9 @@ from api.ecs.services import update_service
 from api.elbv2.actions import check_form, conditions_of
 from api.elbv2.attributes import modify_attributes
 from api.elbv2.balancers import create_load_balancer
-from api.elbv2.found import Call, arn_of, change, default_rule, new_id, put, with_rule
 from api.elbv2.groups import create_target_group, delete_target_group, modify_target_group
 from api.elbv2.listeners import SSL_POLICY, check_certificates, checked
+from api.elbv2.lookup import Call, arn_of, change, default_rule, new_id, put, with_rule
 from cluster import keys
 from cluster.records import (
     Action,

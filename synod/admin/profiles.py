@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from api.iam.users import KEY_PREFIX
+from api.auth.policy.principals import KEY_PREFIX
 from journal.security.authority import write_whole
 from journal.security.credentials import TRUSTED, Credentials
 from journal.security.keyring import Keyring

@@ -7,9 +7,9 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from api.iam import users
-from api.iam.teams import overlap
-from api.iam.users import KEYS_MAX, AccessKey, Attached, User
+from api.auth.policy import principals as users
+from api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
+from api.auth.policy.teams import overlap
 from cluster.codec import RecordInvalid
 from cluster.ops import ClusterError, near
 from cluster.task_keys import USERS

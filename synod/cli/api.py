@@ -163,8 +163,8 @@ def api(
 
     It keeps no state: any number may run, and each may end at any time.
     """
+    from api.core.settings import ApiSettings
     from api.main import ApiOptions, run
-    from api.settings import ApiSettings
     from synod.cli.failures import misuse
 
     settings = ApiSettings(

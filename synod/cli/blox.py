@@ -59,8 +59,8 @@ def blox(
     tasks are placed by `synod scheduler`: any number may run, and each may end at any time.
     """
     from api.blox.main import serve
+    from api.core.settings import ApiSettings
     from api.main import ApiOptions, run
-    from api.settings import ApiSettings
 
     try:
         for listen in (state_listen, scheduler_listen):

@@ -39,7 +39,7 @@ def console(folder: Path, url: str | None, profile: str | None, prints: bool) ->
     """Open the console in the browser, signed in with the key of the profile or the environment."""
     import webbrowser
 
-    from api.iam.users import KEY_PREFIX
+    from api.auth.policy.principals import KEY_PREFIX
 
     settings = settings_of(profile)
     address = f"{check_url(url or settings.get('endpoint_url') or _local(folder)).rstrip('/')}/console/"

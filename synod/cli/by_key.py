@@ -1,4 +1,4 @@
-"""``synod exec`` and ``synod logs`` through the API, signed with an access key (``api.inside``)."""
+"""``synod exec`` and ``synod logs`` through the API, signed with an access key (``api.console.by_key``)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from agent.reach import notice_loss
 from agent.sessions.client import session_on
 from agent.sessions.command import CannotRun, Command, Wanted
 from agent.sessions.console import sit_at
-from api.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
+from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.merged_logs import print_piece

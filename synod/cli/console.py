@@ -13,7 +13,7 @@ from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed
 from synod.cli.tasks import open_feed
 
 if TYPE_CHECKING:
-    from api.calls import Api
+    from api.core.calls import Api
     from api.ecs.calls import Call, Handler
     from cluster.feed import ClusterFeed
     from cluster.state import ClusterState
@@ -38,7 +38,7 @@ class Console:
 
     def call(self, **params: Any) -> Call:
         """Return a call of the API with these parameters."""
-        from api.calls import Call
+        from api.core.calls import Call
         from api.ecs.arns import EcsArns
 
         settings = self._api.settings
@@ -69,9 +69,9 @@ async def open_console(journal: Journal, target: Target, cluster: str) -> AsyncI
 
     import trio
 
-    from api.calls import Api
-    from api.live import LiveState
-    from api.settings import ApiSettings
+    from api.core.calls import Api
+    from api.core.live import LiveState
+    from api.core.settings import ApiSettings
     from cluster.ops import find_cluster
     from journal.program.logs import get_logger
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from api.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
+from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
 from api.stream.event import Event, Filter, Position, Type
 from journal.text import printable
 from synod.cli.common import Target, examples, print_from, target_options, until_interrupted

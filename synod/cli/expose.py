@@ -171,7 +171,7 @@ def _show(state: ClusterState, as_json: bool, port: int | None = None) -> None:
 
 
 def _routes(state: ClusterState, port: int | None) -> Iterator[dict[str, Any]]:
-    from api.elbv2.found import default_rule
+    from api.elbv2.lookup import default_rule
     from api.elbv2.targets import health_in
     from cluster.health import balancer_health
     from cluster.targets import forwarded_to

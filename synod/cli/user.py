@@ -19,7 +19,7 @@ from synod.cli.failures import CommandFailed, misuse
 from synod.cli.output import emit_json, table
 
 if TYPE_CHECKING:
-    from api.iam.users import Attached
+    from api.auth.policy.principals import Attached
     from synod.admin.profiles import Profile
 
 POLICY_BYTES_MAX = 32 * 1024
@@ -81,8 +81,8 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
         files: Sequence[Path],
         **options: Any,
     ) -> Any:
-        from api.iam.ready import ADMIN, READ_ONLY, TEAM
-        from api.iam.users import POLICIES_MAX, Attached
+        from api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
+        from api.auth.policy.principals import POLICIES_MAX, Attached
 
         for team in teams:
             if not _TEAM.fullmatch(team):
@@ -100,8 +100,8 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _read_policy(path: Path) -> Attached:
-    from api.iam import documents
-    from api.iam.users import Attached
+    from api.auth.policy import documents
+    from api.auth.policy.principals import Attached
 
     with path.open("rb") as file:
         data = file.read(POLICY_BYTES_MAX + 1)

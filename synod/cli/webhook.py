@@ -165,7 +165,7 @@ def _key(name: str) -> bytes:
 def _arn(name: str) -> str:
     """A target's ARN counts by its name alone, so this one works at an API of any region and account."""
     from api.aws.arns import Arns
+    from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
     from api.events.arns import webhook_arn
-    from api.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
 
     return webhook_arn(Arns(REGION_DEFAULT, ACCOUNT_DEFAULT), name)

@@ -13,12 +13,12 @@ import pytest
 import trio
 
 from api import ecs, sts
-from api.app import App
 from api.aws.errors import ApiError, invalid
-from api.calls import Api
+from api.core.app import App
+from api.core.calls import Api
+from api.core.live import LiveState
+from api.core.settings import ApiSettings
 from api.ecs.calls import Call, Handler
-from api.live import LiveState
-from api.settings import ApiSettings
 from cluster.state import ClusterState
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request

@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from agent.decide import model
+from api.auth.policy import builtin as ready
 from api.blox import daemon, state
 from api.blox.rest import port
 from api.ecs.arns import EcsArns
-from api.iam import ready
 from api.stream.hub import Hub
 from cluster.feed import follow
 from cluster.state import Phase
@@ -162,7 +162,7 @@ async def test_a_rollback_returns_to_the_digest_that_ran(tmp_path, autojump_cloc
 
 async def test_a_team_creates_half_of_the_environments(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("api.blox.daemon.ENVIRONMENTS_MAX", 2)
-    monkeypatch.setattr("api.iam.teams.Teams.owner", lambda _, name: name)
+    monkeypatch.setattr("api.auth.policy.teams.Teams.owner", lambda _, name: name)
     async with serving(tmp_path, "a") as blox:
         await blox("POST", "environments", NEW)
         with pytest.raises(Failed, match=f"Team {CLUSTER} has used its share of the 2 environments"):

@@ -19,14 +19,14 @@ import trio
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.app import App
-from api.audit import ApiAudit
+from api.auth.audit import ApiAudit
+from api.auth.gate import Auth, Gate
+from api.auth.limits import Shares
+from api.auth.policy.principals import KEY_PREFIX, AccessKey, Attached, User, secret_key, user_key
+from api.auth.users import Users
 from api.aws import signature
-from api.gate import Auth, Gate
-from api.iam.users import KEY_PREFIX, AccessKey, Attached, User, secret_key, user_key
-from api.limits import Shares
-from api.routes import Route, Visit
-from api.users import Users
+from api.core.app import App
+from api.core.routes import Route, Visit
 from cluster import keys
 from cluster.records import ContainerDefinition, Task, TaskDefinition
 from cluster.task_keys import USERS, Session, role_secret_key

@@ -21,7 +21,7 @@ from urllib.parse import quote
 import pytest
 import trio
 
-from api.app import App
+from api.core.app import App
 from api.ecs.arns import EcsArns
 from api.services import SERVICES, routes
 from api.stream.hub import Hub

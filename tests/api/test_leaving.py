@@ -13,14 +13,14 @@ import trio
 from trio.testing import MockClock
 
 from agent.decide.model import Phase
-from api.calls import Api
+from api.core.calls import Api
+from api.core.live import LiveState
+from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError
 from api.ecs.instances import deregister_container_instance
 from api.ecs.sweep import GIVEN_UP_S, outlived
-from api.live import LiveState
-from api.settings import ApiSettings
 from cluster.feed import share
 from cluster.records import InstanceStatus
 from journal.client import Journal

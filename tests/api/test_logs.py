@@ -15,8 +15,8 @@ from botocore.exceptions import ClientError
 
 from api.aws.errors import ApiError
 from api.console.routes import DATA
+from api.core.settings import LOGS_PATH
 from api.logs.patterns import matcher
-from api.settings import LOGS_PATH
 from tests.api.world import KEYS, Ecs, Served, aws, define, until
 
 GROUP = "/ecs/web"

@@ -24,12 +24,12 @@ from botocore.serialize import create_serializer
 from botocore.session import Session
 
 from api import ecs
-from api.app import App
+from api.auth.limits import Shares
+from api.auth.policy import builtin as ready
+from api.auth.policy.principals import Attached
 from api.aws.errors import ApiError
-from api.calls import Service
-from api.iam import ready
-from api.iam.users import Attached
-from api.limits import Shares
+from api.core.app import App
+from api.core.calls import Service
 from api.services import SERVICES
 from cluster import keys
 from cluster.records.names import Namespace
@@ -151,8 +151,8 @@ class Empty:
 
 @pytest.fixture(autouse=True)
 def only_rights(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("api.app.check", lambda _shape, _params: None)
-    monkeypatch.setattr("api.app.JournalOf", lambda _journal, _name: Empty())
+    monkeypatch.setattr("api.core.app.check", lambda _shape, _params: None)
+    monkeypatch.setattr("api.core.app.JournalOf", lambda _journal, _name: Empty())
 
 
 def guarded(services: Iterable[Service[Any]] = SERVICES) -> App:

@@ -14,12 +14,12 @@ from uuid import UUID
 import trio
 from botocore.awsrequest import AWSRequest
 
-from api.app import RESET
+from api.auth.policy.principals import Attached, User, user_key
 from api.blox import daemon, state
 from api.blox.rest import port
+from api.core.app import RESET
+from api.core.routes import Visit
 from api.ecs.arns import EcsArns
-from api.iam.users import Attached, User, user_key
-from api.routes import Visit
 from api.services import routes
 from api.stream.hub import Hub
 from api.stream.route import Stream

@@ -9,9 +9,9 @@ import pytest
 from api.aws.errors import ApiError, server, throttled
 from api.aws.pages import page
 from api.aws.protocols.json import dump, load
+from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns, Named
 from api.ecs.definitions import cpu_units, memory_mib
-from api.settings import ApiSettings
 
 ARNS = EcsArns("eu-west-3", "123456789012")
 PREFIX = "arn:aws:ecs:eu-west-3:123456789012:"

@@ -11,16 +11,17 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api import queues
+from api.auth.gate import OPEN
+from api.auth.limits import Shares
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.auth.policy.principals import Principal
+from api.auth.policy.teams import Teams
+from api.core import queues
+from api.core.quotas import Tally, Usage
 from api.events import backlog, store
 from api.events.backlog import Backlog
 from api.events.dispatcher import Dispatcher
-from api.gate import OPEN
-from api.iam import documents, ready
-from api.iam.teams import Teams
-from api.iam.users import Principal
-from api.limits import Shares
-from api.quotas import Tally, Usage
 from api.sqs import queues as queue_calls
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery

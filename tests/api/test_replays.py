@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api import replays
-from api.replays import KEEP_S, REPEAT_S, SIGNATURES, SWEEP_INTERVAL_S
-from api.routes import Route
+from api.auth import replays
+from api.auth.replays import KEEP_S, REPEAT_S, SIGNATURES, SWEEP_INTERVAL_S
+from api.core.routes import Route
 from journal.http import Reply
 from journal.offers import prefix_range
 from tests.agent.world import world

@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 
 from api import ecs, elbv2
-from api.calls import Call, Service
-from api.iam import documents, ready
-from api.iam.documents import DocumentInvalid, Verdict, judge
-from api.iam.log_groups import is_foreign
-from api.iam.needs import Need
-from api.iam.teams import NO_TEAMS
-from api.iam.users import Attached, User
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.auth.policy.documents import DocumentInvalid, Verdict, judge
+from api.auth.policy.log_groups import is_foreign
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import Attached, User
+from api.auth.policy.teams import NO_TEAMS
+from api.core.calls import Call, Service
 from cluster import keys
 from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 import trio
 
-from api.calls import Api
+from api.core.calls import Api
+from api.core.settings import ApiSettings
 from api.ecs import HANDLERS
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
-from api.settings import ApiSettings
 from cluster import keys
 from cluster.records import (
     Attribute,

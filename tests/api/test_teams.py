@@ -8,9 +8,9 @@ from itertools import permutations
 import pytest
 import trio
 
-from api.iam.needs import Need
-from api.iam.teams import overlap
-from api.iam.users import Attached, Principal, User, user_key
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import Attached, Principal, User, user_key
+from api.auth.policy.teams import overlap
 from cluster.ops import ClusterError
 from journal.offers import Offer, Put
 from synod.admin import users

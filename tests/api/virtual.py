@@ -14,17 +14,17 @@ import trio
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
-from api.app import App
+from api.auth.gate import OPEN
+from api.auth.policy import documents
+from api.auth.policy.principals import Principal
+from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws.model import load
-from api.calls import Api
-from api.gate import OPEN
-from api.iam import documents
-from api.iam.teams import NO_TEAMS, Teams
-from api.iam.users import Principal
-from api.live import LiveState
-from api.queues import Queues
+from api.core.app import App
+from api.core.calls import Api
+from api.core.live import LiveState
+from api.core.queues import Queues
+from api.core.settings import ApiSettings
 from api.services import SERVICES
-from api.settings import ApiSettings
 from cluster import offers
 from cluster.feed import share
 from journal.program.logs import get_logger

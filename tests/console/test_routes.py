@@ -12,15 +12,15 @@ from urllib.parse import urlencode
 import pytest
 import trio
 
-from api.app import App
-from api.calls import Api
+from api.auth.gate import OPEN
+from api.auth.policy.principals import ROOT, Attached, Principal
 from api.console import past, rows, terminal
 from api.console.routes import DATA, console_routes
-from api.gate import OPEN
-from api.iam.users import ROOT, Attached, Principal
-from api.live import LiveState
+from api.core.app import App
+from api.core.calls import Api
+from api.core.live import LiveState
+from api.core.settings import ApiSettings
 from api.services import SERVICES
-from api.settings import ApiSettings
 from cluster import keys, offers
 from cluster.feed import follow, share
 from cluster.records import QueuedRun

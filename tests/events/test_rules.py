@@ -8,14 +8,15 @@ from itertools import pairwise
 import pytest
 import trio
 
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.auth.policy.principals import Principal
 from api.aws.errors import ApiError
+from api.core.quotas import Usage
 from api.events import backlog, deliver, outbox, retries, routing, store, webhooks
 from api.events.arns import rule_arn, webhook_arn
 from api.events.dispatcher import Dispatcher
 from api.events.retries import Undelivered
-from api.iam import documents, ready
-from api.iam.users import Principal
-from api.quotas import Usage
 from cluster import keys
 from cluster.messages.records import queue_key
 from cluster.records import Task

@@ -9,10 +9,11 @@ import pytest
 import trio
 import trio.testing
 
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.auth.policy.principals import ROOT, Principal
 from api.aws.errors import ApiError
-from api.iam import documents, ready
-from api.iam.users import ROOT, Principal
-from api.routes import Visit, while_allowed
+from api.core.routes import Visit, while_allowed
 from api.stream import hub
 from api.stream.event import Position
 from api.stream.route import PATH, SSE, Stream

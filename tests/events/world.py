@@ -11,15 +11,15 @@ from typing import Any
 
 import trio
 
+from api.auth.policy.principals import ROOT
+from api.auth.policy.teams import Teams
 from api.aws.model import load
 from api.aws.shapes import answer, check
-from api.calls import Api, Call
+from api.core.calls import Api, Call
+from api.core.live import LiveState
+from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
-from api.iam.teams import Teams
-from api.iam.users import ROOT
-from api.live import LiveState
 from api.services import SERVICES
-from api.settings import ApiSettings
 from api.stream.reading import read_after
 from cluster.feed import follow, share
 from cluster.messages.offers import put_queue, start_counting

@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from api import ecs, servicediscovery
-from api.calls import Call
-from api.iam import documents, ready
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.core.calls import Call
 from cluster import keys
 from cluster.records.names import Namespace, Registry
 from tests.names.world import World

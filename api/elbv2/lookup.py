@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from api import calls
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page
+from api.core import calls
 from cluster import keys
 from cluster.records import (
     Balancer,

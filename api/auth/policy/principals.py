@@ -17,10 +17,11 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, NamedTuple
 
+from api.auth.policy import builtin as ready
+from api.auth.policy import documents
+from api.auth.policy.documents import DocumentInvalid, Statement, Verdict, judge
+from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, ApiError, invalid
-from api.iam import documents, ready
-from api.iam.documents import DocumentInvalid, Statement, Verdict, judge
-from api.iam.needs import Need
 from cluster.codec import Record, empty_map
 from cluster.offers.common import label_of
 from cluster.task_keys import USERS, role_secret_key

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from api.audit import ApiAudit
-from api.calls import Api
-from api.iam.needs import Need
-from api.iam.users import Principal
+from api.auth.audit import ApiAudit
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import Principal
+from api.core.calls import Api
 from journal.http import Reply, Request
 
 RECHECK_S = 0.5

@@ -19,7 +19,10 @@ from typing import Any
 
 import trio
 
-from api.audit import ApiAudit
+from api.auth.audit import ApiAudit
+from api.auth.gate import OPEN, Gate
+from api.auth.policy.needs import Need, by_action
+from api.auth.policy.principals import ANONYMOUS, NEEDS_MAX, ROOT, Principal
 from api.aws import requests
 from api.aws.errors import (
     REFUSALS,
@@ -34,14 +37,11 @@ from api.aws.model import Model, Operation, load
 from api.aws.protocols import JSON
 from api.aws.requests import Asked
 from api.aws.shapes import answer, check
-from api.calls import Api, Call, Needs, Service
-from api.gate import OPEN, Gate
-from api.iam.needs import Need, by_action
-from api.iam.users import ANONYMOUS, NEEDS_MAX, ROOT, Principal
-from api.labelled import JournalOf
-from api.reset import reset
-from api.routes import Route, Visit, while_allowed
-from api.secretsmanager.found import exactly
+from api.core.calls import Api, Call, Needs, Service
+from api.core.labelled import JournalOf
+from api.core.reset import reset
+from api.core.routes import Route, Visit, while_allowed
+from api.secretsmanager.lookup import exactly
 from journal.errors import JournalError, SpaceFull
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock

@@ -11,8 +11,8 @@ from itertools import islice
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from api.iam.teams import NO_TEAMS, Teams
-from api.quotas import SHARE_RULE, Tally, Usage
+from api.auth.policy.teams import NO_TEAMS, Teams
+from api.core.quotas import SHARE_RULE, Tally, Usage
 from cluster.codec import RecordInvalid
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog

@@ -14,7 +14,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from api.iam.needs import Need
+from api.auth.policy.needs import Need
 
 VERSIONS = ("2012-10-17", "2008-10-17")
 CONDITIONS = ("ArnEquals", "ArnLike")

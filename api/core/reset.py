@@ -7,7 +7,7 @@ between runs that start new ones.
 
 from __future__ import annotations
 
-from api.calls import Api
+from api.core.calls import Api
 from cluster.keys import LOG_GROUPS, PREFIXES, SCHEDULE_GROUPS, SECRETS
 from cluster.messages.records import SQS
 from cluster.records.environments import ENVIRONMENTS

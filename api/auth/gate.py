@@ -6,18 +6,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 
-from api import replays
+from api.auth import replays
+from api.auth.browsers import why_foreign
+from api.auth.limits import Shares
+from api.auth.policy.builtin import ADMIN, READ_ONLY
+from api.auth.policy.principals import KEY_PREFIX, ROOT, Attached, Principal
+from api.auth.policy.teams import NO_TEAMS
+from api.auth.users import Live, Users
 from api.aws import errors, signature
 from api.aws.errors import ApiError
 from api.aws.model import Operation
 from api.aws.requests import Asked, credential
 from api.aws.signature import Signature
-from api.browsers import why_foreign
-from api.iam.ready import ADMIN, READ_ONLY
-from api.iam.teams import NO_TEAMS
-from api.iam.users import KEY_PREFIX, ROOT, Attached, Principal
-from api.limits import Shares
-from api.users import Live, Users
 from cluster.task_keys import read_token
 from journal.client import Journal
 from journal.http import Request

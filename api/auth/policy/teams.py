@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 
-from api.iam.ready import NAME_ENDINGS, NAMESPACE_ENDINGS
+from api.auth.policy.builtin import NAME_ENDINGS, NAMESPACE_ENDINGS
 
 OWNERS_REMEMBERED_MAX = 10_000
 

@@ -23,12 +23,12 @@ from agent.reach import notice_loss
 from agent.sessions.client import relay
 from agent.sessions.command import Wanted
 from agent.sessions.frames import PROTOCOL, Frame, Kind
+from api.auth.policy.needs import Need
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.console import wire
 from api.console.rows import Json
-from api.iam.needs import Need
-from api.routes import Route, Visit
-from api.settings import EXEC_PATH, LOGS_PATH
+from api.core.routes import Route, Visit
+from api.core.settings import EXEC_PATH, LOGS_PATH
 from cluster.ops import ClusterError, find_task
 from cluster.records.logs import group_of
 from cluster.records.tasks import SERVICE_GROUP

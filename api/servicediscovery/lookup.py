@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page
-from api.calls import Call
+from api.core.calls import Call
 from api.ecs.find import tags_of
 from api.ecs.names import arn_of
 from cluster import keys

@@ -1,6 +1,6 @@
 """What the API writes to its audit log: logins, refusals, and who got at which secret or task.
 
-Changes are not in it: the label of each commit begins with the user's name (``api.labelled``).
+Changes are not in it: the label of each commit begins with the user's name (``api.core.labelled``).
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from api.iam.needs import Need
-from api.iam.users import Principal
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import Principal
 from journal.security.audit import Audit
 from journal.security.policy import Caller
 

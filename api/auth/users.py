@@ -13,10 +13,10 @@ from typing import NamedTuple, Protocol
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from api.auth.policy.documents import DocumentInvalid
+from api.auth.policy.principals import Principal, User, secret_key
+from api.auth.policy.teams import Teams
 from api.aws.errors import server
-from api.iam.documents import DocumentInvalid
-from api.iam.teams import Teams
-from api.iam.users import Principal, User, secret_key
 from cluster.codec import RecordInvalid
 from cluster.state import ClusterState
 from cluster.task_keys import USERS, Session, role_secret_key, task_role

@@ -7,10 +7,10 @@ from dataclasses import replace
 from functools import wraps
 from typing import Any, NamedTuple
 
+from api.auth.policy.needs import ANY_SUFFIX, Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.calls import Call, Handler
-from api.iam.needs import ANY_SUFFIX, Need
+from api.core.calls import Call, Handler
 from cluster import keys
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store

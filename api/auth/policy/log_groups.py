@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
-from api.iam.ready import owns_log_group
+from api.auth.policy.builtin import owns_log_group
 
 
 def other_owner(teams: Collection[str], group: str, cluster: str) -> str:

@@ -1,0 +1,158 @@
+"""What a service is, and what its handlers are given: one call, the cluster's state, the way to change it.
+
+A handler is ``async (Call) -> answer``. It looks at ``call.state``; to change something it gives
+``call.change`` a function that decides from a state what to offer. That function runs again, on
+a newer state, where somebody else was faster; so it must have no effect of its own.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from structlog.typing import FilteringBoundLogger
+
+from api.auth.policy.needs import Need
+from api.auth.policy.principals import ROOT, Principal
+from api.auth.policy.teams import NO_TEAMS, Teams
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, invalid, server
+from api.core.live import LiveState
+from api.core.queues import Queues
+from api.core.settings import ApiSettings
+from cluster.state import ClusterState
+from journal.client import Journal, OfferRejected
+from journal.errors import JournalError, OfferInvalid
+from journal.offers import Offer, Reason
+
+T = TypeVar("T")
+A = TypeVar("A", bound=Arns)
+"""What makes and reads the ARNs of a service."""
+
+CHANGES_MAX = 50
+"""How often a change is decided anew before the call gives up on conflicts."""
+
+AGAIN = frozenset(Reason) - {Reason.TYPE, Reason.LIMIT}
+"""Rejections that deciding again, from a newer state, may cure."""
+
+Decide = Callable[[ClusterState], tuple[Offer | None, T]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Api:
+    """The process's own: what all calls share."""
+
+    settings: ApiSettings
+    journal: Journal
+    live: LiveState
+    wall: Callable[[], float]
+    """Seconds since the epoch."""
+    rng: random.Random
+    log: FilteringBoundLogger
+    teams: Teams = NO_TEAMS
+    queues: Queues = field(default_factory=Queues)
+
+
+@dataclass(frozen=True, kw_only=True)  # without slots: ``Call[EcsArns](...)`` fails with them
+class Call(Generic[A]):
+    """One request, checked against its operation's input."""
+
+    api: Api
+    operation: str
+    params: Mapping[str, Any]
+    arns: A
+    here: str
+    """Where the caller reached this process, ``host:port``."""
+    scheme: str = "http"
+    """How it did."""
+    who: Principal = ROOT
+
+    @property
+    def state(self) -> ClusterState:
+        return self.api.live.state
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """Return a parameter; ``default`` where it is absent or null."""
+        value = self.params.get(name)
+        return default if value is None else value
+
+    def includes(self, what: str) -> bool:
+        """Say whether ``include`` names ``what``, such as TAGS."""
+        return what in self.get("include", [])
+
+    @property
+    def principal(self) -> str:
+        """The ARN of who calls."""
+        return self.who.arn(self.arns.account)
+
+    def now(self) -> float:
+        return self.api.wall()
+
+    def new_id(self) -> str:
+        """Return a new id as ECS makes them: 32 hexadecimal digits."""
+        return f"{self.api.rng.getrandbits(128):032x}"
+
+    async def change(self, decide: Decide[T]) -> T:
+        """Offer what ``decide`` returns, and return its other value once the state shows the change.
+
+        ``decide(state)`` returns (offer, value); None for an offer says that nothing is to be
+        changed. Raises ``ApiError``.
+        """
+        for _ in range(CHANGES_MAX):
+            offer, value = decide(self.state)
+            if offer is None:
+                return value
+            try:
+                revision = await self.api.journal.offer(offer)
+            except OfferRejected as rejected:
+                if rejected.receipt.reason not in AGAIN:
+                    raise invalid(f"The change is not possible: {rejected.receipt}") from None
+                await self.api.live.latest()
+                continue
+            except OfferInvalid as error:
+                raise invalid(f"The request is too large, or not fit to be kept: {error}") from None
+            except JournalError as error:
+                raise server(f"The journal did not take the change: {error}") from None
+            await self.api.live.reached(revision)
+            return value
+        raise server(f"Gave up after {CHANGES_MAX} attempts that met others' changes.")
+
+    def limited(self, name: str, most: int, *, least: int = 1) -> list[Any]:
+        """Return a list parameter of ``least`` to ``most`` items. Raises ``ApiError``."""
+        items: list[Any] = self.get(name, [])
+        if len(items) < least:
+            raise invalid(f"{name} cannot be empty.")
+        if len(items) > most:
+            raise invalid(f"{name} can have at most {most} items, not {len(items)}.")
+        return items
+
+
+Handler = Callable[[Call[A]], Awaitable[Mapping[str, Any]]]
+Needs = Callable[[Call[A]], Iterable[Need]]
+"""Returns what a call would do, by its parameters and the state, before it does it. Raises ``ApiError``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Service(Generic[A]):
+    """One of AWS's services, as it is served here."""
+
+    name: str
+    """botocore's name of its model, such as ``elbv2``."""
+    version: str
+    """Of the model."""
+    handlers: Mapping[str, Handler[A]]
+    """By operation. What the model has beside these is refused as unsupported."""
+    arns: type[A]
+    rights: Mapping[str, Needs[A]] = field(default_factory=dict)
+    """What each operation needs. One that is not here needs its action on everything."""
+    errors: Mapping[str, str] = field(default_factory=dict)
+    """What the service calls the errors that all share (``api.aws.errors``)."""
+    reads_state: bool = True
+    """Whether calls wait for the cluster's state to be up to date. It hears late of commits to other keys."""
+    waits_s: Mapping[str, float] = field(default_factory=dict)
+    """Operations that wait by design, and how much longer than others they may take."""
+
+
+__all__ = ["CHANGES_MAX", "Api", "ApiError", "Call", "Decide", "Handler", "Needs", "Service"]
