@@ -19,36 +19,34 @@ from functools import partial
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.attributes import ZONE, machine_attributes
-from agent.confine import prepare
+from agent.control.loop import Agent
+from agent.control.neighbours import keep_routes, leave_network, open_network, own_address
+from agent.control.presence import AgentError, Foreign
+from agent.control.succession import succeed, until_adopted
+from agent.control.surroundings import Surroundings
 from agent.decide.model import ContainerState, LocalTask
 from agent.dns.listening import ROUTED
 from agent.dns.start import serve_names
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
-from agent.firewall import keep_rules, report_blocks
-from agent.folder import AgentFolder, FolderError
-from agent.introspection import OFF, serve
+from agent.host.attributes import ZONE, machine_attributes
+from agent.host.confine import prepare
+from agent.host.folder import AgentFolder, FolderError
+from agent.host.size import Size, measure
 from agent.logs.engine import of_engine
 from agent.logs.keeper import LogKeeper
 from agent.logs.retention import Limits
 from agent.logs.rules import read_rules
 from agent.logs.serve import answering, listen_for_logs
-from agent.loop import Agent
-from agent.neighbours import keep_routes, leave_network, open_network, own_address
-from agent.network import TaskNetwork
+from agent.net.firewall import keep_rules, report_blocks
+from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
-from agent.port import Port
-from agent.presence import AgentError, Foreign
 from agent.process import ProcessRuntime
 from agent.runtimes import open_runtime
-from agent.sessions.beside import beside_processes
-from agent.sessions.in_docker import in_containers
-from agent.size import Size, measure
-from agent.succession import succeed, until_adopted
-from agent.surroundings import Surroundings
-from agent.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
-from agent.task_metadata import (
+from agent.serve.introspection import OFF, serve
+from agent.serve.listener import Port
+from agent.serve.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
+from agent.serve.task_metadata import (
     OWN_PORT_FILE,
     at_engine,
     engine_bridge,
@@ -57,7 +55,9 @@ from agent.task_metadata import (
     of_process,
     serve_tasks,
 )
-from agent.usage import with_usage
+from agent.serve.usage import with_usage
+from agent.sessions.beside import beside_processes
+from agent.sessions.in_docker import in_containers
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
@@ -346,7 +346,7 @@ def _show(agent: Agent, watched: Watched, options: AgentOptions) -> None:
     watched.reasons.append(agent.presence.not_ready)
     agent.came_round = watched.rounds_of("tasks")
     if options.http_listen:
-        from agent.metrics import metrics_of
+        from agent.serve.metrics import metrics_of
 
         watched.metrics.append(partial(metrics_of, agent))
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
-from agent.cgroups import PARENT_DEFAULT
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
 from agent.decide.subnets import parse_subnet
 from agent.decide.volumes import Unfit
@@ -17,7 +16,7 @@ from agent.dns.listening import parse_server
 from agent.docker import Pull
 from agent.docker.api import SOCKET_DEFAULT
 from agent.docker.images import ImageLimits
-from agent.introspection import OFF, Names
+from agent.host.cgroups import PARENT_DEFAULT
 from agent.logs.archive import BYTES_MAX_DEFAULT, KEEP_DAYS_DEFAULT
 from agent.process.spec import (
     LOG_BUFFER_BYTES_DEFAULT,
@@ -25,6 +24,7 @@ from agent.process.spec import (
     LOG_FILES_MAX_DEFAULT,
     unprivileged_user,
 )
+from agent.serve.introspection import OFF, Names
 from cluster.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.records.instances import NOT_NAMED

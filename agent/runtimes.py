@@ -9,23 +9,23 @@ from dataclasses import replace
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.attributes import docker_capabilities, machine_attributes, process_capabilities
-from agent.cgroups import Cgroups
+from agent.control.presence import AgentError
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.credentials import Credentials
 from agent.docker.gpus import GPU
 from agent.docker.log_driver import LOCAL, LogDefaults
-from agent.folder import AgentFolder
-from agent.network import TaskNetwork
+from agent.host.attributes import docker_capabilities, machine_attributes, process_capabilities
+from agent.host.cgroups import Cgroups
+from agent.host.folder import AgentFolder
+from agent.host.size import CPU_UNITS_A_CORE, Size, measure
+from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
-from agent.presence import AgentError
 from agent.process import ProcessRuntime
 from agent.process.spec import (
     LogLimits,
 )
 from agent.runtime import Runtime
-from agent.size import CPU_UNITS_A_CORE, Size, measure
 from cluster.demands import LINUX
 
 

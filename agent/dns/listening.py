@@ -13,11 +13,11 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, ip
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.presence import AgentError
 from agent.decide.resolvers import Resolvers
 from agent.dns.upstream import PORT, Address
-from agent.network import run
-from agent.presence import AgentError
-from agent.task_metadata import BACKLOG
+from agent.net.network import run
+from agent.serve.task_metadata import BACKLOG
 from cluster.aliases import FOR_CONTAINERS
 from cluster.records.names import PORT_MAX
 from journal.endpoints import endpoint_of

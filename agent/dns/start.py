@@ -7,15 +7,15 @@ from collections.abc import Sequence
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.loop import Agent
+from agent.control.surroundings import Surroundings
 from agent.dns.listening import Listening, parse_server
 from agent.dns.server import DnsServer
 from agent.dns.upstream import Upstream
 from agent.docker.api import DockerApi
-from agent.loop import Agent
-from agent.network import TaskNetwork
+from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
-from agent.surroundings import Surroundings
-from agent.task_metadata import engine_bridge
+from agent.serve.task_metadata import engine_bridge
 from journal.endpoints import endpoint_of
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.docker import spec
-from agent.ports import pick_port, pick_range
+from agent.net.ports import pick_port, pick_range
 from cluster.records import ContainerDefinition
 
 

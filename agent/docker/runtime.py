@@ -25,7 +25,6 @@ from weakref import WeakValueDictionary
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.cgroups import Cgroups
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
@@ -41,9 +40,10 @@ from agent.docker.network import JOINED
 from agent.docker.pause import Pauses
 from agent.docker.ports import pick_ports, pick_ranges
 from agent.docker.spec import Image
-from agent.folder import container_folder
-from agent.given import login_of
-from agent.network import TaskNetwork, address_of
+from agent.host.cgroups import Cgroups
+from agent.host.folder import container_folder
+from agent.host.task_inputs import login_of
+from agent.net.network import TaskNetwork, address_of
 from agent.supervisor import write_json
 from cluster.records import ContainerDefinition
 

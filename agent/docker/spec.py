@@ -11,8 +11,8 @@ from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit, shared_folder, volume_of
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.docker.network import joining, of_pause
-from agent.given import variables_of
-from agent.metadata_address import own_address
+from agent.host.task_inputs import variables_of
+from agent.net.metadata_address import own_address
 from cluster.records import (
     ContainerDefinition,
     HealthCheck,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import trio
 
-from agent.logs.client import LogsAway
+from agent.client.logs import LogsAway
 from agent.logs.rules import read_rules
 from cluster.records import ContainerDefinition
 from cluster.records.logs import GroupRules, group_of

@@ -15,17 +15,17 @@ from tempfile import TemporaryDirectory
 
 import trio
 
+from agent.client.logs import LogReader, LogsAway, LogsRemoved
+from agent.client.places import Place, TaskElsewhere, definition_of, find_place
 from agent.docker.api import DockerApi
-from agent.folder import container_folder
+from agent.host.folder import container_folder
 from agent.logs import files
 from agent.logs.archive import ARCHIVE
-from agent.logs.client import LogReader, LogsAway, LogsRemoved
 from agent.logs.collect import Batches, Collector
 from agent.logs.engine import of_engine
 from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
 from agent.logs.store import STORE, About, Key, Store, Stream, folder_of, load
-from agent.places import Place, TaskElsewhere, definition_of, find_place
 from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import group_of

@@ -14,7 +14,7 @@ from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from agent.folder import container_folder, log_files
+from agent.host.folder import container_folder, log_files
 from agent.logs.lines import (
     BATCH_LINES_MAX,
     BYTES_MAX,

@@ -23,13 +23,13 @@ from typing import Any
 import trio
 
 from agent import supervisor
-from agent.cgroups import Cgroups
 from agent.decide import health
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
-from agent.folder import container_folder
-from agent.network import TaskNetwork, address_of
+from agent.host.cgroups import Cgroups
+from agent.host.folder import container_folder
+from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
 from agent.process.spec import LogLimits, bind_ports, given_to, make_spec

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from agent.cgroups import Group
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
-from agent.given import variables_of
-from agent.metadata_address import own_address
-from agent.ports import pick_port, pick_range
+from agent.host.cgroups import Group
+from agent.host.task_inputs import variables_of
+from agent.net.metadata_address import own_address
+from agent.net.ports import pick_port, pick_range
 from agent.process.accounts import volume_group
 from agent.process.files import attempt_folder, is_alive, read_json
 from agent.process.names import resolver_files

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from agent.folder import container_folder
+from agent.host.folder import container_folder
 from agent.process.files import attempt_folder
 from agent.process.runtime import beside_command
 from agent.sessions import on_terminal

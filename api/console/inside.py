@@ -7,12 +7,12 @@ from http import HTTPStatus
 
 import trio
 
-from agent import usage as agents_usage
-from agent.ask import Agents
-from agent.logs.client import LogReader, LogsAway
+from agent.client.ask import Agents
+from agent.client.logs import LogReader, LogsAway
+from agent.client.reach import AgentAway
 from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
-from agent.reach import AgentAway
+from agent.serve import usage as agents_usage
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.console import wire

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from agent.sessions.client import at_agent
+from agent.client.sessions import at_agent
 from agent.sessions.command import COLUMNS, ROWS, Command, Start, Wanted
 from agent.sessions.frames import Kind
 from api.auth.policy.needs import Need

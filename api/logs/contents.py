@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache, partial
 
+from agent.client.logs import LogReader
 from agent.logs.archive import Kept
-from agent.logs.client import LogReader
 from agent.logs.rules import read_rules
 from api.auth.policy.log_groups import is_foreign
 from api.aws.arns import Arns

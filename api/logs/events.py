@@ -9,9 +9,9 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from agent.logs.client import LogsAway
+from agent.client.logs import LogsAway
+from agent.client.merge import Stream, merged
 from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Wanted
-from agent.logs.merge import Stream, merged
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
 from api.aws.pages import page

@@ -8,8 +8,8 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
+from agent.client.logs import LogReader
 from agent.logs.archive import Kept
-from agent.logs.client import LogReader
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.pages import page

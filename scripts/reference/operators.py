@@ -35,7 +35,7 @@ PROGRAMS = (
     ("scheduler", "schedulers/metrics.py"),
     ("api", "api/metrics.py"),
     ("balancer", "balancer/metrics.py"),
-    ("agent", "agent/metrics.py"),
+    ("agent", "agent/serve/metrics.py"),
 )
 """Where metrics of processes other than nodes are made, and who serves them."""
 

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from agent.reach import AgentAway
+from agent.client.reach import AgentAway
+from agent.client.volumes import AgentFailed, Inspected, VolumeClient
 from agent.volumes.archive import Checksum
-from agent.volumes.client import AgentFailed, Inspected, VolumeClient
 from cluster import keys, offers
 from cluster.feed import ClusterFeed
 from cluster.ops import ClusterError, TaskNotFound, near, stop_task

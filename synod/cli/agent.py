@@ -265,8 +265,8 @@ def agent(
 
     from agent.docker import Pull
     from agent.docker.images import ImageLimits
-    from agent.introspection import OFF
     from agent.main import AgentOptions, RuntimeKind, run
+    from agent.serve.introspection import OFF
 
     if introspection != OFF:
         listen = introspection if ":" in introspection else f"127.0.0.1:{introspection}"
@@ -275,7 +275,7 @@ def agent(
     nodes = parse_endpoints(endpoints)
     identity = own_identity(identity, "agent", folder, join_token)
     if join_token:
-        from agent.folder import read_identity
+        from agent.host.folder import read_identity
 
         known = read_identity(folder)
         join(join_token, "agent", identity or folder / "identity", nodes, known.instance if known else "")

@@ -16,11 +16,11 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from agent.logs.follow import Piece, Selection
-from agent.reach import notice_loss
-from agent.sessions.client import session_on
+from agent.client.follow import Piece, Selection
+from agent.client.reach import notice_loss
+from agent.client.sessions import session_on
+from agent.client.terminal import sit_at
 from agent.sessions.command import CannotRun, Command, Wanted
-from agent.sessions.console import sit_at
 from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
 from synod.cli.failures import UNAVAILABLE, CommandFailed

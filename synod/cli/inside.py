@@ -16,7 +16,7 @@ from synod.cli.output import emit_bytes
 from synod.cli.tasks import cluster_name_option, open_feed
 
 if TYPE_CHECKING:
-    from agent.places import Place
+    from agent.client.places import Place
     from cluster.feed import ClusterFeed
     from cluster.state import ClusterState, TaskView
     from journal.client import Journal
@@ -60,7 +60,7 @@ def logs(
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
-    from agent.logs.follow import Selection
+    from agent.client.follow import Selection
     from journal.security.access import find_access
     from synod.cli.merged_logs import print_merged, since_ms
 
@@ -75,10 +75,10 @@ def logs(
     access = find_access(target.identity, target.tls)
 
     async def show(journal: Journal) -> None:
-        from agent.logs.client import LogsAway
+        from agent.client.logs import LogsAway
+        from agent.client.places import TaskElsewhere, definition_of, find_place
         from agent.logs.deletions import Deletions
         from agent.logs.fallback import has_files
-        from agent.places import TaskElsewhere, definition_of, find_place
         from cluster.ops import ClusterError, find_task
         from cluster.records.tasks import SERVICE_GROUP
 
@@ -152,7 +152,7 @@ def exec_in(
     """
     import trio
 
-    from agent.sessions.console import is_terminal, wanted_here
+    from agent.client.terminal import is_terminal, wanted_here
 
     has_terminal = is_terminal() if tty is None else tty
     if isinstance(target, KeyTarget):
@@ -177,8 +177,8 @@ def _way_into(
     target: Target, state: ClusterState, view: TaskView, container: str | None, command: tuple[str, ...]
 ) -> Callable[[bool], Awaitable[int]]:
     """Return what runs a command in a task, given whether it gets a terminal."""
-    from agent.attach import run_at, run_in
-    from agent.places import TaskElsewhere, find_place, only_container
+    from agent.client.attach import run_at, run_in
+    from agent.client.places import TaskElsewhere, find_place, only_container
     from journal.security.access import find_access
 
     name = only_container(state, view, container)

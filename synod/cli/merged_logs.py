@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from agent.logs.client import LogsAway
+from agent.client.follow import FOLLOW_INTERVAL_S, Piece, Selection, written
+from agent.client.logs import LogsAway
 from agent.logs.fallback import FallbackReader
-from agent.logs.follow import FOLLOW_INTERVAL_S, Piece, Selection, written
 from journal.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit_bytes

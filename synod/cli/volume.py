@@ -153,8 +153,8 @@ def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: st
 
 def _change(target: Target, cluster_name: str, act: Act) -> None:
     async def run(journal: Journal) -> None:
-        from agent.reach import AgentAway
-        from agent.volumes.client import VolumeClient
+        from agent.client.reach import AgentAway
+        from agent.client.volumes import VolumeClient
         from cluster.ops import find_cluster, find_instance
         from journal.security.access import find_access
         from synod.admin.volumes import VolumeRefused, Volumes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agent.size import Size, measure
+from agent.host.size import Size, measure
 
 CPU_LEAST, MEMORY_LEAST_MIB = 256, 128
 """Room for two tasks as `synod run` makes them, so that many agents can be tried on a small machine."""

@@ -60,7 +60,7 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
 
             stop_all(Path(socket), instance, TERM_PATIENCE_S)
         if instance and (folder / "network.json").exists():
-            from agent.network import ENDED_S_MAX, clear
+            from agent.net.network import ENDED_S_MAX, clear
 
             with contextlib.suppress(OSError):  # it is not root's, so nothing was made
                 clear(instance, ENDED_S_MAX)

@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Any
 
 import agent.docker
-import agent.network
+import agent.net.network
 import agent.process
+from agent.control.loop import Agent
 from agent.docker.api import DockerApi
-from agent.folder import AgentFolder
-from agent.loop import Agent
+from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind, run
-from agent.network import TaskNetwork
+from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
 
 STEPS: dict[str, tuple[Any, str]] = {
@@ -34,7 +34,7 @@ STEPS: dict[str, tuple[Any, str]] = {
     "spawn": (ProcessRuntime, "_spawn"),
     "signal": (ProcessRuntime, "signal"),
     "join": (TaskNetwork, "make"),
-    "network": (agent.network, "run"),
+    "network": (agent.net.network, "run"),
     "create": (DockerApi, "create"),
     "note": (agent.docker.runtime, "write_json"),
     "start": (DockerApi, "start"),

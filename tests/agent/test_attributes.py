@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agent.attributes import cloud_attributes, docker_capabilities, machine_attributes
+from agent.host.attributes import cloud_attributes, docker_capabilities, machine_attributes
 
 AT_EC2: dict[str, Any] = {
     "v1": {"availability_zone": "eu-west-1b", "region": "eu-west-1"},

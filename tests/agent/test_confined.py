@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import trio
 
-from agent import given
 from agent.decide.model import Phase
+from agent.host import task_inputs as given
 from agent.main import AgentOptions
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside

@@ -14,9 +14,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from agent.control.loop import Agent
 from agent.decide.model import Phase
 from agent.decide.reconcile import Action
-from agent.loop import Agent
 from agent.runtime import MemoryRuntime
 from cluster.ops import stop_task
 from cluster.records import ContainerDefinition

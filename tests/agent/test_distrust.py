@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from types import SimpleNamespace
 
-from agent.folder import AgentFolder
-from agent.presence import AgentError, Foreign, Presence
-from agent.succession import succeed
+from agent.control.presence import AgentError, Foreign, Presence
+from agent.control.succession import succeed
+from agent.host.folder import AgentFolder
 from cluster import offers
 from cluster.records import Succession
 from journal.client import connect

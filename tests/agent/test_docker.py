@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 import trio
 
-from agent.cgroups import Cgroups, remove_group
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.volumes import Unfit
 from agent.docker import DockerRuntime, Pull, answers
@@ -23,6 +22,7 @@ from agent.docker import api as docker_api
 from agent.docker import spec as docker_spec
 from agent.docker.api import DockerApi, Output
 from agent.docker.spec import Image
+from agent.host.cgroups import Cgroups, remove_group
 from cluster.records import (
     ContainerDefinition,
     DockerVolume,

@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from agent.docker import spec
 from agent.docker.api import DockerApi, DockerRefused
-from agent.folder import AgentFolder
+from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind
 from agent.runtimes import open_runtime
 from journal.program.logs import get_logger

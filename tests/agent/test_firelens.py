@@ -16,7 +16,7 @@ from agent.decide.model import LocalTask, Phase
 from agent.decide.reconcile import needs_more
 from agent.decide.volumes import Unfit
 from agent.docker.firelens import routed
-from agent.given import Giver
+from agent.host.task_inputs import Giver
 from cluster.records import LogConfiguration
 from tests.agent.test_docker import host, of_task
 from tests.agent.test_process import local_task

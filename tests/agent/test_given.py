@@ -16,8 +16,8 @@ from agent.decide.model import Given, LocalTask
 from agent.decide.volumes import Unfit
 from agent.docker.firelens import routed
 from agent.docker.spec import create_config
-from agent.folder import container_folder
-from agent.given import Giver, login_of, variables_of
+from agent.host.folder import container_folder
+from agent.host.task_inputs import Giver, login_of, variables_of
 from agent.process.runtime import ProcessRuntime, beside_command
 from cluster.records import EnvironmentFile, KeyValue, LogConfiguration, Secret
 from journal.client import Journal

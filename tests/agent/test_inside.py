@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from agent.logs.follow import Selection
-from agent.task_metadata import listen_for_tasks
+from agent.client.follow import Selection
+from agent.serve.task_metadata import listen_for_tasks
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import ClusterError, stop_task

@@ -14,10 +14,10 @@ import trio
 from structlog.testing import LogCapture
 from trio.testing import MockClock
 
+from agent.control.loop import Agent
 from agent.decide.model import ContainerState, Phase
-from agent.introspection import Names, pages, serve
-from agent.loop import Agent
 from agent.runtime import MemoryRuntime
+from agent.serve.introspection import Names, pages, serve
 from cluster.records import ContainerDefinition, HealthCheck, HealthStatus, NetworkBinding
 from journal.http import Request
 from tests.agent.world import memory_runtime, world

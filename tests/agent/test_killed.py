@@ -20,7 +20,7 @@ import pytest
 import trio
 
 from agent.docker.api import DockerApi
-from agent.folder import read_identity
+from agent.host.folder import read_identity
 from agent.process import ProcessRuntime
 from cluster import offers
 from cluster.feed import ClusterFeed, follow

@@ -18,7 +18,7 @@ import trio
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker.log_driver import LogDefaults
-from agent.folder import AgentFolder
+from agent.host.folder import AgentFolder
 from agent.logs import engine
 from agent.logs.collect import Source
 from agent.logs.engine import EngineLog, Message, of_engine

@@ -11,11 +11,11 @@ import pytest
 import structlog
 import trio
 
+from agent.client.logs import ASKED_AT_ONCE, LogReader
+from agent.client.merge import Stream, merged
 from agent.docker.log_driver import LogDefaults, log_config
-from agent.logs.client import ASKED_AT_ONCE, LogReader
 from agent.logs.files import read
 from agent.logs.lines import LINE_BYTES_MAX, OVERFLOWED, Line, Lines, Wanted
-from agent.logs.merge import Stream, merged
 from agent.logs.serve import PATH, address_towards, answering, listen_for_logs, of_files
 from agent.process.spec import LogLimits
 from agent.supervisor import Log

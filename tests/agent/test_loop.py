@@ -13,9 +13,9 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from agent.control.replica import InstanceReplica
 from agent.decide.model import ContainerState, Phase
-from agent.folder import AgentFolder, FolderLocked
-from agent.replica import InstanceReplica
+from agent.host.folder import AgentFolder, FolderLocked
 from cluster import keys
 from cluster.ops import TaskNotFound, set_instance_status, stop_task
 from cluster.records import (
@@ -498,7 +498,7 @@ async def test_a_task_is_forgotten_once_although_the_tail_is_slow(
             await trio.sleep(5)
             await super()._remember(revision)
 
-    monkeypatch.setattr("agent.loop.InstanceReplica", Slow)
+    monkeypatch.setattr("agent.control.loop.InstanceReplica", Slow)
     async with world(tmp_path) as here:
         runtime = memory_runtime()
         agent = await here.start_agent(runtime, keep_stopped_s=1.0)

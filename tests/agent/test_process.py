@@ -16,7 +16,7 @@ import trio.lowlevel
 import trio.testing
 
 from agent.decide.model import ContainerState, LocalTask, Phase
-from agent.folder import log_files
+from agent.host.folder import log_files
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.supervisor import start_time

@@ -17,11 +17,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from agent import cgroups, ports
-from agent.cgroups import Cgroups
 from agent.decide import health
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.volumes import Unfit
+from agent.host import cgroups
+from agent.host.cgroups import Cgroups
+from agent.net import ports
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
 from agent.process.spec import LogLimits, bind_ports, log_limits, resolve_user

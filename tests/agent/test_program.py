@@ -16,9 +16,9 @@ import pytest
 import structlog
 import trio
 
-from agent.folder import AgentFolder, FolderError
+from agent.client.places import TaskElsewhere, find_place
+from agent.host.folder import AgentFolder, FolderError
 from agent.main import AgentOptions, registration_of, run
-from agent.places import TaskElsewhere, find_place
 from agent.supervisor import start_time
 from cluster.feed import ClusterFeed, follow
 from cluster.ops import ClusterError, find_task, stop_task
@@ -178,7 +178,7 @@ async def test_logs_are_found_on_this_machine_and_told_of_on_another(
         assert "".join(path.read_text() for path in paths) == "one\ntwo\n"
         with pytest.raises(ClusterError, match="has no container other, but main"):
             find_place(here.feed.state, view, "other")
-        monkeypatch.setattr("agent.places.socket.gethostname", lambda: "elsewhere")
+        monkeypatch.setattr("agent.client.places.socket.gethostname", lambda: "elsewhere")
         with pytest.raises(TaskElsewhere, match=f"task {view.id} is on "):
             find_place(here.feed.state, view)
 

@@ -15,12 +15,12 @@ import pytest
 import trio
 import trio.testing
 
-from agent.ask import Agents
+from agent.client.ask import Agents
+from agent.client.reach import AgentAway, reach
+from agent.client.sessions import at_agent
 from agent.docker.api import DockerApi
-from agent.port import Port
-from agent.reach import AgentAway, reach
+from agent.serve.listener import Port
 from agent.sessions.beside import beside_processes
-from agent.sessions.client import at_agent
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import AHEAD_MAX, DATA_MAX, PROTOCOL, Frame, Kind
 from agent.sessions.in_docker import in_containers

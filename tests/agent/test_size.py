@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agent.size import Size, measure, size_of
+from agent.host.size import Size, measure, size_of
 
 MEMINFO = "MemTotal:       16384000 kB\nMemFree:         1000000 kB\n"
 NO_LIMIT = "9223372036854771712\n"

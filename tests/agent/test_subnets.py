@@ -12,6 +12,7 @@ import pytest
 import trio
 import trio.testing
 
+from agent.control.loop import Agent
 from agent.decide.network import (
     Found,
     Link,
@@ -26,7 +27,6 @@ from agent.decide.network import (
     routing,
 )
 from agent.decide.subnets import overlap, parse_subnet, untold_subnet, ways
-from agent.loop import Agent
 from agent.process.names import resolver
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, resources
 from tests.agent.world import CLUSTER, memory_runtime, world

@@ -8,8 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from agent.folder import AgentFolder
-from agent.succession import find_successor, move
+from agent.control.succession import find_successor, move
+from agent.host.folder import AgentFolder
 from cluster import keys, offers
 from cluster.records import Succession, UnknownTasks
 from cluster.state import ClusterState

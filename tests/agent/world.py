@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from agent.folder import AgentFolder
-from agent.loop import Agent
+from agent.control.loop import Agent
+from agent.host.folder import AgentFolder
 from agent.runtime import MemoryRuntime, Runtime
 from cluster.feed import ClusterFeed, follow
 from cluster.records import ContainerDefinition, ContainerInstance, TaskDefinition, attributes, resources

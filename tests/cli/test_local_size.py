@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agent.size import Size
+from agent.host.size import Size
 from synod.local import LocalCluster
 from synod.local.size import share
 from synod.local.state import StateFile

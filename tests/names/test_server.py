@@ -14,12 +14,12 @@ import pytest
 import structlog
 import trio
 
+from agent.control.presence import AgentError
 from agent.decide.model import LocalTask
 from agent.decide.resolvers import Resolvers
 from agent.dns import server, upstream
 from agent.dns.listening import Listening, parse_server
 from agent.main import AgentOptions
-from agent.presence import AgentError
 from cluster.records import NetworkMode
 from synod.local.state import free_ports
 from tests.names.world import BEYOND, JOB, MAIN, TASK, Beyond, C, World

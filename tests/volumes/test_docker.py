@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
+from agent.client.volumes import AgentFailed, VolumeClient
 from agent.docker import spec
 from agent.docker.api import DockerApi
-from agent.volumes.client import AgentFailed, VolumeClient
 from agent.volumes.engine import EngineStore
 from cluster import keys
 from cluster.feed import follow

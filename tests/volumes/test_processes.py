@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from agent.volumes.client import VolumeClient
+from agent.client.volumes import VolumeClient
 from agent.volumes.directories import volume_directory
 from agent.volumes.keeper import SEEDING
 from cluster import keys, offers

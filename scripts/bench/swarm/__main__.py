@@ -22,7 +22,7 @@ from typing import Any
 import psutil
 import trio
 
-from agent.network import run
+from agent.net.network import run
 from scripts.bench.swarm.sides import MACHINE, SIDES, Engine, Side
 from scripts.bench.swarm.watch import STEP_S_MAX, Answers
 from synod.chaos.network import enclosed

@@ -17,9 +17,9 @@ import trio
 from agent.decide.firewall import Block, blocks
 from agent.decide.network import name_of
 from agent.dns.listening import ROUTED
-from agent.firewall import find_blocks
-from agent.folder import read_identity
-from agent.network import look
+from agent.host.folder import read_identity
+from agent.net.firewall import find_blocks
+from agent.net.network import look
 from cluster import offers
 from cluster.feed import follow
 from cluster.records import task_of

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 import trio
 
-import agent.network
+import agent.net.network
 from agent.decide.model import LocalTask, Phase
 from agent.decide.network import has_tasks, mending, name_of
-from agent.folder import log_files
-from agent.network import SubnetRefused, TaskNetwork, clear, look
+from agent.host.folder import log_files
+from agent.net.network import SubnetRefused, TaskNetwork, clear, look
 from agent.process import ProcessRuntime
 from agent.process.runtime import run_beside
-from agent.task_credentials import _listen_in
+from agent.serve.task_credentials import _listen_in
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run
@@ -148,7 +148,7 @@ async def test_the_agent_listens_in_a_tasks_network_before_the_task_starts(tmp_p
 def test_a_kill_at_any_step_harms_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each life goes on where the one before it ended. What the machine keeps is made step by step; what ends
     with a life, a task's own, is begun anew each time, and comes one step further."""
-    monkeypatch.setattr(agent.network, "PROBES", ())  # they change nothing, and take their time
+    monkeypatch.setattr(agent.net.network, "PROBES", ())  # they change nothing, and take their time
     before = traces()
     lives, steps, status = 0, 1, 0
     while not lives or not os.WIFEXITED(status):
@@ -171,7 +171,7 @@ def test_a_kill_at_any_step_harms_nothing(tmp_path: Path, monkeypatch: pytest.Mo
 
 def _die_after(steps: int, network: TaskNetwork, folder: Path) -> None:
     """Make a task's network, and be killed after so many commands that change something."""
-    act, calls = agent.network.run, 0
+    act, calls = agent.net.network.run, 0
 
     def mortal(*command: str) -> str:
         nonlocal calls
@@ -181,7 +181,7 @@ def _die_after(steps: int, network: TaskNetwork, folder: Path) -> None:
             os.kill(os.getpid(), signal.SIGKILL)
         return said
 
-    agent.network.run = mortal
+    agent.net.network.run = mortal
     try:
         trio.run(network.make, "t1", folder)
     finally:

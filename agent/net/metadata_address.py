@@ -1,4 +1,4 @@
-"""How a container learns where it is told of itself (``agent.task_metadata``). PURE."""
+"""How a container learns where it is told of itself (``agent.serve.task_metadata``). PURE."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.docker.spec import container_name
-from agent.folder import FolderError, Identity, container_folder, log_files, read_identity
+from agent.host.folder import FolderError, Identity, container_folder, log_files, read_identity
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
 from cluster.state import ClusterState, TaskView

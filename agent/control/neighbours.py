@@ -13,14 +13,14 @@ from ipaddress import IPv4Address
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.loop import Agent
+from agent.control.presence import AgentError
+from agent.control.surroundings import Surroundings
 from agent.decide.model import LEFT
 from agent.decide.subnets import ways
-from agent.folder import AgentFolder
+from agent.host.folder import AgentFolder
 from agent.logs.serve import address_towards
-from agent.loop import Agent
-from agent.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear
-from agent.presence import AgentError
-from agent.surroundings import Surroundings
+from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear
 
 RETRY_S = 5.0
 LOOK_AGAIN_S = 30.0

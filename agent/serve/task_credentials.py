@@ -22,9 +22,9 @@ from pathlib import Path
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.loop import Agent
 from agent.decide.model import ContainerState, LocalTask
 from agent.docker.api import DockerApi, DockerError
-from agent.loop import Agent
 from agent.supervisor import join_network
 from cluster import keys
 from cluster.task_keys import SESSION_S, Session, fetch_token, role_secret_key

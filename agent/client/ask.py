@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from agent.reach import SPEAKS_PLAIN, AgentAway, check_agent
+from agent.client.reach import SPEAKS_PLAIN, AgentAway, check_agent
 from journal.endpoints import host_of
 from journal.security.access import Access
 

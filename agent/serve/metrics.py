@@ -12,7 +12,7 @@ from journal.program.families import gauge, gauge_by
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
-    from agent.loop import Agent
+    from agent.control.loop import Agent
 
 
 def metrics_of(agent: Agent) -> Iterator[Metric]:

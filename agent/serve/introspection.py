@@ -16,10 +16,10 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.loop import Agent
 from agent.decide.lifecycle import essential_end, states_of
 from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
-from agent.loop import Agent
 from cluster.records import ContainerStatus, DesiredStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
 

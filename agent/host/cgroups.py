@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.decide.model import LocalTask
-from agent.size import CPU_UNITS_A_CORE, mounts
+from agent.host.size import CPU_UNITS_A_CORE, mounts
 from cluster.records import ContainerDefinition
 
 PARENT_DEFAULT = "synod"

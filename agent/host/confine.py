@@ -7,7 +7,7 @@ from pathlib import Path
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.folder import AgentFolder, FolderError
+from agent.host.folder import AgentFolder, FolderError
 from agent.supervisor import write_json
 from cluster.confinement import DOCKER, Confinement
 

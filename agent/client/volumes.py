@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from agent.reach import OPEN_S_MAX, AgentAway, notice_loss, reach
-from agent.sessions.client import upgraded
+from agent.client.reach import OPEN_S_MAX, AgentAway, notice_loss, reach
+from agent.client.sessions import upgraded
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import FROM_AGENT, Frame, Kind
 from agent.volumes.archive import Checksum, piped

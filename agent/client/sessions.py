@@ -9,7 +9,7 @@ from http import HTTPStatus
 import h11
 import trio
 
-from agent.reach import AgentAway, reach, why_broken
+from agent.client.reach import AgentAway, reach, why_broken
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import (
     AHEAD_MAX,

@@ -16,7 +16,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
-from agent.folder import NOTHING_SEEN, AgentFolder
+from agent.host.folder import NOTHING_SEEN, AgentFolder
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.records import Succession, UnknownTasks

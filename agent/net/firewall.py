@@ -13,7 +13,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.firewall import EFFECTS, Block, blocks
-from agent.network import TaskNetwork, links, run
+from agent.net.network import TaskNetwork, links, run
 
 REPAIR_S = 5.0
 INSPECT_S = 15.0

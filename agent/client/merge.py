@@ -12,7 +12,7 @@ from functools import partial
 
 import trio
 
-from agent.logs.client import ASKED_AT_ONCE, LogReader, LogsAway
+from agent.client.logs import ASKED_AT_ONCE, LogReader, LogsAway
 from agent.logs.lines import LINES_MAX, Line, Lines, Wanted
 from cluster.state import ClusterState, TaskView
 

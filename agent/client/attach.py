@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from agent.places import Place
-from agent.port import AUDIT
+from agent.client.places import Place
+from agent.client.terminal import sit_at, wanted_here
 from agent.process.runtime import beside_command
+from agent.serve.listener import AUDIT
 from agent.sessions.command import CannotRun
-from agent.sessions.console import sit_at, wanted_here
 from journal.security.audit import Audit
 from journal.security.identity import Identity
 from journal.security.policy import Caller
@@ -38,7 +38,7 @@ async def run_at(
 
     Raises ``CannotRun`` or ``AgentAway``.
     """
-    from agent.sessions.client import at_agent
+    from agent.client.sessions import at_agent
 
     wanted = wanted_here(task, container, tuple(command), has_terminal=use_tty)
     return await sit_at(at_agent(credentials, instance.record.logs, instance.id), wanted)

@@ -8,11 +8,11 @@ from typing import Self
 import httpx
 import trio
 
-from agent.ask import Agents
+from agent.client.ask import Agents
+from agent.client.reach import AgentAway
 from agent.logs.archive import Kept
 from agent.logs.lines import Lines, Wanted
 from agent.logs.serve import PATH, STREAMS_PATH
-from agent.reach import AgentAway
 from cluster.state import ClusterState, InstanceView, TaskView
 from journal.security.access import Access
 

@@ -7,11 +7,11 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import NamedTuple
 
-from agent.logs.client import LogReader, LogsAway, LogsRemoved
+from agent.client.logs import LogReader, LogsAway, LogsRemoved
+from agent.client.merge import Stream, merged
+from agent.client.places import definition_of, names_of
 from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
-from agent.logs.merge import Stream, merged
-from agent.places import definition_of, names_of
 from cluster.records import LastStatus
 from cluster.state import ClusterState, TaskView
 

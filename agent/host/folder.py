@@ -51,7 +51,7 @@ class Identity:
     cluster: str
     journal: str = ""
     """The journal's cluster id, once it was heard: the agent follows another one only where an operator says
-    that it takes the place of this one (``agent.succession``)."""
+    that it takes the place of this one (``agent.control.succession``)."""
     history: str = ""
     """What the journal said of its history: another one may have the same id."""
     registered: bool = False

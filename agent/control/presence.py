@@ -14,9 +14,9 @@ from dataclasses import replace
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.succession import adoptable
 from agent.decide.subnets import instances_of, overlap
-from agent.folder import AgentFolder
-from agent.succession import adoptable
+from agent.host.folder import AgentFolder
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind

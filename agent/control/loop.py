@@ -2,9 +2,9 @@
 
 Tasks in one nursery, and one short task per offer, start or stop under way:
 
-* ``Presence`` (``agent.presence``) keeps the instance registered and alive;
-* ``InstanceReplica`` (``agent.replica``) tails what is desired of this instance;
-* ``Machine`` (``agent.machine``) knows and changes what runs here, through the runtime;
+* ``Presence`` (``agent.control.presence``) keeps the instance registered and alive;
+* ``InstanceReplica`` (``agent.control.replica``) tails what is desired of this instance;
+* ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it.
 
 All of them only ever add to what is known and set ``_changed``. None of them stops a task
@@ -20,6 +20,10 @@ from dataclasses import replace
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.machine import MACHINE_RETRY_S, Machine
+from agent.control.presence import Deregistered, Presence
+from agent.control.replica import InstanceReplica
+from agent.control.succession import take_in
 from agent.decide.admission import Room, waiting_ports
 from agent.decide.model import LEFT, NOTHING_GIVEN, ContainerState, Given, LocalTask
 from agent.decide.reconcile import (
@@ -42,14 +46,10 @@ from agent.decide.reconcile import (
 from agent.decide.resolvers import Resolvers
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
-from agent.folder import AgentFolder
-from agent.given import Giver
-from agent.machine import MACHINE_RETRY_S, Machine
-from agent.ports import busy_ports
-from agent.presence import Deregistered, Presence
-from agent.replica import InstanceReplica
+from agent.host.folder import AgentFolder
+from agent.host.task_inputs import Giver
+from agent.net.ports import busy_ports
 from agent.runtime import Runtime
-from agent.succession import take_in
 from cluster import keys, offers
 from cluster.confinement import Confinement
 from cluster.records import (

@@ -20,13 +20,13 @@ import psutil
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.loop import Agent
 from agent.decide.lifecycle import essential_end, states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.statuses import task_status
 from agent.docker.api import DockerApi, DockerError
-from agent.introspection import JSON, Names
-from agent.loop import Agent
-from agent.metadata_address import VARIABLE
+from agent.net.metadata_address import VARIABLE
+from agent.serve.introspection import JSON, Names
 from agent.supervisor import write_json
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, DesiredStatus, NetworkMode, TaskStatus

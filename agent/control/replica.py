@@ -8,10 +8,10 @@ from typing import TypeVar
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.machine import MACHINE_RETRY_S
+from agent.control.presence import Presence, StaleState, TakenOver
 from agent.decide.traffic import Traffic
-from agent.folder import AgentFolder, FolderError
-from agent.machine import MACHINE_RETRY_S
-from agent.presence import Presence, StaleState, TakenOver
+from agent.host.folder import AgentFolder, FolderError
 from cluster import keys
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind

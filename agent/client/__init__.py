@@ -1,0 +1,1 @@
+"""What calls an agent: for logs, commands in containers, and volumes."""

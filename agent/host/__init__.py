@@ -1,0 +1,1 @@
+"""This machine: its size and attributes, its control groups, and the agent's directory."""

@@ -1,0 +1,1 @@
+"""The network of this machine's tasks: addresses, ports and firewall rules."""
