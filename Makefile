@@ -74,7 +74,7 @@ check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles
 
 .PHONY: check-console screenshots bench-console
 check-console: setup-tests ## Check the types and the format of the console's JavaScript (needs Node)
-	@npm --prefix tests/console/node run --silent check
+	@npm --prefix tests/api/console/node run --silent check
 
 screenshots: $(STAMP) ## Take the pictures in docs/pictures/ again (needs Chromium)
 	@$(BIN)/python -m scripts.console.screenshots $(ARGS)

@@ -20,17 +20,19 @@ from tests.dockerd import Dockerd, dockerd
 _skipped: list[str] = []
 _left_running: list[str] = []
 
-TOGETHER = ("api", "cli", "client", "released")
-"""Folders whose tests share a cluster: one worker runs each, in the order of its files."""
+TOGETHER = ("api/", "synod/cli/", "journal/client/", "released/")
+"""Directories whose tests share a cluster: one worker runs each, in the order of its files."""
+APART = ("api/console/", "api/events/")
+"""Directories within those whose tests do not."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Say which tests ``--dist loadgroup`` keeps together: a folder of ``TOGETHER``, else a file."""
+    """Say which tests ``--dist loadgroup`` keeps together: a directory of ``TOGETHER``, else a file."""
     here = Path(__file__).parent
     for item in items:
-        file = item.path.relative_to(here)
-        group = file.parts[0] if file.parts[0] in TOGETHER else file.as_posix()
-        item.add_marker(pytest.mark.xdist_group(group))
+        file = item.path.relative_to(here).as_posix()
+        shared = [name for name in TOGETHER if file.startswith(name) and not file.startswith(APART)]
+        item.add_marker(pytest.mark.xdist_group(shared[0] if shared else file))
 
 
 def pytest_sessionstart() -> None:

@@ -3,7 +3,7 @@
 Everything that makes Paxos safe rests on one fact: two majorities of the same
 voters share a node. So a quorum is always counted among the voters of the
 membership that rules the slot in question, never among "whoever answered".
-``tests/paxos/test_quorum.py`` compares these with deliberately naive twins.
+``tests/journal/paxos/test_quorum.py`` compares these with deliberately naive twins.
 """
 
 from __future__ import annotations

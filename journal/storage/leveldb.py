@@ -13,7 +13,7 @@ that never was. Found in: "Can Applications Recover from fsync Failures?" (Rebel
 LevelDB syncs its folder only along with its manifest. So a log file that it has just begun, and the
 name CURRENT of a new database, would be gone after a loss of power on a file system that promises no
 more than POSIX does, whatever was synced into them; ext4 and its like happen to keep them. After each
-synced write the folder is synced here where a name in it has changed. Found by ``tests/fuse``; see also
+synced write the folder is synced here where a name in it has changed. Found by ``tests/synod/fuse``; see also
 "All File Systems Are Not Created Equal" (Pillai et al., 2014).
 
 LevelDB begins another log file when its write buffer is full, and does not sync the one before: after a loss

@@ -41,8 +41,8 @@ from synod.admin.exposure import nodes_beside
 from synod.local.state import free_ports
 from tests.agent import test_docker
 from tests.agent.test_process import DEADLINE_S, Machine, local_task, machine, started
-from tests.cli.conftest import FAST, Done, synod_alone
 from tests.dockerd import Dockerd
+from tests.synod.cli.conftest import FAST, Done, synod_alone
 
 __all__ = ["machine"]
 

@@ -16,8 +16,8 @@ from journal.errors import WrongCluster
 from journal.security.access import Access, terms
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
-from tests.rpc.harness import CLUSTER, Log, guest, served
-from tests.rpc.secure import made
+from tests.journal.rpc.harness import CLUSTER, Log, guest, served
+from tests.journal.rpc.secure import made
 
 
 def test_an_agent_that_is_not_trusted_does_not_look_for_a_successor():

@@ -17,7 +17,7 @@ import pytest
 
 from journal.security.authority import Authority
 from synod.local.state import free_ports
-from tests.security.identities import made
+from tests.journal.security.identities import made
 
 DEADLINE_S = 120.0
 ELSEWHERE = ["unshare", "--uts", "sh", "-c", 'hostname elsewhere && exec "$@"', "-"]

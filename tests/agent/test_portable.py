@@ -21,7 +21,7 @@ from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
 from tests.agent.test_confined import WAIT_S, eventually
 from tests.agent.test_process import Machine, ended, local_task, machine, started, until_logged
-from tests.cli.conftest import FAST, synod_alone
+from tests.synod.cli.conftest import FAST, synod_alone
 
 __all__ = ["machine"]
 

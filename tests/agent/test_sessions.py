@@ -32,8 +32,8 @@ from journal.security.credentials import Credentials, Tls
 from journal.security.records import REVOKED, pack_revoked, revoked_key
 from tests.agent.test_runtime_contract import docker, local, processes
 from tests.dockerd import Dockerd
-from tests.rpc.harness import Log
-from tests.security.identities import made
+from tests.journal.rpc.harness import Log
+from tests.journal.security.identities import made
 
 DEADLINE_S = 60.0
 

@@ -20,7 +20,7 @@ from journal.client import Journal, connect
 from journal.connection_local import LocalConnector
 from journal.program.logs import get_logger
 from schedulers.run_task import RunRequest, RunResult, run_tasks
-from tests.node.cluster import ByEndpoint, Cluster, running
+from tests.journal.node.cluster import ByEndpoint, Cluster, running
 
 CLUSTER = "default"
 WITHIN_S = 60.0

@@ -30,9 +30,9 @@ from cluster.feed import share
 from journal.http import Request
 from journal.security.vault import Vault
 from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.api.test_matrix import arn, model_of
-from tests.api.test_matrix_routes import of_blox
-from tests.api.test_protocols import sent
+from tests.api.auth.test_matrix import arn, model_of
+from tests.api.auth.test_matrix_routes import of_blox
+from tests.api.aws.test_protocols import sent
 from tests.api.virtual import Client, Failed, api_process
 from tests.api.world import RESOURCES
 

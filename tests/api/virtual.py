@@ -29,7 +29,7 @@ from cluster import offers
 from cluster.feed import share
 from journal.program.logs import get_logger
 from tests.agent.world import World
-from tests.api.test_protocols import received, sent
+from tests.api.aws.test_protocols import received, sent
 
 
 class Failed(Exception):

@@ -34,9 +34,9 @@ from journal.status import PeerStatus
 from journal.types import NodeId, Slot
 from schedulers.schedule.decide import RAN_EARLY, next_due, repair
 from schedulers.schedule.zones import zone_of
-from tests.cli.test_local_view import said
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.schedulers.test_schedules import World
+from tests.synod.cli.test_local_view import said
 
 NOW = 1_800_000_000.0
 AHEAD, BEHIND = NOW + 30 * 86_400, NOW - 30 * 86_400

@@ -47,7 +47,7 @@ from journal.offers import (
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.types import Revision
-from tests.security import roles_page
+from tests.journal.security import roles_page
 
 ROLES = Roles()
 NAMES = ("a1", "x")

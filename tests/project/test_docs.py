@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.paxos.planted import BUGS
+from tests.journal.paxos.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
 SAFETY = (ROOT / "docs" / "safety.md").read_text()

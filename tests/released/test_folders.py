@@ -15,8 +15,11 @@ from journal import sync
 from journal.errors import RevisionCompacted
 from synod.local import LocalCluster
 from synod.local.api import wait_api
-from tests.cli.conftest import Synod, synod  # noqa: F401  # a fixture
 from tests.released.conftest import READY_S, Released, records
+from tests.synod.cli.conftest import (
+    Synod,  # noqa: F401  # a fixture
+    synod,  # noqa: F401  # a fixture
+)
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from journal import sync
 from synod.local import LocalCluster
-from tests.cli.conftest import synod_alone
+from tests.journal.security.load import Load, until
 from tests.released.conftest import READY_S, Released, records
 from tests.released.test_rolling import Mixed
-from tests.security.load import Load, until
+from tests.synod.cli.conftest import synod_alone
 
 
 class Restarted(Mixed):

@@ -28,10 +28,10 @@ from synod.chaos import traffic
 from synod.local import LocalCluster
 from synod.local.api import health, wait_api
 from synod.local.state import free_ports
-from tests.cli.conftest import synod_alone
+from tests.journal.security.load import Load, until
 from tests.released.conftest import READY_S, Released
 from tests.released.make import Release
-from tests.security.load import Load, until
+from tests.synod.cli.conftest import synod_alone
 
 ORDER = ("node-1", "node-2", "node-3", "api", "scheduler-1", "agent-1", "agent-2", "balancer-1")
 SECRET = "hunter2"

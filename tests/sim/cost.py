@@ -26,7 +26,7 @@ from rich.table import Table
 
 from journal.offers import Offer, Put
 from journal.space import plain
-from tests.node.cluster import Cluster, running, submit
+from tests.journal.node.cluster import Cluster, running, submit
 from tests.sim import determinism
 
 ROOT = Path(__file__).parents[2]

@@ -2,7 +2,7 @@
 
 A checker that has never caught anything proves nothing. Each mutant breaks one rule by a patch of the
 production code (or of what it stands on); ``hunt`` runs seed after seed until a run fails. The core's own
-planted bugs (``tests/paxos/planted.py``) are hunted here too, with whole nodes and clients around them.
+planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around them.
 They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
 
 ``witnesses.json`` has the seed that caught each one last. ``confirm`` tries it first, so that CI checks every
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.paxos.planted import BUGS
+from tests.journal.paxos.planted import BUGS
 from tests.sim.options import Options, draw
 from tests.sim.run import Result, simulate
 
@@ -64,7 +64,7 @@ def mutant(
 
 
 def core_mutant(name: str, seeds: int, *settings: str, pressure: bool | None = None) -> None:
-    """Plant one of ``tests/paxos/planted.py``."""
+    """Plant one of ``tests/journal/paxos/planted.py``."""
     MUTANTS[name] = Mutant(name, BUGS[name], seeds, settings, pressure)
 
 

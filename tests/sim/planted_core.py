@@ -33,7 +33,7 @@ from tests.sim.disk import SimDisk
 from tests.sim.hunt import core_mutant, mutant
 from tests.sim.options import only_stalls
 
-# -- the core (see tests/paxos/planted.py for what each does) ----------------------------------------
+# -- the core (see tests/journal/paxos/planted.py for what each does) ----------------------------------------
 
 for _name, _seeds, _settings in (
     ("accepts_below_its_promise", 100, ()),

@@ -1,5 +1,5 @@
 """The commands' fixture, for the tests of this directory."""
 
-from tests.cli.conftest import synod
+from tests.synod.cli.conftest import synod
 
 __all__ = ["synod"]

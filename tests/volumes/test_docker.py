@@ -21,9 +21,9 @@ from journal.client import connect
 from journal.offers import prefix_range
 from journal.security.access import find_access
 from synod.local import LocalCluster
-from tests.cli.conftest import Synod
 from tests.dockerd import IMAGE, Dockerd, dockerd
-from tests.security.load import until
+from tests.journal.security.load import until
+from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
 

@@ -25,8 +25,8 @@ from schedulers.run_task import RunRequest, run_tasks
 from schedulers.sdk import open_scheduler
 from synod.admin.volumes import Volumes
 from synod.local import LocalCluster
-from tests.cli.conftest import Synod
-from tests.security.load import until
+from tests.journal.security.load import until
+from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
 

@@ -16,8 +16,8 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.aws import client
 from synod.local.state import free_ports
-from tests.cli.conftest import Done, Synod
-from tests.security.load import until
+from tests.journal.security.load import until
+from tests.synod.cli.conftest import Done, Synod
 
 
 @contextmanager

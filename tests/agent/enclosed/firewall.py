@@ -27,7 +27,7 @@ from journal.client import connect
 from tests.agent.enclosed.conftest import DEADLINE_S, run
 from tests.agent.enclosed.processes import task_of as awsvpc_task
 from tests.agent.test_confined import eventually
-from tests.cli.conftest import FAST
+from tests.synod.cli.conftest import FAST
 
 NODE = "127.0.0.1:28001"
 SYNOD = (sys.executable, "-m", "synod")

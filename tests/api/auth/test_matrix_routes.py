@@ -1,0 +1,120 @@
+"""Every route that is no AWS operation, by every kind of user, on a cluster with tasks: who gets at it?
+
+A new route is held to the usual rule unless ``OTHERWISE`` names it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import aclosing
+from dataclasses import replace
+from uuid import UUID
+
+import trio
+from botocore.awsrequest import AWSRequest
+
+from api.auth.policy.principals import Attached, User, user_key
+from api.blox import daemon, state
+from api.blox.rest import port
+from api.core.app import RESET
+from api.core.routes import Visit
+from api.ecs.arns import EcsArns
+from api.services import routes
+from api.stream.hub import Hub
+from api.stream.route import Stream
+from cluster.feed import share
+from journal.offers import Offer, Put
+from tests.agent.world import CLUSTER
+from tests.api.auth.test_matrix import CALLERS, USERS, arn, guarded, signed_by
+from tests.api.console.test_routes import console
+
+WRITERS = {"admin", "team"}
+READERS = {*WRITERS, "reader"}
+OTHERWISE = {
+    "/console/?": set(CALLERS),  # static files
+    "/v1/ping": set(USERS),
+    ".*/terminal/(screen|type|close)": set(USERS),  # each finds only the terminals that it opened
+    ".*/balancers": {*READERS, "other"},
+    ".*/(nodes|commits)": {"admin", "reader"},
+    ".*/teams": WRITERS,  # the one user there is the team's
+    RESET: {"admin"},
+}
+FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"
+"""These answer every user, with only what it may see."""
+REFUSED = "is not authorized|Missing Authentication|token included in the request is invalid"
+
+
+async def gets_at(respond, caller, method, path, query="", body=b""):
+    reply = await respond(
+        signed_by(caller, "synod", AWSRequest(method, f"http://api.example{path}?{query}", data=body))
+    )
+    said = reply.body
+    if reply.stream is not None:
+        async with aclosing(reply.stream):
+            with trio.move_on_after(1):
+                async for piece in reply.stream:
+                    said += piece
+    assert reply.status != 500, (path, said)
+    if reply.status == 405:
+        return None
+    if reply.status == 200 and re.fullmatch(FILTERED, path):
+        return CLUSTER.encode() in said
+    return reply.status < 400 or not re.search(REFUSED, said.decode())
+
+
+async def deviations(asked):
+    found, callers = {}, sorted(CALLERS, key=WRITERS.__contains__)  # who may delete comes last
+    for respond, method, path, *more in asked:
+        got = {caller: await gets_at(respond, caller, method, path, *more) for caller in callers}
+        usual = READERS if method == "GET" else WRITERS
+        wanted = next((who for paths, who in OTHERWISE.items() if re.fullmatch(paths, path)), usual)
+        if got["admin"] is not None and (wrong := wanted ^ {caller for caller in got if got[caller]}):
+            found[f"{method} {path}"] = wrong
+    return found
+
+
+def of_blox(app, hub, task):
+    """Yield a request for each call, in an order in which the environment exists."""
+    calls = [*state.calls(hub), *daemon.CALLS]
+    ends = ("", "/rollback", "/deployments", "/deployments/1", "/deployments/1/stop")
+    paths = [
+        *(f"environments/e{end}" for end in ends),
+        f"tasks/{CLUSTER}/{arn('ecs', f'task/{task}')}",
+        f"instances/{CLUSTER}/{arn('ecs', 'container-instance/i')}",
+    ]
+    body = json.dumps({"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f"}).encode()
+    for method, pattern, _ in sorted(calls, key=lambda call: ("POST", "GET", "PUT", "DELETE").index(call[0])):
+        path = next(path for path in (*paths, pattern) if re.fullmatch(pattern, path))
+        query = "entityVersion=1" if path.startswith("stream/") else ""
+        if (method, path) == ("POST", "environments/e/deployments"):
+            query = f"deploymentToken={UUID(int=0)}"
+        yield port(app, calls), method, f"/v1/{path}", query, b"" if method == "GET" else body
+
+
+async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setitem(USERS, "team", Attached(name="team", clusters=(CLUSTER, "f")))
+    monkeypatch.setitem(USERS, "other", Attached(name="team", clusters=("db",)))
+    async with console(tmp_path) as it, share(it.here.journal) as feed, trio.open_nursery() as nursery:
+        api, task = it.app.api, await it.task()
+        await api.journal.offer(Offer((Put(user_key("team"), User(policies=(USERS["team"],)).pack()),)))
+        hub = Hub(api.journal, EcsArns(api.settings.region, api.settings.account), api.log)
+        nursery.start_soon(hub.run)
+        app = replace(guarded(()), api=api, routes=routes(api, feed, Stream(hub), nursery))
+        about = f"cluster={CLUSTER}&id={task}&ids={task}&terminal=x"
+        asked = [
+            (app.respond, method, route.path, "after=0" if route.path.endswith("/events") else about)
+            for route in app.routes
+            for method in ("GET", "POST")
+        ]
+        asked += [(app.respond, "POST", RESET), *of_blox(app, hub, task)]
+        found = await deviations(asked)
+        assert not found, str(found)
+
+        monkeypatch.setattr(Visit, "may", lambda *_: True)
+        monkeypatch.setattr(Visit, "require", lambda *_: None)
+        found = await deviations(each for each in asked if each[2].endswith(("/events", "/terminal/open")))
+        assert (
+            "other" in found["GET /_synod/events"] and "reader" in found["POST /_synod/console/terminal/open"]
+        )
+        nursery.cancel_scope.cancel()

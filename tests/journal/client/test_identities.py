@@ -1,0 +1,129 @@
+"""Programs with an identity: what they make is theirs, and a node that sends them on loses them nothing."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+import trio
+
+from journal.client import connect
+from journal.errors import InvalidRequest
+from journal.offers import Offer, Put
+from journal.once import Once
+from journal.rpc.http2 import frames
+from journal.security.access import TLS_CHOICES, Access, find_access
+from journal.security.authority import Authority
+from journal.security.credentials import CredentialsUnusable, Tls
+from journal.security.identity import owner_of
+from tests.journal.rpc.harness import CLUSTER, guest, served
+from tests.journal.rpc.secure import made
+from tests.journal.rpc.server.test_direct_port import listener_of
+
+
+def test_what_a_program_makes_is_its_identitys(tmp_path, monkeypatch):
+    authority = Authority.new(CLUSTER)
+    node = made(tmp_path / "node", authority, "node", "1")
+    agent = made(tmp_path / "agent", authority)
+    api = made(tmp_path / "api", authority, "api", "front")
+    made(tmp_path / "ci", authority, "operator", "ci")
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            endpoint = here.endpoint
+            async with connect(endpoint, identity=agent) as journal:
+                await journal.offer(Offer((Put(b"a", b"1"),)))
+                async with journal.lease(5.0) as lease:
+                    assert agent.identity.owns_lease(lease.id)
+                    await journal.keep_alive(lease.id)
+                with monkeypatch.context() as environment:
+                    environment.setenv("SYNOD_IDENTITY", str(tmp_path / "api"))
+                    once = Once([endpoint])
+                    verdict = await trio.to_thread.run_sync(once.offer, Offer((Put(b"b", b"2"),)))
+                    assert verdict == 4
+                command = [sys.executable, "-m", "synod", "put", "c", "3", "--endpoints", endpoint]
+                ran = await trio.to_thread.run_sync(
+                    partial(
+                        subprocess.run,
+                        [*command, "--identity", str(tmp_path / "ci")],
+                        capture_output=True,
+                        text=True,
+                        env={**os.environ, "SYNOD_TLS": "allow"},
+                    )
+                )
+                assert ran.returncode == 0, ran.stderr
+                owners = []
+                async with journal.tail(after=0) as tail:
+                    async for message in tail:
+                        owners += [owner_of(commit.client) for commit in message.commits]
+                        if message.last == 5:
+                            break
+                assert owners == [*["agent/a1"] * 3, "api/front", "operator/ci"]
+            assert api.identity.short == "api/front"
+
+    run()
+
+
+def test_a_node_that_sends_its_clients_on_loses_and_doubles_nothing(tmp_path):
+    authority = Authority.new(CLUSTER)
+    node = made(tmp_path / "node", authority, "node", "1")
+    agent = made(tmp_path / "agent", authority)
+    writers, each = 10, 40
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            endpoint = here.endpoint
+            listener = listener_of(here.server)
+            sent_on = 0
+
+            async def send_on():
+                nonlocal sent_on
+                while True:
+                    await trio.sleep(0.01)
+                    for connection in list(listener._connections):
+                        if connection._last_stream > 3:
+                            sent_on += 1
+                            last = connection._last_stream
+                            connection._write(frames.goaway(last, frames.Code.NO_ERROR, "a new certificate"))
+
+            async with connect(endpoint, identity=agent) as journal, trio.open_nursery() as nursery:
+                nursery.start_soon(send_on)
+
+                async def write(writer):
+                    for number in range(each):
+                        key = b"%d/%d" % (writer, number)
+                        await journal.offer(Offer((Put(key, b""),)))
+
+                async with trio.open_nursery() as writing:
+                    for writer in range(writers):
+                        writing.start_soon(write, writer)
+                assert sent_on > 3
+                reply = await journal.scan(b"", b"")
+                assert len(reply.items) == writers * each == reply.revision
+                assert {record.version for _key, record in reply.items} == {1}
+                nursery.cancel_scope.cancel()
+
+    run()
+
+
+def test_settings_that_contradict_each_other_are_refused(tmp_path, monkeypatch):
+    monkeypatch.delenv("SYNOD_IDENTITY", raising=False)
+    monkeypatch.delenv("SYNOD_TLS", raising=False)
+    assert set(TLS_CHOICES) == {str(choice) for choice in Tls}
+    assert find_access() is None and find_access(tls="allow") is None and find_access("x", "off") is None
+    with pytest.raises(InvalidRequest, match="needs an identity"):
+        find_access(tls="require")
+    with pytest.raises(InvalidRequest, match="not one of off, allow"):
+        find_access(tls="maybe")
+    with pytest.raises(CredentialsUnusable, match=r"identity\.pem"):
+        connect("127.0.0.1:1", identity=tmp_path)
+    access = find_access(made(tmp_path / "a", Authority.new(CLUSTER)), "local")
+    assert [access.may_be_plain(at) for at in ("127.0.0.1", "::1", "::ffff:127.0.0.1", "10.0.0.1", "")] == [
+        *[True] * 3,
+        *[False] * 2,
+    ]

@@ -1,0 +1,225 @@
+"""Another cluster comes to be behind the same addresses: nobody who followed the old one mixes the two."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from journal.client import ClientConfig, Journal, LeaseLost, OfferUnknown, connect
+from journal.commits import Commit
+from journal.connection_local import LocalConnector
+from journal.errors import JournalError, Unavailable, WrongCluster
+from journal.node import Node
+from journal.offers import Offer, Put
+from journal.once import Once
+from journal.rpc import methods
+from journal.rpc.methods import Method
+from journal.rpc.pb import journal_pb2 as pb
+from journal.witness import Pin
+from tests.journal.node.cluster import ByEndpoint, Cluster, running
+from tests.journal.node.test_identities import admit
+
+
+class Addresses(Mapping[str, Node]):
+    """Whoever is at the addresses now."""
+
+    def __init__(self, there: Cluster) -> None:
+        self.there: Mapping[str, Node] = ByEndpoint(there)
+
+    def __getitem__(self, endpoint: str) -> Node:
+        return self.there[endpoint]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.there)
+
+    def __len__(self) -> int:
+        return len(self.there)
+
+
+@asynccontextmanager
+async def two(**other: Any) -> AsyncIterator[tuple[Cluster, Cluster, Addresses, Journal]]:
+    """Yield a cluster, another one, where clients find the first, and a client of it."""
+    async with running(3) as old, running(3, **other) as new:
+        addresses = Addresses(old)
+        for cluster in (old, new):
+            await meet(cluster)
+        async with client(addresses, old.endpoints) as journal:
+            yield old, new, addresses, journal
+
+
+async def meet(cluster: Cluster) -> None:
+    """Let its nodes know each other, as a transport does."""
+    for node in cluster.nodes.values():
+        for other in cluster.nodes.values():
+            if other is not node:
+                await admit(node, other.config.node, other.incarnation)
+
+
+def client(addresses: Addresses, endpoints: list[str], cluster: str | None = None, seed: int = 1) -> connect:
+    return connect(
+        endpoints,
+        connector=LocalConnector(addresses, cluster),
+        config=ClientConfig(members_interval_s=1000),
+        rng=random.Random(seed),
+    )
+
+
+OTHERS: dict[str, tuple[dict[str, Any], str]] = {
+    "restored": ({"name": "restored"}, "this is cluster restored, not test"),
+    "made anew": ({"made": 2}, "this cluster test is not the one that had this id before, but was made anew"),
+}
+
+
+@pytest.mark.parametrize("other", OTHERS)
+async def test_whoever_followed_the_old_cluster_ends_and_says_why(autojump_clock: object, other: str) -> None:
+    settings, why = OTHERS[other]
+    async with two(**settings) as (_old, new, addresses, journal):
+        for number in range(3):
+            await journal.put(b"cfg/%d" % number, b"old")
+        async with client(addresses, new.endpoints, seed=2) as of_new:
+            addresses.there = ByEndpoint(new)
+            for number in range(9):  # it is further than the old one, so no revision tells them apart
+                await of_new.put(b"cfg/%d" % number, b"new")
+
+            addresses.there = ByEndpoint(_old)
+            told: list[Commit] = []
+            async with journal.replica(b"cfg/") as replica, journal.tail(1) as tail:
+                assert replica.get(b"cfg/0") is not None
+                lease_lost = trio.Event()
+                async with trio.open_nursery() as nursery:
+
+                    async def hold() -> None:
+                        with pytest.raises(LeaseLost):
+                            async with journal.lease(5):
+                                await trio.sleep_forever()
+                        lease_lost.set()
+
+                    nursery.start_soon(hold)
+                    await trio.sleep(2)
+                    addresses.there = ByEndpoint(new)
+                    with trio.fail_after(60):
+                        for call in (
+                            lambda: journal.put(b"cfg/0", b"mixed"),
+                            lambda: journal.get(b"cfg/0"),
+                            lambda: journal.scan(b"", b""),
+                            lambda: journal.status(),
+                            lambda: replica.wait_for(10**6),
+                        ):
+                            with pytest.raises(WrongCluster, match=why):
+                                await call()
+                        with pytest.raises(WrongCluster, match=why):
+                            while True:
+                                told += (await tail.__anext__()).commits
+                        values = {change.value for commit in told for change in commit.changes}
+                        assert b"new" not in values
+                        with pytest.raises(WrongCluster, match="start the program anew"):
+                            replica.get(b"cfg/0")
+                        with pytest.raises(WrongCluster):
+                            list(replica.scan())
+                        await lease_lost.wait()
+            found = await of_new.scan(b"", b"")
+            assert {record.value for _key, record in found.items} == {b"new"}
+
+
+async def test_an_open_offer_is_not_decided_a_second_time(autojump_clock: object) -> None:
+    """Its node took it in and went; the other cluster has never heard of it, and would accept it."""
+    async with two(name="restored") as (old, new, addresses, journal):
+        await journal.put(b"a", b"")
+        leader = await old.leader()
+        old.isolate(leader)
+        async with trio.open_nursery() as nursery:
+
+            async def offer() -> None:
+                with pytest.raises(OfferUnknown, match="this is cluster restored, not test"):
+                    await journal.put(b"open", b"", timeout_s=None)
+
+            nursery.start_soon(offer)
+            await trio.sleep(1)
+            addresses.there = ByEndpoint(new)
+        async with client(addresses, new.endpoints, seed=2) as of_new:
+            assert await of_new.get(b"open") is None
+
+
+async def test_one_node_of_another_cluster_is_left_alone_as_long_as_others_answer(
+    autojump_clock: object,
+) -> None:
+    """An address may be given to somebody else: a cluster was replaced where nobody is left of it."""
+    async with two(name="restored") as (old, new, addresses, journal):
+        await journal.put(b"a", b"")
+        await journal.get(b"a")
+        first = old.endpoints[0]
+        for endpoint in old.endpoints:
+            await journal.status(endpoint)
+        mixed = {**dict(ByEndpoint(old)), first: ByEndpoint(new)[first]}
+        await old.kill(1)
+        addresses.there = mixed
+        for number in range(20):
+            await journal.put(b"%d" % number, b"")
+            await journal.get(b"a")
+            await trio.sleep(5)
+        addresses.there = {first: ByEndpoint(new)[first]}
+        began = trio.current_time()
+        with pytest.raises(WrongCluster, match="another cluster is at"):
+            while trio.current_time() < began + 60:
+                try:
+                    await journal.get(b"a", timeout_s=2)
+                except Unavailable:
+                    pass
+
+
+async def test_what_was_kept_is_checked_when_it_comes_back(autojump_clock: object) -> None:
+    async with two(made=2) as (old, new, addresses, journal):
+        revision = await journal.put(b"a", b"")
+        kept = journal.history
+        assert journal.cluster == "test" and kept.startswith("test/1.")
+        async with client(addresses, old.endpoints, kept, seed=2) as again, again.tail(revision) as tail:
+            await again.put(b"b", b"")
+            assert (await tail.__anext__()).first == revision + 1
+        addresses.there = ByEndpoint(new)
+        async with client(addresses, new.endpoints, kept, seed=3) as again:
+            with pytest.raises(WrongCluster, match="was made anew"):
+                async with again.tail(revision) as tail:
+                    await tail.__anext__()
+
+
+async def test_without_the_pin_two_histories_are_mixed(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The planted bug: what the tests above are about is there without the pin."""
+    monkeypatch.setattr(Pin, "meet", lambda *_said: None)
+    async with two(name="restored") as (_old, new, addresses, journal):
+        await journal.put(b"old", b"")
+        async with journal.replica() as replica:
+            addresses.there = ByEndpoint(new)
+            async with client(addresses, new.endpoints, seed=2) as of_new:
+                for _ in range(3):
+                    last = await of_new.put(b"new", b"")
+            with trio.fail_after(60):
+                try:
+                    await replica.wait_for(last)
+                except JournalError:
+                    pytest.fail("something else notices it")
+            assert b"old" in replica and b"new" in replica, "a state that no journal ever had"
+
+
+def test_a_command_offers_to_one_history_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What had no answer is sent again, but not to be decided by whoever is at the address by then."""
+    sent: list[tuple[str, object]] = []
+
+    def ask(_endpoint: str, method: Method, _request: object, metadata: object, _try_s: float) -> Any:
+        sent.append((method.name, metadata))
+        if method is methods.GET:
+            return pb.GetReply(revision=5, history="prod/1.01020304")
+        if len(sent) == 2:
+            raise Unavailable("the connection broke")
+        raise WrongCluster("this is cluster restored, not prod")
+
+    monkeypatch.setattr("journal.once.ask", ask)
+    assert isinstance(Once(["a:1"]).offer(Offer((Put(b"k", b""),))), OfferUnknown)
+    said = (("synod-cluster", "prod"), ("synod-history", "prod/1.01020304"))
+    assert sent == [("Get", ()), ("SubmitOnce", said), ("SubmitOnce", said)]

@@ -1,0 +1,407 @@
+"""Recipes on real nodes, three of them in one thread, on virtual time: fair, fenced, and rid of the dead."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import pairwise
+
+import pytest
+import trio
+
+from journal import recipes
+from journal.client import ClientConfig, Journal, OfferRejected, connect
+from journal.connection_local import LocalConnector
+from journal.errors import InvalidRequest
+from journal.offers import Adjust, Offer, Put
+from journal.recipes import LeaseLost, NotInTime
+from tests.journal.node.cluster import ByEndpoint, Cluster, running
+
+from .wire import Wire
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
+@asynccontextmanager
+async def client(cluster: Cluster, seed: int = 1, wire: Wire | None = None) -> AsyncIterator[Journal]:
+    connector = LocalConnector(wire or ByEndpoint(cluster), "test")
+    config = ClientConfig(tail_silence_max_s=3.0)
+    async with connect(cluster.endpoints, connector=connector, config=config, rng=random.Random(seed)) as it:
+        yield it
+
+
+@asynccontextmanager
+async def two() -> AsyncIterator[tuple[Journal, Journal, Wire]]:
+    """Two clients of one cluster; the first can be cut off."""
+    async with running(3) as cluster:
+        wire = Wire(cluster)
+        async with client(cluster, 1, wire) as one, client(cluster, 2) as other:
+            yield one, other, wire
+
+
+# -- locks ---------------------------------------------------------------------------------
+
+
+async def test_a_lock_is_had_in_the_order_of_arrival_by_one_at_a_time() -> None:
+    order: list[int] = []
+    tokens: list[int] = []
+    inside = 0
+
+    async def work(journal: Journal, number: int) -> None:
+        nonlocal inside
+        async with recipes.lock(journal, b"job") as held:
+            inside += 1
+            assert inside == 1
+            await journal.offer(held.fenced(Put(b"last", b"%d" % number)))
+            order.append(number)
+            tokens.append(held.revision)
+            inside -= 1
+
+    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+        async with recipes.lock(journal, b"job"):
+            for number in range(8):
+                nursery.start_soon(work, journal, number)
+                await trio.sleep(1)
+        assert not order
+    assert order == list(range(8))
+    assert tokens == sorted(tokens)
+
+
+async def test_who_waits_wakes_only_for_the_one_before_it() -> None:
+    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+        scans: list[bytes] = []
+        scan = journal.scan
+
+        async def counted(start: bytes, *arguments: object, **settings: object) -> object:
+            scans.append(start)
+            return await scan(start, *arguments, **settings)  # type: ignore[arg-type]
+
+        journal.scan = counted  # type: ignore[method-assign, assignment]
+
+        async def work() -> None:
+            async with recipes.lock(journal, b"job"):
+                pass
+
+        async with recipes.lock(journal, b"job"):
+            for _ in range(10):
+                nursery.start_soon(work)
+            await trio.sleep(5)
+            assert len(scans) == 11, "each looked once"
+    assert len(scans) == 21, "and once more when its turn came"
+
+
+async def test_one_who_gives_up_waiting_lets_the_others_move_up() -> None:
+    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+        entered = trio.Event()
+
+        async def gives_up() -> None:
+            with pytest.raises(NotInTime, match="b'job' was not free within 3 s"):
+                async with recipes.lock(journal, b"job", timeout_s=3.0):
+                    raise AssertionError
+
+        async def last() -> None:
+            async with recipes.lock(journal, b"job"):
+                entered.set()
+
+        async with recipes.lock(journal, b"job"):
+            nursery.start_soon(gives_up)
+            await trio.sleep(1)
+            nursery.start_soon(last)
+            await trio.sleep(5)
+            assert len((await journal.scan(b"job/line/", b"job/line0")).items) == 2
+            assert not entered.is_set()
+        await entered.wait()
+
+
+async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the_lock() -> None:
+    events: list[str] = []
+
+    async def holder(journal: Journal, held: trio.Event) -> None:
+        with pytest.raises(LeaseLost, match="no node has kept it alive") as lost:
+            async with recipes.lock(journal, b"job", ttl_s=3.0):
+                held.set()
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    events.append("cancelled")
+        assert not lost.value.is_known
+
+    async with two() as (one, other, wire), trio.open_nursery() as nursery:
+        held = trio.Event()
+        nursery.start_soon(holder, one, held)
+        await held.wait()
+        wire.is_cut = True
+        async with recipes.lock(other, b"job", timeout_s=30):
+            events.append("next")
+        wire.is_cut = False
+    assert events == ["cancelled", "next"]
+
+
+async def test_what_a_former_holder_offers_late_is_refused() -> None:
+    async with two() as (one, other, _wire):
+        with pytest.raises(LeaseLost):
+            async with recipes.lock(one, b"job") as old:
+                places = await other.scan(b"job/line/", b"job/line0")
+                await other.delete(places.items[0][0])  # as its lease's end would
+                async with recipes.lock(other, b"job") as new:
+                    assert new.revision > old.revision
+                    with pytest.raises(OfferRejected, match="does not exist"):
+                        await one.offer(old.fenced(Put(b"result", b"old")))
+                    await other.offer(new.fenced(Put(b"result", b"new")))
+                raise LeaseLost(old.lease.id)
+        record = await one.get(b"result")
+        assert record is not None and record.value == b"new"
+
+
+async def test_a_waiter_whose_place_is_gone_is_told() -> None:
+    async def wait(journal: Journal) -> None:
+        with pytest.raises(LeaseLost):
+            async with recipes.lock(journal, b"job"):
+                raise AssertionError
+
+    async with (
+        running(3) as cluster,
+        client(cluster) as journal,
+        recipes.lock(journal, b"job") as held,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(wait, journal)
+        await trio.sleep(1)
+        for key, _record in (await journal.scan(b"job/line/", b"job/line0")).items:
+            if key != held.key:
+                await journal.delete(key)
+
+
+async def test_who_leads_can_be_followed() -> None:
+    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+        seen: list[bytes] = []
+
+        async def follow() -> None:
+            token = 0
+            while len(seen) < 3:
+                record = await recipes.leader(journal, b"boss", after=token)
+                assert record.value is not None
+                seen.append(record.value)
+                token = record.create
+
+        nursery.start_soon(follow)
+        for name in (b"ann", b"bob", b"cyd"):
+            await trio.sleep(1)
+            async with recipes.election(journal, b"boss", value=name):
+                await trio.sleep(1)
+        with pytest.raises(NotInTime):
+            await recipes.leader(journal, b"boss", timeout_s=1)
+
+
+async def test_a_semaphore_lets_in_as_many_as_it_has_permits_in_their_order() -> None:
+    inside = most = 0
+    order: list[int] = []
+
+    async with running(3) as cluster, client(cluster) as journal:
+
+        async def work(number: int) -> None:
+            nonlocal inside, most
+            async with recipes.semaphore(journal, b"pool", 3) as held:
+                await journal.offer(held.fenced(Put(b"last", b"")))
+                order.append(number)
+                inside += 1
+                most = max(most, inside)
+                await trio.sleep(2)
+                inside -= 1
+
+        await journal.revision()  # there is a leader
+        async with trio.open_nursery() as nursery:
+            for number in range(9):
+                nursery.start_soon(work, number)
+                await trio.sleep(0.1)
+        with pytest.raises(InvalidRequest, match="permits"):
+            async with recipes.semaphore(journal, b"pool", 0):
+                pass
+        assert not (await journal.scan(b"pool", b"pool0")).items
+    assert most == 3
+    assert order == list(range(9))
+
+
+# -- meetings ------------------------------------------------------------------------------
+
+
+async def test_a_condition_is_asked_about_every_value_however_short_it_lived() -> None:
+    async with running(3) as cluster, client(cluster) as journal, trio.open_nursery() as nursery:
+
+        async def change() -> None:
+            await trio.sleep(1)
+            await journal.offer_many([Offer((Put(b"level", b"%d" % value),)) for value in range(10)])
+            await journal.put(b"level2", b"5")
+
+        nursery.start_soon(change)
+        record = await recipes.wait_for(journal, b"level", lambda it: it is not None and it.value == b"5")
+        assert record is not None
+        assert record.value == b"5"
+        assert (await recipes.wait_for(journal, b"level")) is not None
+        with pytest.raises(NotInTime, match="b'level' was not as waited for within 1 s"):
+            await recipes.wait_for(journal, b"level", recipes.is_absent, timeout_s=1)
+
+
+async def test_a_barrier_holds_all_back_until_it_falls() -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        passed: list[float] = []
+
+        async def come() -> None:
+            await recipes.barrier(journal, b"gate")
+            passed.append(trio.current_time())
+
+        await journal.put(b"gate", b"")
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(come)
+            await trio.sleep(5)
+            assert not passed
+            await journal.delete(b"gate")
+        assert len(passed) == 3
+
+
+async def test_parties_begin_together_and_end_together_round_after_round() -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        rng = random.Random(7)
+        spans: list[tuple[float, float]] = []
+        left: list[float] = []
+
+        async def party(count: int) -> None:
+            await trio.sleep(rng.uniform(0, 5))
+            async with recipes.double_barrier(journal, b"race", count):
+                began = trio.current_time()
+                await trio.sleep(rng.uniform(0, 5))
+                spans.append((began, trio.current_time()))
+            left.append(trio.current_time())
+
+        for _ in range(2):
+            spans.clear()
+            left.clear()
+            async with trio.open_nursery() as nursery:
+                for _party in range(5):
+                    nursery.start_soon(party, 5)
+            assert max(spans)[0] - min(spans)[0] < 0.5
+            assert min(left) >= max(end for _began, end in spans)
+        assert not (await journal.scan(b"race", b"race0")).items
+
+
+async def test_more_parties_than_a_barrier_needs_form_groups() -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        began: list[float] = []
+
+        async def party() -> None:
+            async with recipes.double_barrier(journal, b"race", 3):
+                began.append(trio.current_time())
+                await trio.sleep(1)
+
+        with trio.fail_after(60):
+            async with trio.open_nursery() as nursery:
+                for _ in range(12):
+                    nursery.start_soon(party)
+        assert len(began) == 12
+
+
+async def test_a_party_that_dies_is_not_waited_for() -> None:
+    async with two() as (one, other, wire), trio.open_nursery() as nursery:
+
+        async def dies() -> None:
+            with pytest.raises(LeaseLost):
+                async with recipes.double_barrier(one, b"race", 2, ttl_s=2):
+                    wire.is_cut = True
+                    await trio.sleep_forever()
+            wire.is_cut = False
+
+        nursery.start_soon(dies)
+        with trio.fail_after(30):
+            async with recipes.double_barrier(other, b"race", 2):
+                pass
+
+
+# -- work ------------------------------------------------------------------------------------
+
+
+async def test_each_item_is_done_once_in_order_whoever_fails() -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        rng = random.Random(3)
+        begun: list[bytes] = []
+
+        async def consumer() -> None:
+            while True:
+                try:
+                    async with recipes.take(journal, b"jobs") as job:
+                        begun.append(job.value)
+                        await trio.sleep(rng.uniform(0, 0.5))
+                        if rng.random() < 0.3:
+                            raise LookupError
+                        job.results.append(Adjust(b"done", {job.value.decode(): 1}))
+                except LookupError:
+                    pass
+
+        await journal.put(b"done", recipes.work.EMPTY)
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                nursery.start_soon(consumer)
+            for number in range(20):
+                await recipes.enqueue(journal, b"jobs", b"%02da" % number, b"%02db" % number)
+            await recipes.wait_for(journal, b"done", lambda it: len(recipes.work.fields(it)) == 40)
+            nursery.cancel_scope.cancel()
+        assert set(recipes.work.fields(await journal.get(b"done")).values()) == {1}
+        assert len(begun) > 40
+        firsts = list(dict.fromkeys(begun))
+        assert firsts == sorted(firsts)
+        assert not (await journal.scan(b"jobs", b"jobs0")).items
+
+
+async def test_what_a_consumer_that_was_cut_off_had_goes_to_another() -> None:
+    async with two() as (one, other, wire), trio.open_nursery() as nursery:
+        taken = trio.Event()
+
+        async def loses() -> None:
+            with pytest.raises(LeaseLost):
+                async with recipes.take(one, b"jobs", ttl_s=2) as job:
+                    job.results.append(Put(b"by", b"one"))
+                    taken.set()
+                    wire.is_cut = True
+                    await trio.sleep_forever()
+            wire.is_cut = False
+
+        await recipes.enqueue(other, b"jobs", b"x")
+        nursery.start_soon(loses)
+        await taken.wait()
+        async with recipes.take(other, b"jobs") as job:
+            assert job.value == b"x"
+            job.results.append(Put(b"by", b"other"))
+        record = await other.get(b"by")
+        assert record is not None and record.value == b"other"
+        with pytest.raises(NotInTime, match="nothing in b'jobs'"):
+            async with recipes.take(other, b"jobs", timeout_s=1):
+                pass
+
+
+async def test_a_result_of_a_consumer_that_lost_its_item_does_not_count() -> None:
+    async with running(3) as cluster, client(cluster) as journal:
+        await recipes.enqueue(journal, b"jobs", b"x")
+        with pytest.raises(LeaseLost):
+            async with recipes.take(journal, b"jobs") as job:
+                job.results.append(Put(b"result", b""))
+                await journal.delete(job.held.key)
+        assert await journal.get(b"result") is None
+        async with recipes.take(journal, b"jobs", timeout_s=5) as again:
+            assert again.held.revision > job.held.revision
+
+
+async def test_a_counter_gives_each_its_own_number() -> None:
+    async with two() as (one, other, _wire):
+        found: list[int] = []
+
+        async def add(journal: Journal) -> None:
+            found.append(await recipes.count(journal, b"visits"))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(add, one)
+                nursery.start_soon(add, other)
+        assert sorted(found) == list(range(1, 41))
+        assert await recipes.count(one, b"visits", -40) == 0
+        assert all(a != b for a, b in pairwise(sorted(found)))

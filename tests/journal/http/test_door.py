@@ -1,0 +1,136 @@
+"""TLS and plain at one port, over real sockets."""
+
+from __future__ import annotations
+
+import ssl
+import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from journal.http import Door, HttpServer, Limits, Reply, Request, listeners, text
+from journal.http.door import is_loopback
+from journal.security.access import Access
+from journal.security.authority import Authority
+from journal.security.credentials import Tls, host_name_of
+from journal.security.identity import Role, identity
+from journal.security.policy import Caller
+from tests.journal.http.test_http import GOOD, said
+from tests.journal.rpc.harness import Log
+from tests.journal.security.identities import made
+
+
+async def who(request: Request) -> Reply:
+    return text(f"{request.caller}, secret: {request.caller.is_secret}")
+
+
+@asynccontextmanager
+async def serving(door: Door, log: Log | None = None, **limits: Any) -> AsyncIterator[int]:
+    with trio.fail_after(60):
+        sockets = await listeners("127.0.0.1:0")
+        async with trio.open_nursery() as nursery:
+            server = HttpServer(who, (log or Log()).logger, Limits(**limits), door=door)
+            nursery.start_soon(server.serve, sockets)
+            yield sockets[0].socket.getsockname()[1]
+            nursery.cancel_scope.cancel()
+
+
+async def plainly(port: int) -> str:
+    async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+        return (await said(stream, GOOD)).decode()
+
+
+async def secretly(port: int, context: ssl.SSLContext, name: str = host_name_of(Role.API)) -> str:
+    connection = await trio.open_tcp_stream("127.0.0.1", port)
+    async with trio.SSLStream(connection, context, server_hostname=name) as stream:
+        await stream.send_all(GOOD)
+        return (await stream.receive_some(4096)).decode()
+
+
+async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
+    authority = Authority.new("prod")
+    server = made(tmp_path / "api", authority, "api", hosts=["127.0.0.1"])
+    client = made(tmp_path / "me", authority, "operator", "ann")
+    async with serving(Door(Access(server, Tls.ALLOW))) as port:
+        assert "nobody known at 127.0.0.1:" in (plain := await plainly(port)) and "secret: False" in plain
+        assert "operator/ann, secret: True" in await secretly(port, client.client_context())
+        nobody = ssl.create_default_context(cafile=str(tmp_path / "api" / "trusted.pem"))
+        assert "nobody known" in (reply := await secretly(port, nobody, "127.0.0.1")) and "True" in reply
+        stranger = made(tmp_path / "s", Authority.new("prod"), "operator", "ann", trusted=[authority])
+        with pytest.raises(trio.BrokenResourceError) as refused:
+            await secretly(port, stranger.client_context())
+        assert "UNKNOWN_CA" in str(refused.value.__cause__), "it is told why"
+        # As browsers and boto3 do it; curl would rather speak HTTP/2.
+        curl = [
+            "curl",
+            "-sS",
+            "--cacert",
+            str(tmp_path / "api" / "trusted.pem"),
+            f"https://127.0.0.1:{port}/",
+        ]
+        done = await trio.run_process(curl, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
+        assert b"secret: True" in done.stdout
+
+
+async def test_where_plain_ends_it_is_told_why(tmp_path: Path) -> None:
+    server = made(tmp_path, Authority.new("prod"), "api")
+    async with serving(Door(Access(server, Tls.REQUIRE))) as port:
+        reply = await plainly(port)
+        assert reply.startswith("HTTP/1.1 400 ") and "speaks HTTPS only" in reply
+    async with serving(Door(Access(server, Tls.LOCAL))) as port:
+        assert (await plainly(port)).startswith("HTTP/1.1 200 ")
+
+
+async def test_half_a_handshake_holds_nobody_up(tmp_path: Path) -> None:
+    server = made(tmp_path, Authority.new("prod"), "api")
+    async with serving(Door(Access(server, Tls.REQUIRE)), entry_timeout_s=0.2, connections_max=2) as port:
+        async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
+            async with await trio.open_tcp_stream("127.0.0.1", port) as half:
+                assert await said(half, b"\x16\x03\x01") == b""
+            assert await said(silent, b"") == b""
+        assert "secret: True" in await secretly(port, server.client_context())
+
+
+async def test_a_renewed_certificate_is_shown_at_once_and_a_lost_one_is_told_of(tmp_path: Path) -> None:
+    server, log = made(tmp_path / "api", Authority.new("prod"), "api"), Log()
+    async with serving(Door(Access(server, Tls.REQUIRE)), log) as port:
+        fresh = Authority.new("prod")
+        client = made(tmp_path / "me", fresh, "operator", "ann").client_context()
+        with pytest.raises(trio.BrokenResourceError):
+            await secretly(port, client)
+        made(tmp_path / "api", fresh, "api")
+        assert "operator/ann" in await secretly(port, client)
+        (tmp_path / "api" / "identity.pem").unlink()
+        for _ in range(2):
+            assert "operator/ann" in await secretly(port, client), "the one before is used"
+        assert len(log.named("identity.unusable")) == 1
+
+
+@pytest.mark.parametrize(
+    ("address", "is_here"),
+    [
+        ("127.0.0.1:1", True),
+        ("127.8.8.8:1", True),
+        ("[::1]:1", True),
+        ("[::ffff:127.0.0.1]:1", True),
+        ("10.0.0.1:1", False),
+        ("[::ffff:10.0.0.1]:1", False),
+        ("[fe80::1%eth0]:1", False),
+    ],
+)
+def test_which_addresses_are_this_machines_own(address: str, is_here: bool) -> None:
+    assert is_loopback(address) is is_here
+
+
+def test_whose_word_counts_no_more(tmp_path: Path) -> None:
+    server = made(tmp_path, Authority.new("prod"), "api")
+    door = Door(Access(server, Tls.ALLOW), lambda caller: caller.serial < 5)
+    ann = Caller(identity("prod", "operator", "ann"), "10.0.0.1:1", True, 5)
+    assert not door.refusal(ann)
+    assert door.refusal(ann._replace(serial=4)) == "the certificate of operator/ann was revoked"
+    elsewhere = ann._replace(identity=identity("other", "operator", "ann"))
+    assert door.refusal(elsewhere) == "operator/ann is of cluster other, and this is prod"

@@ -1,0 +1,236 @@
+"""A small offer must not make the nodes hold or store much: the leader has it rejected by a named limit."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import msgpack
+import pytest
+
+from journal.intake.admission import Admission
+from journal.intake.gate import unpack_batch
+from journal.limits import Limits
+from journal.offers import (
+    Adjust,
+    Delete,
+    DeleteRange,
+    LeaseGrant,
+    LeaseRevoke,
+    Offer,
+    Put,
+    Reason,
+    Rejected,
+    SetAdd,
+    SetRemove,
+    pack_batch,
+    pack_offer,
+)
+from journal.space import MISSING, Space
+from journal.types import Revision, Slot
+from tests.journal.node.cluster import running, submit
+
+KB = 1_000
+SMALL = Limits(offer_result_bytes_max=1_000 * KB, offer_replaced_bytes_max=2_000 * KB)
+RESULT = Rejected(Reason.LIMIT, "mutations", field="offer_result_bytes_max")
+REPLACED = Rejected(Reason.LIMIT, "mutations", field="offer_replaced_bytes_max")
+
+
+def large(key=b"big", size=100 * KB, lease=0):
+    return Put(key, msgpack.packb({"pad": "x" * size, "s": list(range(-50, 0))}), lease)
+
+
+def adding(count, key=b"big"):
+    return Offer(tuple(SetAdd(key, "s", (number,)) for number in range(count)))
+
+
+class Leader:
+    """A leader's intake and its space. What is proposed stays in flight until ``fold``."""
+
+    def __init__(self, limits=SMALL):
+        self.limits = limits
+        self.space = Space(MISSING)
+        self.admission = Admission(self.space, limits, lambda _revision: "")
+        self.in_flight = []
+        self.outcomes = []
+        self.older = []
+        self.turns = 0
+
+    def propose(self, *offers, client=b""):
+        """Return the list that gets the offers' verdicts."""
+        verdicts = []
+        packed = [pack_offer(number, offer) for number, offer in enumerate(offers, 1)]
+        self.admission.submit(unpack_batch(pack_batch(client, 0, 0, packed), self.limits), verdicts.extend)
+        self._propose_waiting()
+        return verdicts
+
+    def _propose_waiting(self):
+        while self.admission.waiting:
+            self.turns += 1
+            if (proposal := self.admission.next_entry(0)) is not None:
+                self.in_flight.append(proposal.value)
+                self.admission.proposed(Slot(self.space.applied + len(self.in_flight)), proposal, 0.0)
+
+    def fold(self):
+        while self.in_flight:
+            entry = self.in_flight.pop(0)
+            folded = self.space.fold(Slot(self.space.applied + 1), entry)
+            self.outcomes.append(len(folded.outcome))
+            self.older.append(folded.older_bytes)
+            self.admission.folded(folded, entry)
+            self._propose_waiting()
+        assert self.admission.idle and self.admission.waiting_bytes == self.admission.bytes == 0
+
+    def decide(self, *offers, client=b""):
+        verdicts = self.propose(*offers, client=client)
+        self.fold()
+        return verdicts
+
+    def fill(self, count, lease=0):
+        for number in range(count):
+            self.decide(Offer((large(b"k/%03d" % number, lease=lease),)))
+
+
+@pytest.mark.parametrize(
+    "mutation",
+    [
+        lambda number: SetAdd(b"big", "s", (number,)),
+        lambda number: SetRemove(b"big", "s", (-1 - number,)),
+        lambda number: Adjust(b"big", {"n": number}),
+    ],
+    ids=["add", "remove", "adjust"],
+)
+def test_computing_on_a_large_value_is_limited_and_the_rest_of_the_batch_goes_on(mutation):
+    leader = Leader()
+    leader.decide(Offer((large(),)))
+    within, over = (Offer(tuple(map(mutation, numbers))) for numbers in (range(9), range(9, 20)))
+    assert leader.decide(within, over, Offer((Put(b"next", b""),))) == [2, RESULT, 3]
+
+
+def test_a_value_counts_that_the_same_offer_or_batch_or_an_entry_in_flight_puts():
+    assert Leader().decide(Offer((large(), *adding(11).mutations))) == [RESULT]
+    assert Leader().decide(Offer((large(),)), adding(11)) == [1, RESULT]
+    leader = Leader()
+    leader.propose(Offer((large(),)))
+    assert leader.decide(adding(11)) == [RESULT]
+
+
+def test_a_value_counts_as_it_grows_and_not_after_it_is_replaced():
+    leader = Leader()
+    leader.decide(Offer((large(),)))
+    assert leader.decide(Offer((large(size=0), *adding(500).mutations))) == [2]
+    members = [SetAdd(b"big", "s", (f"{number:0200}",)) for number in range(100)]
+    assert leader.decide(Offer(tuple(members))) == [RESULT]
+
+
+@pytest.mark.parametrize(
+    "mutations",
+    [
+        [DeleteRange(b"k/", b"k0")],
+        [DeleteRange(b"k/%03d" % number, b"k/%03d0" % number) for number in range(100)],
+        [Delete(b"k/%03d" % number) for number in range(100)],
+        [Put(b"k/%03d" % number, b"") for number in range(100)],
+    ],
+    ids=["range", "ranges", "deletes", "puts"],
+)
+def test_replacing_many_large_values_is_limited(mutations):
+    leader = Leader()
+    leader.fill(25)
+    assert leader.decide(Offer(tuple(mutations))) == [REPLACED]
+    assert leader.decide(*[Offer((Delete(b"k/%03d" % number),)) for number in range(25)]) == [*range(26, 51)]
+
+
+def test_overlapping_ranges_count_once_and_a_lease_always_ends():
+    leader = Leader()
+    leader.decide(Offer((LeaseGrant(7, 1_000),)))
+    leader.fill(40, lease=7)
+    assert leader.decide(Offer((DeleteRange(b"k/000", b"k/010"),) * 100)) == [42]
+    assert leader.decide(Offer((LeaseRevoke(7),))) == [43]
+
+
+def test_a_long_range_is_measured_over_several_turns():
+    leader = Leader(Limits(entry_work_max=40))
+    leader.decide(Offer(tuple(Put(b"k/%03d" % number, b"") for number in range(1_000))))
+    leader.turns = 0
+    assert leader.decide(Offer((DeleteRange(b"k/", b"k0"),))) == [2]
+    assert leader.turns > 5
+
+
+def test_large_offers_are_spread_over_entries_of_which_few_are_in_flight():
+    leader = Leader()
+    verdicts = leader.propose(Offer((large(),)), *[Offer((Adjust(b"big", {"n": 1}),))] * 400)
+    assert len(leader.in_flight) <= 2
+    leader.fold()
+    assert verdicts == list(range(1, 402))
+    assert max(leader.outcomes) < 9_000 * KB
+
+
+@pytest.mark.parametrize("together", [1, 10, 300])
+@pytest.mark.parametrize("mutation", [Delete, lambda key: Put(key, b"")], ids=["deletes", "puts"])
+def test_small_offers_over_large_values_are_spread_over_entries(mutation, together):
+    leader = Leader()
+    leader.fill(300)
+    offers = [pack_offer(number, Offer((mutation(b"k/%03d" % number),))) for number in range(300)]
+    verdicts = []
+    for first in range(0, 300, together):
+        batch = pack_batch(b"", 0, 0, offers[first : first + together])
+        leader.admission.submit(unpack_batch(batch, leader.limits), verdicts.extend)
+    leader._propose_waiting()
+    leader.fold()
+    assert verdicts == list(range(301, 601))
+    assert max(leader.older) < 9_000 * KB
+
+
+def test_an_id_keeps_its_verdict_whatever_the_value_becomes():
+    leader = Leader()
+    leader.decide(Offer((large(),)))
+    assert leader.decide(adding(11), client=b"refused") == [RESULT]
+    leader.decide(Offer((large(size=0),)))
+    assert leader.decide(adding(11), client=b"refused") == [RESULT]
+    assert leader.decide(adding(11), client=b"accepted") == [3]
+    leader.decide(Offer((large(),)))
+    assert leader.decide(adding(11), client=b"accepted") == [3]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_no_accepted_offer_records_more_than_the_limit(seed):
+    rng, most = random.Random(seed), 20 * KB
+    leader = Leader(Limits(offer_result_bytes_max=most, entry_work_max=1))  # an entry for each offer
+
+    def mutation():
+        key, kind = rng.choice((b"a", b"b")), rng.randrange(12)
+        if not kind:
+            return large(key, rng.choice((0, 500, 5 * KB)))
+        if kind < 6:
+            return Adjust(key, {f"field {rng.randrange(50)}": 2**40})
+        return SetAdd(key, rng.choice("st"), (str(rng.random()) * rng.randrange(1, 9),))
+
+    verdicts = [leader.decide(Offer((large(b"a", 0), large(b"b", 0))))]
+    for _ in range(60):
+        verdicts.append(leader.propose(Offer(tuple(mutation() for _ in range(rng.randrange(1, 20))))))
+        if rng.random() < 0.3:
+            leader.fold()
+    leader.fold()
+    assert [RESULT] in verdicts and leader.space.revision > 5
+    assert max(leader.outcomes) < most + KB
+
+
+async def test_all_nodes_reject_it_alike_and_tell_why_later(autojump_clock):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, Offer((large(size=500 * KB),)))
+        assert await submit(leader, adding(1_000), client=b"c") == [RESULT]
+        await cluster.converge()
+        assert [node.outcome(b"c", 1) for node in cluster.nodes.values()] == [RESULT] * 3
+        assert len({node.space.chain for node in cluster.nodes.values()}) == 1
+
+
+@pytest.mark.parametrize("recent_bytes", [1, 10_000 * KB], ids=["from the log", "from memory"])
+async def test_a_tail_gets_computed_values_in_portions(autojump_clock, recent_bytes):
+    async with running(1, replace(SMALL, tail_recent_bytes_max=recent_bytes)) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, Offer((large(),)))
+        for _ in range(150):
+            await submit(leader, Offer((Adjust(b"big", {"n": 1}),)))
+        assert len(leader.tails.read(Revision(100), 250 * KB).commits) == 3
+        assert sum(len(each.outcome) for each in leader.tails._recent) < recent_bytes + 250 * KB

@@ -1,0 +1,170 @@
+"""Leases that are over together end a portion at a time, whatever becomes of the leader meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from trio.testing import MockClock
+
+from journal.limits import Limits
+from journal.node.lease_clock import STALL_S, LeaseClock
+from journal.offers import LeaseGrant, Offer, Put
+from journal.space.leases import Lease
+from tests.journal.node.cluster import Cluster, running, submit
+
+TTL_MS = 1_000
+ENDS = 4
+"""How many may end in a portion, in these tests."""
+
+
+def bound(lease: int, keys: int = 1) -> Offer:
+    """Grant a lease with some keys."""
+    puts = (Put(b"of/%03d/%d" % (lease, key), b"", lease) for key in range(keys))
+    return Offer(mutations=(LeaseGrant(lease, TTL_MS), *puts))
+
+
+def ended(cluster: Cluster) -> Iterator[list[int]]:
+    """Yield the leases that each slot has ended, in order, as one of the nodes has it."""
+    node = next(iter(cluster.nodes.values()))
+    slots: dict[int, list[int]] = {}
+    for commit in node.tails.read(type(node.space.revision)(0), 1 << 30).commits:
+        if commit.label.endswith("expired"):
+            slots.setdefault(int(commit.slot), []).append(int(commit.label.split()[1]))
+    yield from slots.values()
+
+
+async def test_leases_that_are_over_together_end_in_portions(autojump_clock: MockClock) -> None:
+    async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, *(bound(lease) for lease in range(1, 31)))
+        await cluster.until(lambda: not leader.space.leases)
+        await cluster.converge()
+        portions = list(ended(cluster))
+        assert sorted(lease for portion in portions for lease in portion) == list(range(1, 31))
+        assert max(map(len, portions)) == ENDS
+        assert leader.space.scan(b"of/", b"of0", None, 10, 1000) == ([], None)
+
+
+async def test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole(autojump_clock: MockClock) -> None:
+    async with running(1, Limits(lease_end_keys_max=10)) as cluster:
+        leader = await cluster.leader()
+        keys = {1: 4, 2: 4, 3: 4, 4: 25, 5: 1, 6: 9}
+        await submit(leader, *(bound(lease, count) for lease, count in keys.items()))
+        await cluster.until(lambda: not leader.space.leases)
+        assert list(ended(cluster)) == [[1, 2], [3], [4], [5, 6]]
+
+
+async def test_what_has_ended_stays_so_when_the_leader_changes(autojump_clock: MockClock) -> None:
+    """Each new leader gives a full term to what is left; if leaders go on to fail it ends all the same."""
+    async with running(3, Limits(lease_ends_max=ENDS)) as cluster:
+        left = 30
+        await submit(await cluster.leader(), *(bound(lease) for lease in range(1, left + 1)))
+        while left:
+            left = await fewer(cluster, left)
+            number = int((await cluster.leader()).config.node)
+            await cluster.kill(number)
+            await cluster.leader(other_than=number)
+            await cluster.start(number)
+        await cluster.converge()
+
+
+async def fewer(cluster: Cluster, than: int) -> int:
+    """Wait until the leader has fewer leases; return how many."""
+    leader = await cluster.leader()
+    await cluster.until(lambda: len(leader.space.leases) < than)
+    return len(leader.space.leases)
+
+
+# -- the clock alone --------------------------------------------------------------------------------
+
+
+def leases(count: int) -> dict[int, Lease]:
+    return {lease: Lease(TTL_MS, lease) for lease in range(1, count + 1)}
+
+
+def over(clock: LeaseClock, living: dict[int, Lease]) -> list[int]:
+    return clock.take(living, leases_max=1_000, keys_max=1_000)
+
+
+def test_a_tick_looks_at_some_leases_only_and_comes_round_to_all() -> None:
+    clock, living = LeaseClock(10), leases(25)
+    clock.lead(0.0)
+    found: list[int] = []
+    for tick in range(1, 60):
+        clock.tick(living, tick * 0.1)
+        portion = over(clock, living)
+        assert len(portion) <= 10
+        found += portion
+    assert sorted(found) == list(range(1, 26))
+
+
+def test_a_lease_that_waits_for_its_end_may_be_renewed() -> None:
+    clock, living = LeaseClock(10), leases(3)
+    clock.lead(0.0)
+    for now in (0.1, 0.4, 0.7, 1.0, 1.2):
+        clock.tick(living, now)
+    clock.renew(2, living[2], 1.2)
+    assert over(clock, living) == [1, 3]
+    clock.renew(1, living[1], 1.2)  # too late: its end is on its way
+    clock.tick(living, 1.3)
+    assert over(clock, living) == []
+    clock.settled(1)  # its end was not taken in
+    clock.tick(living, 1.4)
+    assert over(clock, living) == [1]
+
+
+def test_an_id_that_is_granted_again_gets_a_term_of_its_own() -> None:
+    clock, living = LeaseClock(10), leases(1)
+    clock.lead(0.0)
+    clock.tick(living, 0.1)
+    living[1] = Lease(TTL_MS, 9)
+    for now in (0.5, 0.9, 1.2, 1.4):
+        clock.tick(living, now)
+        assert over(clock, living) == []
+    clock.tick(living, 1.6)
+    assert over(clock, living) == [1]
+
+
+def test_time_that_the_process_stood_still_is_not_counted() -> None:
+    clock, living = LeaseClock(10), leases(1)
+    clock.lead(0.0)
+    clock.tick(living, 0.1)
+    clock.tick(living, 0.1 + 10 * STALL_S)
+    assert over(clock, living) == []
+    clock.renew(1, living[1], 0.3 + 10 * STALL_S)
+    for step in range(4, 13):
+        clock.tick(living, step / 10 + 10 * STALL_S)
+        assert over(clock, living) == []
+    clock.tick(living, 1.4 + 10 * STALL_S)
+    assert over(clock, living) == [1]
+
+
+# -- the rules matter -------------------------------------------------------------------------------
+
+
+def _all_at_once(patch: pytest.MonkeyPatch) -> None:
+    """As it was before there were portions."""
+    original = LeaseClock.take
+
+    def take(self: LeaseClock, living: dict[int, Lease], **_limits: int) -> list[int]:
+        return original(self, living, leases_max=1 << 30, keys_max=1 << 30)
+
+    patch.setattr(LeaseClock, "take", take)
+
+
+@pytest.mark.parametrize(
+    "test",
+    [
+        test_leases_that_are_over_together_end_in_portions,
+        test_a_portion_is_bounded_by_its_keys_and_a_lease_ends_whole,
+    ],
+)
+async def test_ending_all_at_once_is_noticed(
+    test: object, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    _all_at_once(monkeypatch)
+    assert callable(test)
+    with pytest.raises(ExceptionGroup) as noticed:
+        await test(autojump_clock)
+    assert noticed.group_contains(AssertionError)

@@ -1,0 +1,186 @@
+"""How much history is kept: the setting, ages, and the readers that a compaction waits for."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from cluster.records.events import ROUTED, Routed, rule_key
+from cluster.workload import ClusterWorkload
+from journal.limits import Limits
+from journal.node.retention import NOTES_MAX, PRECISION, Ages, history_bytes_max
+from journal.offers import Offer, Put
+from journal.retention import DEFAULTS, KEY, Retention, in_force
+from tests.journal.node.cluster import put, running, submit
+
+HOUR_S = 3_600
+MINUTE = Retention(hours=1 / 60)
+
+
+async def keep(leader, retention):
+    await submit(leader, Offer((Put(KEY, retention.pack()),)))
+
+
+async def compact(leader, revision, **more):
+    done = trio.Event()
+    leader.compact(revision, lambda _result: done.set(), **more)
+    await done.wait()
+    return leader.space.compacted
+
+
+@pytest.mark.parametrize(
+    ("record", "options", "expected"),
+    [
+        (None, {}, Retention(0, 0, 0, False)),
+        (None, {"node_hours": 5}, Retention(5, 0, 0, True)),
+        (DEFAULTS, {}, Retention(72, 0, 10, True)),
+        (DEFAULTS, {"node_revisions": 9}, Retention(0, 9, 10, True)),
+        (Retention(hours=2, disk_percent=50).pack(), {"node_revisions": 9}, Retention(2, 0, 50, True)),
+        (Retention().pack(), {"node_hours": 5}, Retention(0, 0, 0, True)),
+    ],
+)
+def test_the_record_comes_before_the_options_of_a_node_and_those_before_the_defaults(
+    record, options, expected
+):
+    assert in_force(record, **options) == expected
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        b"",
+        b"[]",
+        b"\xff",
+        b"[" * 100_000,
+        b'{"hours": -1}',
+        b'{"hours": NaN}',
+        b'{"hours": true}',
+        b'{"days": 1}',
+    ],
+    ids=range(8),
+)
+def test_a_malformed_record_is_refused(record):
+    with pytest.raises(ValueError, match=r"expected|unknown"):
+        in_force(record)
+
+
+def test_ages_take_bounded_memory_and_never_call_history_older_than_it_is():
+    ages, now = Ages(), 0
+    for now in range(0, 30 * 24 * HOUR_S, 20):
+        ages.note(now, now)
+    assert len(ages._notes) <= NOTES_MAX
+    for age in (100, HOUR_S, 72 * HOUR_S, 29 * 24 * HOUR_S):
+        assert now - age * (1 + 2 / PRECISION) - 20 <= ages.revision_at(now - age) <= now - age
+
+
+@pytest.mark.parametrize(
+    ("times_s", "wall_s", "older_than_150_s"),
+    [
+        ((0, 100, 200, 300), 300, 2),
+        ((0, 100, 200, 300), 10**6, 2),  # this node's clock is ahead
+        ((0, 100, 200, 10**6), 300, 2),  # the last leader's was
+        ((0, 100, -(10**6), 300), 300, 3),  # one was behind: no older than what came before it
+        ((0, 10**6, 200, 300), 300, 1),
+    ],
+)
+def test_a_wrong_wall_clock_does_not_age_what_happened_before_the_start(times_s, wall_s, older_than_150_s):
+    ages = Ages()
+    ages.recall([(time * 1000, number) for number, time in enumerate(times_s, 1)], 0.0, wall_s * 1000)
+    assert ages.revision_at(-150) == older_than_150_s
+
+
+def test_the_history_gives_way_to_other_data_but_only_where_it_is_bounded_by_size():
+    sizes = {"capacity": 10_000, "reserve": 160}
+    assert history_bytes_max(Retention(disk_percent=10), available=9_000, **sizes) == 1_000
+    assert history_bytes_max(Retention(disk_percent=10), available=500, **sizes) == 260
+    assert history_bytes_max(Retention(disk_percent=10), available=0, **sizes) == 10
+    assert history_bytes_max(Retention(hours=1), available=0, **sizes) is None
+
+
+async def test_a_new_journal_gets_the_default_before_any_offer_and_only_once(autojump_clock):
+    async with running(3, bounds_history=True) as cluster:
+        leader = await cluster.leader()
+        assert await submit(leader, put("first")) == [2]
+        await cluster.kill(leader.config.node)
+        leader = await cluster.leader()
+        assert await submit(leader, put("second")) == [3]
+        assert leader.status().retention == Retention(72, 0, 10, True)
+
+
+async def test_an_existing_journal_is_never_given_the_default(autojump_clock):
+    """The node crashes before its fold is stored, so it is elected at revision 0."""
+    async with running(1, flush_interval_s=3600.0) as cluster:
+        await submit(await cluster.leader(), put("old"))
+        await cluster.kill(1)
+        cluster.settings["bounds_history"] = True
+        await cluster.start(1)
+        assert cluster.nodes[1].space.revision == 0
+        leader = await cluster.leader()
+        assert await submit(leader, put("new")) == [2]
+        assert leader.status().retention == Retention()
+
+
+async def test_the_retention_changes_while_the_cluster_runs(autojump_clock):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        [old] = await submit(leader, put("old"))
+        await trio.sleep(70)
+        await submit(leader, put("young"))
+        assert leader.space.compacted == 0
+        await keep(leader, MINUTE)
+        await cluster.until(lambda: leader.space.compacted == old, within_s=3)
+        await keep(leader, Retention())
+        await trio.sleep(70)
+        assert leader.space.compacted == old
+
+
+async def test_a_followers_wish_to_compact_counts_only_under_the_leaders_retention(autojump_clock):
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, put("a"), put("b"))
+        room = cluster.nodes[leader.config.node % 3 + 1].parts.room
+        room.surveyed = room.surveyed._replace(compact_to=2)
+        await trio.sleep(5)
+        assert leader.space.compacted == 0
+        await keep(leader, Retention(disk_percent=10))
+        await cluster.until(lambda: leader.space.compacted == 2)
+
+
+async def test_a_restart_does_not_make_the_history_young_again(autojump_clock):
+    async with running(1) as cluster:
+        leader = await cluster.leader()
+        [old] = await submit(leader, put("old"))
+        await trio.sleep(70)
+        await submit(leader, put("young"))
+        await trio.sleep(1)
+        await cluster.kill(1)
+        await cluster.start(1)
+        leader = await cluster.leader()
+        await keep(leader, MINUTE)
+        await cluster.until(lambda: leader.space.compacted == old, within_s=5)
+
+
+async def test_a_malformed_record_keeps_everything_and_raises_the_alarm(autojump_clock):
+    async with running(1, retain_revisions=1) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, Offer((Put(KEY, b"3 days"),)), put("a"), put("b"))
+        await trio.sleep(5)
+        assert leader.space.compacted == 0
+        assert "synod/retention is malformed" in dict(leader.alarms())["history_unbounded"]
+
+
+async def test_compaction_stops_at_events_that_are_not_routed(autojump_clock):
+    limits = Limits(disk_reserve_bytes=200_000)
+    async with running(1, limits, workload=ClusterWorkload()) as cluster:
+        leader = await cluster.leader()
+        await submit(leader, put("a"), put("b"))
+        assert await compact(leader, 1) == 1, "without a rule nobody waits"
+        await submit(leader, Offer((Put(rule_key("r"), b""),)), *map(put, "cdef"))
+        assert await compact(leader, 7) == 3, "a rule needs what follows its creation"
+        await submit(leader, Offer((Put(ROUTED, Routed(revision=4).pack()),)))
+        await keep(leader, Retention(revisions=1))
+        await trio.sleep(5)
+        assert leader.space.compacted == 4
+        assert await compact(leader, 5, force=True) == 5
+        cluster.storages[1].capacity_bytes = cluster.storages[1].size_bytes() + 100_000
+        await cluster.until(lambda: leader.space.compacted == leader.space.revision - 1)

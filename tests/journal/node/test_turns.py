@@ -1,0 +1,243 @@
+"""No turn of a node grows with what waits for it: each does its share, and the next one goes on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import msgpack
+import pytest
+from trio.testing import MockClock
+
+from journal.entries import pack_offers
+from journal.errors import OfferInvalid, Overloaded, Unavailable
+from journal.intake.admission import Admission
+from journal.intake.arrivals import Arrivals
+from journal.intake.gate import unpack_batch, unpack_in_steps
+from journal.intake.read_barriers import ReadBarriers
+from journal.limits import Limits
+from journal.node import Node
+from journal.node.tails import TailHub
+from journal.offers import (
+    DeleteRange,
+    LeaseGrant,
+    LeaseRevoke,
+    Offer,
+    Put,
+    RawBatch,
+    offer_to_raw,
+    pack_batch,
+    pack_offer,
+)
+from journal.space import Space
+from journal.space.work import OFFER, OPERATION, PLAIN, UNKNOWN, at_once, work_of
+from journal.storage.log import LogStore
+from journal.storage.memory import MemoryStorage
+from journal.types import Revision, Slot
+from tests.journal.node.cluster import put, running, submit
+from tests.journal.space.world import LIMITS, World
+
+WORK = 140
+SMALL = Limits(entry_work_max=WORK, turn_work_max=WORK, turn_answers_max=5)
+
+
+def puts(number: int, count: int) -> Offer:
+    return Offer(mutations=tuple(Put(b"%03d/%03d" % (number, key), b"") for key in range(count)))
+
+
+def slots(node: Node) -> list[int]:
+    """Return how many keys each slot has changed."""
+    changed: dict[int, int] = {}
+    for commit in node.tails.read(Revision(0), 1 << 30).commits:
+        changed[int(commit.slot)] = changed.get(int(commit.slot), 0) + len(commit.changes)
+    return list(changed.values())
+
+
+async def test_a_batch_of_much_work_is_spread_over_slots(autojump_clock: MockClock) -> None:
+    async with running(3, SMALL) as cluster:
+        leader = await cluster.leader()
+        offers = [puts(number, 20) for number in range(12)]
+        verdicts = await submit(leader, *offers, client=b"much")
+        assert verdicts == list(range(1, 13))
+        assert slots(leader) == [40] * 6  # two offers come to 128
+        assert await submit(leader, *offers, client=b"much") == verdicts
+        await cluster.converge()
+
+
+async def test_a_single_offer_goes_whatever_it_costs(autojump_clock: MockClock) -> None:
+    async with running(1, SMALL) as cluster:
+        leader = await cluster.leader()
+        assert await submit(leader, put("a"), puts(1, 500), put("b")) == [1, 2, 3]
+        assert slots(leader) == [1, 500, 1]
+
+
+async def test_keys_that_an_offer_deletes_without_naming_them_count(autojump_clock: MockClock) -> None:
+    async with running(1, SMALL) as cluster:
+        leader = await cluster.leader()
+        for number in range(4):
+            await submit(leader, puts(number, 30))
+            bound = tuple(Put(b"bound/%d/%d" % (number, key), b"", number + 1) for key in range(30))
+            await submit(leader, Offer(mutations=(LeaseGrant(number + 1, 60_000), *bound)))
+        before = len(slots(leader))
+        ranges = [DeleteRange(b"%03d" % number, b"%03d" % (number + 1)) for number in range(4)]
+        revokes = [LeaseRevoke(number + 1) for number in range(4)]
+        await submit(leader, *(Offer((each,)) for each in ranges), *(Offer((each,)) for each in revokes))
+        assert slots(leader)[before:] == [30] * 8
+        # Those that reach little go together.
+        nothing = [Offer(mutations=(DeleteRange(b"none/%d" % number, b"none0"),)) for number in range(8)]
+        await submit(leader, *nothing)
+        assert leader.counters.entries_proposed == before + 8 + 1
+
+
+def test_answers_to_many_are_given_in_portions() -> None:
+    """To reads that are confirmed together, and to offers whose leader has fallen."""
+    answers: list[object] = []
+    reads = ReadBarriers(100, 5.0, answers_max=5)
+    for _ in range(12):
+        reads.add(answers.append, 0.0, at_least=Revision(0), linearizable=False)
+    for count in (5, 10, 12):
+        assert reads.waiting > 0
+        reads.answer(Slot(0), Revision(0))
+        assert len(answers) == count
+    assert reads.waiting == 0 and not reads.ready
+
+    answers.clear()
+    admission = Admission(Space(MemoryStorage()), SMALL, lambda _revision: "")
+    for number in range(12):
+        batch = pack_batch(b"", 0, 0, [pack_offer(number, put("a"))])
+        admission.submit(unpack_batch(batch, SMALL), answers.append)
+    error = Unavailable("it has fallen")
+    admission.fail(error, error)
+    for count in (5, 10, 12):
+        assert admission.failed and not admission.idle
+        admission.answer_failed(5)
+        assert answers == [error] * count
+    assert admission.idle and not admission.failed
+
+
+def test_offers_that_are_answered_early_are_looked_at_in_portions() -> None:
+    space = Space(MemoryStorage())
+    offers = [pack_offer(number, put("a")) for number in range(1, 61)]
+    space.fold(Slot(1), pack_offers(0, [pack_batch(b"c", 0, 0, offers)]))
+    admission, answers = Admission(space, SMALL, lambda _revision: ""), list[object]()
+    for _ in range(6):
+        admission.submit(unpack_batch(pack_batch(b"c", 0, 0, offers), SMALL), answers.append)
+    assert admission.next_entry(0) is None and admission.waiting
+    assert len(answers) == 3  # of 60 each
+
+
+def test_what_an_offer_costs() -> None:
+    def cost(*mutations: Any, **conditions: Any) -> int:
+        return work_of(offer_to_raw(1, Offer(mutations=mutations, **conditions)))
+
+    assert cost(Put(b"a", b"")) == cost(Put(b"a", b""), reads=(b"a",), at=1) == PLAIN
+    assert cost(Put(b"a", b"", 7)) == OFFER + OPERATION
+    assert cost(Put(b"a", b""), Put(b"b", b""), expect=((b"a", 0),)) == OFFER + 3 * OPERATION
+    assert cost(DeleteRange(b"a", b"b")) == UNKNOWN + OFFER + OPERATION
+    reaching = offer_to_raw(1, Offer(mutations=(DeleteRange(b"a", b"b"),)))
+    assert Space(MemoryStorage()).work_of(reaching, 100) == OFFER + OPERATION
+
+
+def test_receipts_read_no_more_of_the_log_for_labels_than_a_turn_may_take() -> None:
+    world = World()
+    slots = 60
+    for number in range(slots):
+        world.offer(Offer((Put(b"k", b""),), label=f"offer {number}"))
+    world.flush()
+    hub = TailHub(world.space, LogStore(world.storage, LIMITS), replace(LIMITS, turn_work_max=100))
+    revisions = [Revision(number) for number in range(1, slots + 1)]
+    told = [label for label in map(hub.label_of, revisions) if label]
+    assert told == [f"offer {number}" for number in range(len(told))] and 0 < len(told) <= 10
+    hub.label_work = 0  # the next tick
+    assert hub.label_of(revisions[-1]) == f"offer {slots - 1}"
+
+
+def smallest(client: bytes, first: int, offers: int) -> bytes:
+    """Return a message of as many mutations as its offers may have, each as small as can be."""
+    many = Offer(mutations=tuple(Put(b"%d" % key, b"") for key in range(LIMITS.offer_operations_max)))
+    return pack_batch(client, 0, 0, [pack_offer(first + number, many) for number in range(offers)])
+
+
+def test_a_large_message_is_checked_over_several_turns() -> None:
+    taken: list[bytes] = []
+    arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch.client))
+    answers: list[Any] = []
+    arrivals.add(smallest(b"large", 1, 100), answers.append)
+    arrivals.add(pack_batch(b"small", 0, 0, [pack_offer(1, put("a"))]), answers.append)
+    turns = 0
+    while arrivals:
+        assert taken == [b"large"][: len(taken)]  # the small one does not overtake it
+        arrivals.work()
+        assert arrivals.work_done <= LIMITS.arrivals_work_max + 4 * LIMITS.offer_operations_max
+        turns += 1
+    assert turns > 20
+    assert taken == [b"large", b"small"] and answers == []
+
+
+def test_what_waits_to_be_checked_has_a_bound() -> None:
+    message = smallest(b"large", 1, 20)
+    limits = replace(LIMITS, inflight_bytes_max=3 * len(message))
+    taken: list[RawBatch] = []
+    arrivals = Arrivals(limits, lambda batch, _reply: taken.append(batch))
+    for _ in range(2):  # the bound is of what waits, not of all that ever did
+        for _ in range(3):
+            arrivals.add(message, lambda _answer: None)
+        with pytest.raises(Overloaded, match="inflight_bytes_max"):
+            arrivals.add(message, lambda _answer: None)
+        while arrivals:
+            arrivals.work()
+    assert len(taken) == 6
+
+
+def test_much_that_arrives_at_once_waits_for_the_next_turn() -> None:
+    taken: list[RawBatch] = []
+    arrivals = Arrivals(LIMITS, lambda batch, _reply: taken.append(batch))
+    for number in range(20):
+        arrivals.add(smallest(b"%d" % number, 1, 1), lambda _answer: None)
+    assert 0 < len(taken) < 20 and len(taken) + len(arrivals) == 20
+    while arrivals:
+        arrivals.work()
+    assert [batch.client for batch in taken] == [b"%d" % number for number in range(20)]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda data: data[:-1],
+        lambda data: data + b"\0",
+        lambda data: b"\x95" + data[1:],
+        lambda data: data.replace(b"\xa0", b"\xa1", 1),
+        lambda data: b"",
+        lambda data: b"\0",
+        lambda data: msgpack.packb([b"c", 0, 0, []]),
+        lambda data: msgpack.packb([7, 0, 0, [1]]),
+        lambda data: msgpack.packb([b"c", 0, 0, [1]]),
+        lambda data: msgpack.packb([b"c", 0, 0, [[1, "", 0, [], [], [], [[0, b"k", bytes(1 << 20), 0]]]]]),
+    ],
+)
+def test_what_is_wrong_is_said_at_once_and_in_steps_alike(spoil: Callable[[bytes], bytes]) -> None:
+    data = spoil(smallest(b"c", 1, 2))
+    with pytest.raises(OfferInvalid) as at_once_:
+        unpack_batch(data, LIMITS)
+    with pytest.raises(OfferInvalid) as in_steps:
+        at_once(unpack_in_steps(data, LIMITS))
+    assert in_steps.value.where == at_once_.value.where
+
+
+def test_a_message_in_steps_comes_to_the_same() -> None:
+    data = smallest(b"c", 1, 3)
+    assert at_once(unpack_in_steps(data, LIMITS)) == unpack_batch(data, LIMITS)
+
+
+async def test_large_messages_are_taken_and_what_is_wrong_is_said(
+    autojump_clock: MockClock,
+) -> None:
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        answers: list[Any] = []
+        leader.submit(smallest(b"large", 1, 20), answers.append)
+        leader.submit(smallest(b"wrong", 1, 20)[:-1], answers.append)
+        await cluster.until(lambda: len(answers) == 2)
+        assert isinstance(answers[0], OfferInvalid) and answers[1] == list(range(1, 21))
+        await cluster.converge()

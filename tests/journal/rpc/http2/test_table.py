@@ -1,0 +1,160 @@
+"""The size of the table of headers: whoever changes it is told by the next header block (RFC 7541, 4.2)."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from hpack import Decoder
+
+from journal.rpc.http2 import frames
+from journal.rpc.http2.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADER_TABLE_SIZE,
+    HEADERS,
+    INITIAL_WINDOW_SIZE,
+    frame,
+)
+from journal.rpc.http2.table import UPDATES_BYTES_MAX, TableSize
+from tests.journal.rpc.harness import guest, served
+from tests.journal.rpc.http2.test_called import A_TAIL, BEGIN, VALUE, Client, call, client_of, head
+from tests.journal.rpc.http2.test_caller import SETTLED, Said, framed
+
+NONE, HUNDRED, ALL = b"\x20", b"\x3f\x45", b"\x3f\xe1\x1f"
+"""The updates to 0, 100 and 4,096 bytes."""
+
+
+def allowing(*sizes: int) -> bytes:
+    return b"".join(frames.settings({HEADER_TABLE_SIZE: size}) for size in sizes)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "updates"),
+    [
+        ([], b""),
+        ([4_096], b""),
+        ([65_536], b""),
+        ([65_536, 8_192], b""),
+        ([0], NONE),
+        ([0, 0], NONE),
+        ([100], HUNDRED),
+        ([100, 0], NONE),
+        ([0, 100], NONE + HUNDRED),
+        ([100, 0, 2_000, 4_096], NONE + ALL),
+        ([0, 1 << 20], NONE + ALL),
+    ],
+    ids=str,
+)
+def test_the_smallest_size_and_the_last_are_said_once(sizes: list[int], updates: bytes) -> None:
+    table = TableSize()
+    for size in sizes:
+        table.allow(size)
+    assert table.is_news is bool(updates)
+    assert (table.updates(), table.updates(), table.is_news) == (updates, b"", False)
+
+
+def test_a_size_that_grows_again_is_said_alone() -> None:
+    table = TableSize()
+    table.allow(0)
+    table.updates()
+    table.allow(100)
+    assert table.updates() == HUNDRED
+
+
+def test_a_decoder_agrees_whatever_is_allowed_between_two_blocks() -> None:
+    rng = random.Random(7)
+    for _ in range(300):
+        table, decoder = TableSize(), Decoder()
+        for _ in range(5):
+            sizes = [
+                rng.choice((0, 1, 30, 31, 158, 159, 4_095, 4_096, 9_999)) for _ in range(rng.randrange(4))
+            ]
+            for size in sizes:
+                table.allow(size)
+                decoder.max_allowed_table_size = size
+            updates = table.updates()
+            assert len(updates) <= UPDATES_BYTES_MAX
+            decoder.decode(updates + frames.pack_headers([(b"a", b"b")]))  # refuses a table that is too large
+
+
+# -- a node's replies ------------------------------------------------------------------------------
+
+
+async def block(client: Client) -> bytes:
+    """Return the next header block."""
+    while True:
+        kind, flags, _stream, payload = await client.frame()
+        if kind == HEADERS:
+            assert flags & END_HEADERS
+            return payload
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        call(1),
+        A_TAIL,
+        call(1, b""),
+        call(1, block=head("/no/method")),
+        call(1, block=head(method="GET")),
+    ],
+    ids=["reply", "stream", "failure", "refusal", "no call"],
+)
+def test_the_first_reply_of_any_kind_says_the_new_size(asked: bytes) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here, client_of(here, BEGIN + allowing(0, 100)) as client:
+            await here.put(b"key", b"value")
+            await client.send(asked)
+            assert (await block(client)).startswith(NONE + HUNDRED)
+            await client.send(call(3))
+            assert (await block(client))[0] & 0xE0 != 0x20, "it was said"
+
+    run()
+
+
+@guest
+async def test_trailers_say_it_where_a_reply_has_begun() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        small = frames.settings({INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + small) as client:
+            await client.send(call(1))
+            assert (await block(client))[0] & 0xE0 != 0x20
+            wide = frames.settings({INITIAL_WINDOW_SIZE: 1 << 20})
+            await client.send(allowing(0), wide, frames.window_update(0, 1 << 20))
+            assert (await block(client)).startswith(NONE)
+
+
+def test_many_headers_have_room_for_it() -> None:
+    """In frames that are full: no frame becomes larger than it may be."""
+    whole = frames.headers(1, bytes(40_000), is_last=False)
+    with_updates = frames.with_updates(NONE + ALL, whole)
+    upper, lower, kind, flags, _stream = frames.HEADER.unpack_from(with_updates)
+    assert (kind, flags) == (HEADERS, 0) and upper << 8 | lower <= frames.FRAME_BYTES_MAX
+    assert len(with_updates) == len(whole) + 4
+
+
+# -- a client's calls ------------------------------------------------------------------------------
+
+
+def test_the_next_call_says_the_new_size() -> None:
+    said = Said(SETTLED + allowing(0, 4_096))
+    first = said.call(b"request")
+    second = said.call(None)
+    first_head, body, second_head = said.frames()
+    assert first_head[3] == NONE + ALL + second_head[3]
+    assert body == (DATA, END_STREAM, first, framed(b"request")) and second == first + 2
+
+
+def test_a_nodes_blocks_may_say_it_too() -> None:
+    said = Said(SETTLED)
+    stream = said.call(b"")
+    trailers = frames.pack_headers([(b"grpc-status", b"0")])
+    said.hear(
+        frames.with_updates(NONE, frames.reply_head(stream)),
+        frame(HEADERS, END_HEADERS | END_STREAM, stream, NONE + HUNDRED + trailers),
+    )
+    assert said.ended == {stream: None}

@@ -1,0 +1,161 @@
+"""Peers with identities: who may pass for whom, and how a plain cluster becomes a secure one node by node.
+
+That the transport's laws hold by TLS as well is in ``test_transport``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from contextlib import asynccontextmanager
+
+import grpc
+import pytest
+
+from journal.rpc import bridge, methods
+from journal.rpc.channels import channel_options
+from journal.rpc.peers import link
+from journal.security.access import Access
+from journal.security.authority import Authority
+from journal.security.credentials import Tls
+from journal.types import NodeId
+from tests.journal.rpc.harness import CLUSTER, guest, until
+from tests.journal.rpc.peers.test_transport import Peer, learn, send
+from tests.journal.rpc.secure import made
+from tests.journal.rpc.server.test_direct_port import is_idle
+
+
+@asynccontextmanager
+async def nodes(*accesses, direct=True):
+    """Yield a node for each identity; they do not know each other yet."""
+    found = [
+        await Peer(number, direct=direct, access=access).start() for number, access in enumerate(accesses, 1)
+    ]
+    try:
+        yield found
+    finally:
+        for each in found:
+            await each.stop()
+
+
+def meet(*peers):
+    for number, each in enumerate(peers, 1):
+        each.transport.set_peers(
+            {NodeId(other): there.endpoint for other, there in enumerate(peers, 1) if other != number}
+        )
+
+
+def ways(node):
+    return [entry["by"] for entry in node.log.named("peer.connected")]
+
+
+@pytest.fixture
+def authority():
+    return Authority.new(CLUSTER)
+
+
+def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_path, authority, monkeypatch):
+    monkeypatch.setattr(link, "_REFUSED_RETRY_S", 0.05)
+
+    def access(number, tls):
+        return Access(made(tmp_path / str(number), authority, "node", str(number)), tls)
+
+    @guest
+    async def run():
+        async with nodes(None, access(2, Tls.ALLOW), access(3, Tls.LOCAL), access(4, Tls.REQUIRE)) as found:
+            meet(*found)
+            one, two, three, four = found
+            for each in (one, two, three):
+                await until(lambda each=each: len(ways(each)) == (2 if each is one else 3))
+            await until(lambda: len(ways(four)) == 2)
+            await until(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
+            assert ways(one) == ["direct port"] * 2
+            assert sorted(ways(two)) == sorted(ways(three)) == ["TLS", "TLS", "direct port"]
+            assert ways(four) == ["TLS", "TLS"]
+            (refused,) = one.log.named("peer.refused")
+            assert "speaks TLS only (--tls require)" in refused["reason"]
+            (refused,) = four.log.named("peer.refused")
+            assert "speaks plain only, which --tls require refuses" in refused["reason"]
+            for sender in (one, two, three):
+                for to in (1, 2, 3):
+                    send(sender.transport, to, learn(to))
+            for each in (one, two, three):
+                await until(lambda each=each: len(each.got) == 2)
+
+            # The first node gets its identity, at the same address: nobody has to be told.
+            port = one.server.port
+            await one.stop()
+            found[0] = one = Peer(1, f"127.0.0.1:{port}", direct=True, access=access(1, Tls.REQUIRE))
+            await one.start()
+            meet(*found)
+            for each in found:
+                await until(lambda links=each.transport.links: all(to.connected for to in links().values()))
+            assert set(ways(one)) == {"TLS"}
+            gc.collect()  # gRPC keeps a connection for as long as the object of its call is there
+            await until(lambda: not (two.server.plain_callers or three.server.plain_callers))
+
+    run()
+
+
+def test_nobody_passes_for_a_node(tmp_path, authority):
+    """An agent's certificate, another node's, another authority's: at either end of a stream."""
+    first = Access(made(tmp_path / "1", authority, "node", "1"), Tls.REQUIRE)
+    false = {
+        "agent/2": made(tmp_path / "agent", authority, "agent", "2"),
+        "node/3": made(tmp_path / "3", authority, "node", "3"),
+        "foreign": made(tmp_path / "foreign", Authority.new(CLUSTER), "node", "2"),
+    }
+
+    @guest
+    async def run():
+        for name, credentials in false.items():
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(link, "_REFUSED_RETRY_S", 0.01)
+                async with nodes(first, Access(credentials, Tls.REQUIRE)) as (one, two):
+                    meet(one, two)
+                    send(one.transport, 2, learn(1))
+                    two.transport.send([])
+                    await until(lambda: one.log.named("peer.refused") and two.log.named("peer.refused"))
+                    (here,), (there,) = one.log.named("peer.refused"), two.log.named("peer.refused")
+                    expected = {
+                        "agent/2": ("its certificate is of another role", "agent/2 may not speak for node 2"),
+                        "node/3": ("node/3 is there, and not node 2", "node/3 may not speak for node 2"),
+                        "foreign": ("is not trusted by node/1", "is not trusted by node/2"),
+                    }[name]
+                    assert expected[0] in here["reason"] and expected[1] in there["reason"]
+                    assert not (one.got or two.got or ways(one) or ways(two))
+
+    run()
+
+
+def test_a_peer_waits_until_its_stream_is_accepted(tmp_path, authority):
+    node = made(tmp_path / "1", authority, "node", "1")
+    metadata = (
+        (methods.MD_PROTOCOL, methods.PEER_PROTOCOL),
+        (methods.MD_CLUSTER, CLUSTER),
+        (methods.MD_SENDER, "2"),
+        (methods.MD_RECEIVER, "1"),
+        (methods.MD_WINDOW, "32"),
+    )
+
+    @guest
+    async def run():
+        async with nodes(Access(node, Tls.ALLOW)) as (one,):
+
+            async def hurry():
+                one.transport.admit = lambda *_who: asyncio.get_running_loop().create_future()
+                async with grpc.aio.insecure_channel(one.endpoint, options=channel_options()) as plain:
+                    for leaves in (False, True):
+                        call = plain.stream_stream(methods.EXCHANGE.path)(metadata=metadata)
+                        if leaves:
+                            await call.done_writing()
+                            assert await call.code() is grpc.StatusCode.OK
+                        else:
+                            await call.write(b"")
+                            assert "waits until its stream is accepted" in await call.details()
+
+            await bridge.host().run(hurry)
+            await until(lambda: is_idle(one.server))
+            assert not one.log.named("rpc.bug")
+
+    run()

@@ -1,0 +1,21 @@
+"""Identities of the cluster that ``harness`` serves."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from pathlib import Path
+
+from journal.security.authority import LIFE, Authority, new_key, write_identity
+from journal.security.credentials import Credentials
+from journal.security.identity import identity
+from tests.journal.rpc.harness import CLUSTER
+
+
+def made(
+    folder: Path, authority: Authority, role: str = "agent", name: str = "a1", life: timedelta = LIFE
+) -> Credentials:
+    """Write an identity."""
+    private, public = new_key()
+    certificate = authority.sign(identity(CLUSTER, role, name), public, life=life)
+    write_identity(folder, private, certificate, [authority.pem])
+    return Credentials(folder)

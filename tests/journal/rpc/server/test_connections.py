@@ -1,0 +1,111 @@
+"""A node's ports at their limit of connections: who is refused, how, and who still gets in."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import grpc
+import grpc.aio
+
+from journal.rpc import bridge, channels, methods
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server import grpc_crowding
+from journal.rpc.server.edge import EdgeLimits
+from journal.rpc.server.generic import HEALTH_WATCH
+from journal.security.access import Access
+from journal.security.authority import Authority
+from journal.security.credentials import Tls
+from tests.journal.rpc.harness import CLUSTER, guest, served, until
+from tests.journal.rpc.secure import made
+from tests.journal.rpc.server.test_direct_port import SUBMIT, listener_of
+from tests.journal.rpc.server.test_door import call, channel, refused
+
+ONE = EdgeLimits(direct_connections_max=1)
+
+
+def plain(endpoint):
+    return grpc.aio.insecure_channel(endpoint, options=channels.channel_options())
+
+
+async def keep_busy(where):
+    """Open a call that never ends; it lasts as long as the result is kept."""
+
+    async def watch():
+        stream = where.unary_stream(HEALTH_WATCH.path)(b"")
+        await stream.read()
+        return stream
+
+    return await bridge.host().run(watch)
+
+
+async def close(*open_channels):
+    for each in open_channels:
+        await bridge.host().run(each.close)
+
+
+@guest
+async def test_a_call_past_the_limit_replaces_an_idle_connection():
+    async with served(edge=ONE, direct=True) as here:
+        first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
+        for each in (first, second):
+            assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
+            await until(lambda: len(listener_of(here.server)._connections) == 1)
+        assert here.node.counters.limits_hit["direct_connections_max"] >= 1
+        await close(first, second)
+
+
+@guest
+async def test_with_all_connections_busy_calls_are_refused_by_name_except_status():
+    async with served(edge=ONE, direct=True) as here:
+        first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
+        watch = await keep_busy(first)
+        error = await refused(second, methods.SUBMIT_ONCE, SUBMIT)
+        assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert "direct_connections_max=1 is reached" in error.details()
+        assert (await call(second, methods.STATUS, pb.StatusRequest())).node == 1
+        assert not watch.done()
+        await close(first, second)
+
+
+def test_peers_and_operators_have_places_that_clients_cannot_take(tmp_path):
+    authority = Authority.new(CLUSTER)
+    own = made(tmp_path / "own", authority, "node", "1")
+    others = [("agent", "a"), ("agent", "b"), ("operator", "ann"), ("node", "2")]
+    identities = [made(tmp_path / name, authority, role, name) for role, name in others]
+
+    @guest
+    async def run():
+        async with served(edge=ONE, access=Access(own, Tls.REQUIRE)) as here:
+            busy, late, operator, peer = (channel(here.endpoint, each) for each in identities)
+            watches = [await keep_busy(each) for each in (busy, operator, peer)]
+            assert "direct_connections_max=1" in (await refused(late, methods.SUBMIT_ONCE, SUBMIT)).details()
+            assert not any(watch.done() for watch in watches)
+            await close(busy, late, operator, peer)
+
+    run()
+
+
+def test_grpc_s_own_port_closes_idle_connections_so_that_others_get_in(monkeypatch):
+    monkeypatch.setattr(channels, "CONNECTION_IDLE_MS", 1_000)
+    monkeypatch.setattr(grpc_crowding, "INTERVAL_S", 0.05)
+    log, watch_port = Mock(), grpc_crowding.watch
+    monkeypatch.setattr(grpc_crowding, "watch", lambda port, most, _: watch_port(port, most, log))
+
+    @guest
+    async def run():
+        async with served(edge=EdgeLimits(grpc_connections_max=1), direct=False) as here:
+            first, second = plain(here.endpoint), plain(here.endpoint)
+            watch = await keep_busy(first)
+            assert (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).code() is grpc.StatusCode.UNAVAILABLE
+            await until(lambda: log.warning.called)
+            assert "grpc_connections_max=1 is reached" in log.warning.call_args.kwargs["reason"]
+
+            async def after_the_first_is_idle():
+                watch.cancel()
+                await second.channel_ready()
+
+            await bridge.host().run(after_the_first_is_idle)
+            assert (await call(second, methods.SUBMIT_ONCE, SUBMIT)).packed
+            await close(first, second)
+
+    run()

@@ -1,0 +1,377 @@
+"""Replies that are streams, at the direct port: windows, readers that stop, ends."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+import grpc.aio
+import pytest
+import trio
+
+from journal.connection import LINEARIZABLE, LOCAL
+from journal.errors import RevisionInFuture, Unavailable
+from journal.offers import Offer, Put, unpack_verdicts
+from journal.rpc import bridge, methods
+from journal.rpc.http2 import frames
+from journal.rpc.http2.client import headers_of
+from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.edge import EdgeLimits
+from journal.types import Revision
+from tests.journal.rpc.client.test_direct_port import direct_of
+from tests.journal.rpc.harness import batch, guest, served, served_fake, until
+from tests.journal.rpc.http2.test_called import client_of
+from tests.journal.rpc.peers.test_direct_port import status_of
+from tests.journal.rpc.server.test_direct_port import is_idle, listener_of, others_of
+
+A_PUT = Offer(mutations=(Put(b"key", b"value"),))
+
+
+@guest
+async def test_a_scan_in_many_parts_is_the_same_by_either_way() -> None:
+    pages: list[object] = []
+    for direct in (False, True):
+        async with served(direct=direct) as here:
+            offers = [Offer((Put(b"%04d" % number, bytes(200)),)) for number in range(3_000)]
+            await here.connection.submit(batch(*offers))
+            page = await here.connection.scan(b"", b"", at=None, consistency=LINEARIZABLE, limit_keys=2_500)
+            assert (direct_of(here) is not None) is direct
+            pages.append((page.revision, list(page.items), page.next_key))
+    assert pages[0] == pages[1]
+
+
+@guest
+async def test_what_fails_a_scan_is_the_same_by_either_way() -> None:
+    errors: list[object] = []
+    for direct in (False, True):
+        async with served(direct=direct) as here:
+            with pytest.raises(RevisionInFuture) as caught:
+                await here.connection.scan(b"", b"", at=Revision(7), consistency=LOCAL, limit_keys=1)
+            errors.append(vars(caught.value))
+    assert errors[0] == errors[1]
+
+
+@guest
+async def test_a_stream_that_fails_after_its_first_message_says_why() -> None:
+    async with served() as here:
+        await here.put(b"a")
+        async with here.connection.tail(Revision(0), []) as tail:
+            await anext(tail)
+            here.server.edge.close()
+            with pytest.raises(Unavailable, match="the node is stopping"):
+                while True:
+                    await anext(tail)
+        call: Any = here.direct.unary_stream(methods.TAIL.path, request_serializer=methods.encode)
+        with pytest.raises(grpc.aio.AioRpcError) as failed:
+            await bridge.host().run(_last_of, call(pb.TailRequest()))
+        assert failed.value.code() is grpc.StatusCode.UNAVAILABLE
+        assert failed.value.details() == "the node is stopping"
+
+
+async def _last_of(call: Any) -> None:
+    async for _message in call:
+        pass
+
+
+@guest
+async def test_a_tail_that_is_left_is_cancelled_at_the_node() -> None:
+    async with served() as here:
+        async with here.connection.tail(Revision(0), []) as tail:
+            await anext(tail)
+            assert here.node.tails.open == 1
+        await until(lambda: here.node.tails.open == 0 and is_idle(here.server))
+
+
+@guest
+async def test_a_tail_ends_with_its_connection() -> None:
+    async with served() as here:
+        async with here.connection.tail(Revision(0), []) as tail:
+            await anext(tail)
+            for connection in list(listener_of(here.server)._connections):
+                connection.abort()
+            with pytest.raises(Unavailable, match="connection was lost"):
+                while True:
+                    await anext(tail)
+        async with here.connection.tail(Revision(0), []) as again:
+            await anext(again)
+
+
+@guest
+async def test_who_does_not_read_a_stream_holds_one_message_of_it_at_the_node() -> None:
+    async with served() as here:
+        for _ in range(100):
+            await here.put(b"k", bytes(100_000))
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + none) as client:
+            request = pb.TailRequest(progress_ms=100).SerializeToString()
+            block = headers_of(methods.TAIL.path, "h:1", ())
+            await client.send(
+                frame(HEADERS, frames.END_HEADERS, 1, block),
+                frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
+            )
+            assert await status_of(client) == "none"
+            data = bytearray((await client.frame())[3])
+            assert len(data) == 100
+            (connection,) = others_of(here)
+            await here.put(b"meanwhile")
+            (unsent,) = connection._unsent.values()
+            assert len(unsent.data) <= here.node.config.limits.tail_message_bytes_max + 100
+            assert connection.unread_bytes == 0, "what waits for a window is not what nobody reads"
+            # As it opens its windows so much more comes, not a byte above, and all of it in order.
+            last, opened, got = 0, 100, len(data)
+            while last < 101:
+                if got == opened:
+                    await client.send(frames.window_update(0, 77_777), frames.window_update(1, 77_777))
+                    opened += 77_777
+                kind, _flags, _stream, payload = await client.frame()
+                assert kind == DATA
+                got += len(payload)
+                assert got <= opened
+                data += payload
+                for message in frames.messages(data):
+                    told = pb.TailMessage.FromString(message)
+                    assert told.first == last + 1
+                    last = told.last
+
+
+def a_tail(stream: int) -> bytes:
+    request = pb.TailRequest().SerializeToString()
+    return frame(HEADERS, frames.END_HEADERS, stream, headers_of(methods.TAIL.path, "h:1", ())) + frame(
+        DATA, frames.END_STREAM, stream, frames.message_prefix(len(request)) + request
+    )
+
+
+@guest
+async def test_streams_that_wait_for_their_readers_are_bounded_together_and_who_has_most_loses_one() -> None:
+    async with served(edge=EdgeLimits(direct_stream_bytes_max=350_000)) as here:
+        await here.put(b"k", bytes(100_000))
+        begin = frames.PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, begin) as modest, client_of(here, begin) as greedy:
+            await modest.send(a_tail(1))
+            assert [(await modest.frame())[0] for _ in range(2)] == [HEADERS, DATA]
+            await greedy.send(a_tail(1), a_tail(3), a_tail(5))
+            found = {}
+            while "grpc-status" not in found:
+                kind, _flags, _stream, payload = await greedy.frame()
+                found = greedy.headers(payload) if kind == HEADERS else {}
+            assert found["grpc-status"] == "8" and "direct_stream_bytes_max=350000" in found["grpc-message"]
+            await until(lambda: here.node.tails.open == 3)
+            assert sorted(len(one._unsent) for one in others_of(here)) == [1, 2]
+            assert here.node.counters.limits_hit["direct_stream_bytes_max"] == 1
+        await until(lambda: is_idle(here.server))
+
+
+@guest
+async def test_a_failed_stream_sends_no_more_of_what_waited_for_its_window() -> None:
+    async with served() as here:
+        await here.put(b"k", bytes(100_000))
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + none) as client:
+            request = pb.TailRequest().SerializeToString()
+            block = headers_of(methods.TAIL.path, "h:1", ())
+            await client.send(
+                frame(HEADERS, frames.END_HEADERS, 1, block),
+                frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
+            )
+            assert await status_of(client) == "none"
+            assert (await client.frame())[0] == DATA
+            (call,) = listener_of(here.server)._calls
+            call.fail(14, "planted")
+            found = client.headers((await client.frame())[3])
+            assert found == {"grpc-status": "14", "grpc-message": "planted"}, "and no second head"
+            await client.send(frames.window_update(0, 1 << 20), frame(frames.PING, 0, 0, bytes(8)))
+            assert (await client.frame())[0] == frames.PING
+
+
+@guest
+async def test_streams_whose_messages_wait_count_once_among_the_calls_of_a_connection() -> None:
+    async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
+        await here.put(b"k", bytes(100_000))
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + none) as client:
+            request = pb.TailRequest().SerializeToString()
+            body = frames.message_prefix(len(request)) + request
+            block = headers_of(methods.TAIL.path, "h:1", ())
+            for stream in (1, 3, 5):
+                await client.send(
+                    frame(HEADERS, frames.END_HEADERS, stream, block),
+                    frame(DATA, frames.END_STREAM, stream, body),
+                )
+                kind, _flags, of, _payload = await client.frame(
+                    but=(frames.SETTINGS, frames.WINDOW_UPDATE, DATA)
+                )
+                assert (kind, of) == ((HEADERS if stream < 5 else RST_STREAM), stream)
+                (connection,) = others_of(here)
+                await until(lambda: len(connection._unsent) == min(stream, 3) // 2 + 1)  # noqa: B023
+
+
+@guest
+async def test_the_connections_window_holds_for_streams() -> None:
+    async with served() as here:
+        wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30})
+        async with client_of(here, frames.PREFACE + wide) as client:
+            request = pb.TailRequest(progress_ms=100_000).SerializeToString()
+            await client.send(
+                frame(HEADERS, frames.END_HEADERS, 1, headers_of(methods.TAIL.path, "h:1", ())),
+                frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
+            )
+            assert await status_of(client) == "none"
+            got, sent = len((await client.frame())[3]), 0
+            # Messages that fit in use the window up, and what is more than it waits.
+            while got < frames.WINDOW_AT_FIRST:
+                await here.put(b"k", bytes(20_000))
+                sent += 20_000
+                while got < min(sent, frames.WINDOW_AT_FIRST):
+                    kind, _flags, _stream, payload = await client.frame()
+                    assert kind == DATA
+                    got += len(payload)
+            assert got == frames.WINDOW_AT_FIRST < sent
+            await client.send(frame(frames.PING, 0, 0, bytes(8)))
+            assert (await client.frame())[0] == frames.PING
+
+
+@guest
+async def test_a_scan_that_is_left_while_it_waits_for_a_window_leaves_nothing_behind() -> None:
+    async with served() as here:
+        await here.connection.submit(
+            batch(*(Offer((Put(b"%04d" % number, bytes(300)),)) for number in range(3_000)))
+        )
+        for limit in (1, 2_500):
+            none = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+            async with client_of(here, frames.PREFACE + none) as client:
+                scan = pb.ScanRequest(limit_keys=limit, consistency=pb.CONSISTENCY_LOCAL)
+                request = scan.SerializeToString()
+                await client.send(
+                    frame(HEADERS, frames.END_HEADERS, 1, headers_of(methods.SCAN_IN_PARTS.path, "h:1", ())),
+                    frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
+                )
+                assert await status_of(client) == "none"
+                assert len((await client.frame())[3]) == 100
+                await client.send(frames.reset(1, Code.CANCEL))
+                await until(lambda: is_idle(here.server))
+
+
+@guest
+async def test_a_reader_of_the_socket_that_stops_holds_up_the_stream_not_the_memory() -> None:
+    async with served() as here:
+        for _ in range(200):
+            await here.put(b"k", bytes(200_000))
+        wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + frames.window_update(0, 1 << 30)
+        async with client_of(here, frames.PREFACE + wide) as client:
+            request = pb.TailRequest().SerializeToString()
+            await client.send(
+                frame(HEADERS, frames.END_HEADERS, 1, headers_of(methods.TAIL.path, "h:1", ())),
+                frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
+            )
+            await until(lambda: len(others_of(here)) == 1)
+            (connection,) = others_of(here)
+            await until(lambda: connection._is_paused)
+            await here.put(b"meanwhile")
+            assert connection.unread_bytes < 2 * here.node.config.limits.tail_message_bytes_max + 256 * 1024
+            last, data = 0, bytearray()
+            while last < 201:
+                kind, _flags, _stream, payload = await client.frame()
+                if kind == DATA:
+                    data += payload
+                    for message in frames.messages(data):
+                        last = pb.TailMessage.FromString(message).last
+
+
+# -- requests that are streams --------------------------------------------------------------------
+
+
+def submits(stream: int, *messages: bytes) -> bytes:
+    """Return the beginning of a Submit stream."""
+    return frame(HEADERS, frames.END_HEADERS, stream, headers_of(methods.SUBMIT.path, "h:1", ())) + b"".join(
+        frames.pieces(stream, frames.message_prefix(len(message)) + message, is_last=False)
+        for message in messages
+    )
+
+
+A_SUBMIT = pb.SubmitRequest(packed=bytes(100_000)).SerializeToString()
+
+
+@guest
+async def test_a_client_sends_ahead_of_the_node_what_its_window_has_and_no_more() -> None:
+    async with served_fake(edge=EdgeLimits(stream_requests_max=3)) as (node, here), client_of(here) as client:
+        await client.send(submits(1, *[A_SUBMIT] * 25))
+        await node.submissions(3)
+        (connection,) = others_of(here)
+        await until(lambda: connection.stream_bytes > 22 * len(A_SUBMIT))
+        await client.send(frame(frames.PING, 0, 0, bytes(8)))
+        opened = 0
+        while True:
+            kind, _flags, stream, payload = await client.frame(but=(frames.SETTINGS, HEADERS))
+            if kind == frames.PING:
+                break
+            opened += int.from_bytes(payload, "big") if stream else 0
+        assert not opened, "what nobody has taken does not open it"
+        answered = 0
+        while answered < 25:
+            await node.submissions(answered + 1)
+            for _data, reply in node.submitted[answered:]:
+                answered += 1
+                reply([answered])
+        while not opened:
+            kind, _flags, stream, payload = await client.frame(but=(frames.SETTINGS, HEADERS, DATA))
+            opened += int.from_bytes(payload, "big") if stream else 0
+        await until(lambda: connection.stream_bytes == 0)
+
+
+@guest
+async def test_what_clients_submit_and_nobody_takes_is_bounded_together() -> None:
+    limits = EdgeLimits(stream_requests_max=1, direct_stream_bytes_max=1_000_000)
+    async with served_fake(edge=limits) as (node, here), client_of(here) as greedy, client_of(here) as modest:
+        await modest.send(submits(1, A_SUBMIT, A_SUBMIT))
+        await greedy.send(submits(1, *[A_SUBMIT] * 12))
+        found = {}
+        while "grpc-status" not in found:
+            kind, _flags, _stream, payload = await greedy.frame()
+            found = greedy.headers(payload) if kind == HEADERS else {}
+        assert found["grpc-status"] == "8" and "direct_stream_bytes_max=1000000" in found["grpc-message"]
+        await until(lambda: here.server.edge.streams == 1)
+        await until(lambda: sum(one.stream_bytes for one in others_of(here)) <= len(A_SUBMIT) + 10)
+        for _data, reply in list(node.submitted):
+            reply([1])
+        await node.submissions(3)
+
+
+@pytest.mark.parametrize(
+    ("rest", "status"),
+    [
+        (frame(DATA, frames.END_STREAM, 1, b"\0\0"), "3"),
+        (frame(DATA, 0, 1, b"\0\x7f\xff\xff\xff"), "8"),
+        (frame(DATA, 0, 1, b"\1\0\0\0\1x"), "13"),
+    ],
+    ids=["cut off", "too large", "packed in nothing"],
+)
+def test_what_cannot_be_a_request_ends_the_stream_and_its_work(rest: bytes, status: str) -> None:
+    @guest
+    async def run() -> None:
+        async with served_fake() as (node, here), client_of(here) as client:
+            await client.send(submits(1, A_SUBMIT))
+            await node.submissions(1)
+            await client.send(rest)
+            assert await status_of(client) == "none"
+            assert await status_of(client) == status
+            await until(lambda: is_idle(here.server) and not here.server.edge.streams)
+            node.submitted[0][1]([1])  # for nobody
+
+    run()
+
+
+@guest
+async def test_a_stream_gets_what_is_answered_when_the_port_closes() -> None:
+    async with served_fake() as (node, here), client_of(here) as client:
+        await client.send(submits(1, A_SUBMIT, A_SUBMIT))
+        await node.submissions(2)
+        assert await status_of(client) == "none"
+        node.submitted[0][1]([7])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(bridge.host().run, listener_of(here.server).aclose)
+            kind, _flags, _stream, payload = await client.frame()
+            assert kind == DATA
+            (result,) = pb.SubmitReply.FromString(payload[5:]).results
+            assert unpack_verdicts(result.packed) == [7]
+            assert await status_of(client) == "14"

@@ -1,0 +1,337 @@
+"""Who comes in at a node's ports: real gRPC clients by TLS and plain, strangers, and who says nothing."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+
+import grpc
+import grpc.aio
+import pytest
+import trio
+import trio.lowlevel
+
+from journal.connection import NotSent
+from journal.offers import Offer, Put
+from journal.rpc import bridge, methods
+from journal.rpc.channels import channel_options
+from journal.rpc.client.secure import SecureConnector
+from journal.rpc.http2.seal import Seal
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server import direct_port, door, generic, strangers
+from journal.security.access import Access
+from journal.security.authority import Authority, new_key, write_identity
+from journal.security.credentials import Credentials, Tls, host_name_of
+from journal.security.identity import Role, identity
+from journal.security.policy import Caller
+from journal.security.records import pack_revoked, revoked_key
+from tests.journal.rpc.harness import CLUSTER, batch, guest, served, until
+from tests.journal.rpc.secure import made
+from tests.journal.rpc.server.test_direct_port import listener_of
+
+A_PUT = Offer(mutations=(Put(b"key", b"value"),))
+SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
+
+
+@pytest.fixture
+def authority():
+    return Authority.new(CLUSTER)
+
+
+@pytest.fixture
+def node(tmp_path, authority):
+    return made(tmp_path / "node", authority, "node", "1")
+
+
+@pytest.fixture
+def agent(tmp_path, authority):
+    return made(tmp_path / "agent", authority)
+
+
+def channel(endpoint, who, trusted=b""):
+    """Return a channel of a program that knows nothing of this project."""
+    key = chain = None
+    if who is not None:
+        own = (who.folder / "identity.pem").read_bytes()
+        at = own.index(b"-----BEGIN CERT")
+        key, chain, trusted = own[:at], own[at:], trusted or (who.folder / "trusted.pem").read_bytes()
+    name = ("grpc.ssl_target_name_override", host_name_of(Role.NODE))
+    secret = grpc.ssl_channel_credentials(trusted, key, chain)
+    return grpc.aio.secure_channel(endpoint, secret, options=[*channel_options(), name])
+
+
+async def call(where, method, request):
+    """Make a unary call, from trio."""
+
+    async def ask():
+        made = where.unary_unary(
+            method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
+        )
+        return await made(request, timeout=10)
+
+    return await bridge.host().run(ask)
+
+
+async def refused(where, method, request):
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await call(where, method, request)
+    return caught.value
+
+
+def callers(here):
+    return [str(each.caller) for each in listener_of(here.server)._connections if each.caller.is_secret]
+
+
+def test_programs_by_tls_and_plain_are_served_at_one_address(node, agent):
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.ALLOW)) as here:
+            by_tls = channel(here.endpoint, agent)
+            assert await here.put(b"plain") == 1
+            reply = await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)
+            assert reply.packed
+            assert callers(here) == ["agent/a1"]
+            reply = await call(by_tls, methods.GET, pb.GetRequest(keys=[b"key", b"plain"]))
+            assert [record.value for record in reply.records] == [b"value", b"v"]
+            large = Offer(tuple(Put(b"%03d" % number, b"x" * 10_000) for number in range(90)))
+            assert (await call(by_tls, methods.SUBMIT_ONCE, pb.SubmitRequest(packed=batch(large)))).packed
+            reply = await call(by_tls, methods.SCAN, pb.ScanRequest(range=pb.Range(start=b"0", end=b"1")))
+            assert len(reply.records) == 90
+            status = await call(by_tls, methods.STATUS, pb.StatusRequest())
+            assert (status.tls, status.plain_callers, status.health) == (
+                "allow",
+                here.server.plain_callers,
+                "ok",
+            )
+            assert status.plain_callers > 0
+            await bridge.host().run(by_tls.close)
+            await until(lambda: not callers(here))
+
+    run()
+
+
+def test_plain_is_refused_in_words_where_tls_is_required(node, agent):
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            for plain in (here.channel, here.direct):
+                for method in (methods.SUBMIT_ONCE, methods.GET):
+                    error = await refused(plain, method, method.request())
+                    assert error.code() is grpc.StatusCode.PERMISSION_DENIED
+                    assert "speaks TLS only (--tls require): call it with an identity" in error.details()
+                error = await refused(plain, methods.EXCHANGE, pb.GetRequest())
+                assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
+            assert [entry["reason"][:19] for entry in here.log.named("caller.refused")] == [
+                "this node speaks TL"
+            ]
+            assert here.server.plain_callers == 0
+            by_tls = channel(here.endpoint, agent)
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            await bridge.host().run(by_tls.close)
+
+    run()
+
+
+def test_plain_is_heard_from_this_machine_only_where_it_is_local(node):
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.LOCAL)) as here:
+            assert await here.put(b"k") == 1
+            entrance = listener_of(here.server)._door
+            assert entrance is not None
+            assert "TLS only with other machines" in entrance.refusal(Caller(address="10.0.0.1:5"))
+            assert not entrance.refusal(Caller(address="[::1]:5"))
+
+    run()
+
+
+def test_who_is_not_of_the_cluster_is_refused(tmp_path, node, agent, authority):
+    foreign = made(tmp_path / "foreign", Authority.new(CLUSTER))
+    private, public = new_key()
+    certificate = authority.sign(identity("other", "agent", "a1"), public)
+    write_identity(tmp_path / "elsewhere", private, certificate, [authority.pem])
+    elsewhere = Credentials(tmp_path / "elsewhere")
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            made_by_another = channel(here.endpoint, foreign, authority.pem)
+            error = await refused(made_by_another, methods.GET, pb.GetRequest())
+            assert error.code() is grpc.StatusCode.UNAVAILABLE
+            (said,) = here.log.named("caller.refused")
+            assert said["reason"].startswith("its certificate does not count here: ")
+            of_another = channel(here.endpoint, elsewhere)
+            error = await refused(of_another, methods.GET, pb.GetRequest())
+            assert error.code() is grpc.StatusCode.PERMISSION_DENIED
+            assert "agent/a1 is of cluster other" in error.details()
+            for each in (made_by_another, of_another):
+                await bridge.host().run(each.close)
+
+    run()
+
+
+def test_a_revoked_identity_is_out_at_once(node, agent):
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.ALLOW)) as here:
+            by_tls = channel(here.endpoint, agent)
+            tail = by_tls.unary_stream(methods.TAIL.path, request_serializer=methods.encode)(pb.TailRequest())
+
+            async def first():
+                await tail.read()
+
+            async def end():
+                with pytest.raises(grpc.aio.AioRpcError) as caught:
+                    while True:
+                        await tail.read()
+                assert caught.value.code() is grpc.StatusCode.UNAVAILABLE, "an offer's outcome would be open"
+                assert "was revoked" in caught.value.details()
+
+            await bridge.host().run(first)
+            await here.put(revoked_key("agent/a1"), pack_revoked(1 << 200))
+            await bridge.host().run(end)
+            again = await refused(by_tls, methods.GET, pb.GetRequest(keys=[b"k"]))
+            assert "the certificate of agent/a1 was revoked" in again.details()
+            await bridge.host().run(by_tls.close)
+            assert await here.put(b"others go on")
+
+    run()
+
+
+def test_certificates_are_exchanged_while_offers_come_and_none_is_lost(tmp_path, node, agent, authority):
+    """Connections whose certificate ends are left in favour of new ones. The node's own may change, too."""
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            connector = SecureConnector(Access(agent, Tls.REQUIRE))
+            there = await connector.connect(here.endpoint)
+            assert await there.submit(batch(A_PUT)) == [1]
+            listener = listener_of(here.server)
+            revision, serials = 1, set()
+            for round_ in range(5):
+                made(tmp_path / "agent", authority)
+                made(tmp_path / "node", authority, "node", "1")
+                (connection,) = [each for each in listener._connections if each.caller.is_secret]
+                serials.add(connection.caller.serial)
+                async with trio.open_nursery() as offers:
+                    for number in range(50):
+                        if number == 10 * round_:
+                            connection.leave("come again")
+                        offers.start_soon(offer, there)
+                        await trio.lowlevel.checkpoint()
+                revision += 50
+                await until(connection.done.done)
+            assert (await there.status()).revision == revision
+            assert len(serials) == 5
+            await connector.aclose()
+
+    run()
+
+
+async def offer(there):
+    while True:
+        try:
+            assert isinstance((await there.submit(batch(A_PUT)))[0], int)
+        except NotSent:  # so nothing came of it
+            continue
+        return
+
+
+def test_connections_are_left_in_time_before_their_certificate_ends(tmp_path, node, authority, monkeypatch):
+    monkeypatch.setattr(direct_port, "REQUEST_S", 0.05)
+    soon = made(tmp_path / "soon", authority, life=timedelta(seconds=20))
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            by_tls = channel(here.endpoint, soon)
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            assert callers(here)
+            monkeypatch.setattr(time, "time", lambda now=time.time: now() + 19.95)
+            await until(lambda: not callers(here))
+            await bridge.host().run(by_tls.close)
+
+    run()
+
+
+async def said_to(port, data):
+    """Connect, say something, and return all that comes until the other side hangs up."""
+    stream = await trio.open_tcp_stream("127.0.0.1", port)
+    async with stream:
+        answer = b""
+        try:
+            if data:
+                await stream.send_all(data)
+            while more := await stream.receive_some():
+                answer += more
+        except trio.BrokenResourceError:
+            pass
+    return answer
+
+
+def test_who_says_nothing_or_nonsense_costs_nobody_else_anything(node, agent, monkeypatch):
+    monkeypatch.setattr(door, "ENTERING_MAX", 20)
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here, trio.open_nursery() as others:
+            port = here.server.port
+            hello = Seal(agent.client_context(), host_name_of(Role.NODE))
+            hello.received(b"")
+            begun = hello.unsent
+            for number in range(60):  # silent, or in the middle of their first word
+                others.start_soon(said_to, port, begun[: 40 * (number % 3)])
+            await until(lambda: here.node.counters.limits_hit["entering_max"] >= 40)
+            by_tls = channel(here.endpoint, agent)
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            for nonsense in (
+                b"\x16" + bytes(99),
+                b"GET / HTTP/1.1\r\n\r\n",
+                bytes(99),
+                b"\x16\x03\x01\xff\xff",
+            ):
+                others.start_soon(said_to, port, nonsense)
+            await said_to(port, b"\x16" + bytes(99))
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            await bridge.host().run(by_tls.close)
+            monkeypatch.setattr(door, "ENTRY_S", 0.01)
+            assert await said_to(port, b"") == b""
+            others.cancel_scope.cancel()
+
+    run()
+
+
+def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatch):
+    """By TLS without a certificate, and the port keeps room for the others."""
+    monkeypatch.setattr(strangers, "STRANGERS_MAX", 3)
+
+    @guest
+    async def run():
+        async with served(access=Access(node, Tls.REQUIRE)) as here:
+            by_tls = channel(here.endpoint, agent)
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            nobodies = [channel(here.endpoint, None, authority.pem) for _ in range(6)]
+            for nobody in nobodies:
+                assert (await call(nobody, generic.HEALTH_CHECK, generic.HEALTH_CHECK.request())).status
+            listener = listener_of(here.server)
+            await until(lambda: len(listener._connections) == 4)
+            large = pb.GetRequest(keys=[bytes(2_000)] * 100)
+            error = await refused(nobodies[-1], methods.GET, large)
+            assert "may not ask for so much" in error.details()
+
+            async def watch():
+                watches = [
+                    nobodies[-1].unary_stream(generic.HEALTH_WATCH.path)(b"")
+                    for _ in range(strangers.STRANGER_CALLS_MAX + 1)
+                ]
+                with pytest.raises(grpc.aio.AioRpcError, match="calls open"):
+                    for each in watches:
+                        await each.read()
+
+            await bridge.host().run(watch)
+            assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
+            for each in (by_tls, *nobodies):
+                await bridge.host().run(each.close)
+
+    run()

@@ -1,0 +1,407 @@
+"""Who has a token joins, who belongs here renews, and the authority is exchanged."""
+
+from __future__ import annotations
+
+import json
+import time
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from functools import partial
+from random import Random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from cluster.policy import Roles
+from journal.client import ClientConfig, OffersUnresolved, connect
+from journal.client.keeper import Keeper
+from journal.errors import InvalidRequest, PermissionDenied
+from journal.offers import Offer, Put
+from journal.program.issued import _enter
+from journal.rpc import bridge, methods
+from journal.rpc.client import identity as client
+from journal.rpc.client.identity import NotJoined
+from journal.rpc.pb import identity_pb2 as pb
+from journal.rpc.pb import journal_pb2
+from journal.rpc.server import direct_port
+from journal.rpc.server.guard import Guard
+from journal.security.access import Access
+from journal.security.audit import Audit
+from journal.security.authority import Authority
+from journal.security.credentials import Credentials, Tls
+from journal.security.identity import Role
+from journal.security.keyring import Keyring
+from journal.security.records import AUTHORITIES, Authorities, revoked_key, token_key
+from journal.security.tokens import parse_token
+from synod.admin.enrolment import found, issue, new_token
+from synod.admin.identities import revoke
+from tests.journal.rpc.harness import CLUSTER, Log, guest, served, until
+from tests.journal.rpc.secure import made
+from tests.journal.rpc.server.test_direct_port import listener_of
+from tests.journal.rpc.server.test_door import call, channel
+
+
+@asynccontextmanager
+async def founded(folder, life=timedelta(days=90)):
+    """A node of a cluster that was made by `synod init`; yields it, where it is, and its tokens."""
+    starts = list(found(CLUSTER, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}, 1, folder, 1, "admin", life))
+    home = folder / "identity"
+    async with served(access=Access(Credentials(home), Tls.ALLOW)) as here:
+        here.server._registrar.life = life
+        here.audit = folder / "audit.log"
+        Guard(here.server.edge, Roles(), Audit(here.audit))
+        here.home, here.at = home, here.endpoint
+        here.tokens = {start.what: parse_token(start.command.split()[-1]) for start in starts[1:]}
+        yield here
+
+
+async def joined(here, folder, token, **more):
+    await trio.to_thread.run_sync(partial(client.join, folder, token, [here.at], patience_s=0, **more))
+    return Credentials(folder)
+
+
+async def refreshed(here, who):
+    return await trio.to_thread.run_sync(client.refresh, who, [here.at])
+
+
+async def rotated(here, step=pb.RotateRequest.STEP_BEGIN):
+    return await trio.to_thread.run_sync(client.rotate, Credentials(here.home / "operator"), [here.at], step)
+
+
+async def tokened(here, role="agent", name="", life_s=3600):
+    """Make a token as an operator does."""
+    fingerprint = here.tokens["agent"].fingerprint
+    token, kept = new_token(Role(role), name, ["web.example"], fingerprint, life_s)
+    await here.put(token_key(token.digest), kept.pack())
+    return token
+
+
+@guest
+async def test_who_has_a_token_joins_once(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        token = here.tokens["agent"]
+        agent = await joined(here, tmp_path / "agent", token)
+        assert agent.identity.role is Role.AGENT
+        assert not (tmp_path / "agent" / "authority").exists()  # nodes alone have the keys
+        before = (tmp_path / "agent" / "identity.pem").read_bytes()
+        await joined(here, tmp_path / "agent", token)  # the same command once more
+        assert (tmp_path / "agent" / "identity.pem").read_bytes() == before
+        with pytest.raises(PermissionDenied, match=r"used already, for agent/.* `synod token create agent`"):
+            await joined(here, tmp_path / "thief", token)
+        assert not (tmp_path / "thief" / "identity.pem").exists()
+
+
+@guest
+async def test_a_token_of_the_journal_keeps_the_name_that_one_has(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        first = await joined(here, tmp_path / "a", await tokened(here), name="box-7")
+        assert first.identity.short == "agent/box-7"
+        with pytest.raises(PermissionDenied, match=r"agent/box-7 already.*--name box-7"):
+            await joined(here, tmp_path / "b", await tokened(here), name="box-7")
+        again = await joined(here, tmp_path / "b", await tokened(here, name="box-7"))  # it was off too long
+        assert again.identity == first.identity
+        assert (await joined(here, tmp_path / "c", await tokened(here))).identity != first.identity
+
+
+@guest
+async def test_what_is_no_good_is_refused_with_the_reason(tmp_path):
+    async with founded(tmp_path / "node-1") as here, founded(tmp_path / "other") as other:
+        with pytest.raises(PermissionDenied, match="was valid until"):
+            await joined(here, tmp_path / "a", await tokened(here, life_s=0))
+        with pytest.raises(NotJoined, match="is not of the cluster that the token is of, so it was not told"):
+            await joined(here, tmp_path / "a", other.tokens["agent"])
+        unknown, _kept = new_token(Role.AGENT, "", (), here.tokens["agent"].fingerprint)
+        with pytest.raises(InvalidRequest, match="no join token that is known here"):
+            await joined(here, tmp_path / "a", unknown)
+        assert not (tmp_path / "a" / "identity.pem").exists()
+
+
+@guest
+async def test_a_false_node_is_not_told_the_secret(tmp_path):
+    """An agent that was taken has the authority's certificate to show, and a certificate of its own by it."""
+    async with founded(tmp_path / "node-1") as here:
+        await joined(here, tmp_path / "taken", here.tokens["agent"])
+        heard = []
+
+        async def serve(stream):
+            secret = trio.SSLStream(
+                stream, Credentials(tmp_path / "taken").server_context(), server_side=True
+            )
+            with pytest.raises(trio.BrokenResourceError):
+                heard.append(await secret.receive_some())
+
+        async with trio.open_nursery() as nursery:
+            [listener] = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+            at = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+            authority = (tmp_path / "taken" / "trusted.pem").read_bytes()
+            with pytest.raises(NotJoined, match="no node of this cluster"):
+                await trio.to_thread.run_sync(
+                    client._call, at, client._context(authority), methods.JOIN, pb.JoinRequest(secret=b"s")
+                )
+            nursery.cancel_scope.cancel()
+        assert heard == []
+
+
+@guest
+async def test_a_node_that_joins_gets_the_keys(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        node = await joined(here, tmp_path / "node-2", here.tokens["node 2"])
+        assert node.identity.short == "node/2"
+        for name in ("sealing.keys", f"authority/{here.tokens['agent'].fingerprint}.pem"):
+            assert (node.folder / name).read_bytes() == (here.home / name).read_bytes()
+            assert (node.folder / name).stat().st_mode & 0o777 == 0o600
+
+
+@guest
+async def test_a_certificate_is_renewed_by_the_present_one(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        token = await tokened(here)
+        agent = await joined(here, tmp_path / "agent", token)
+        before, key = agent.life, (agent.folder / "identity.pem").read_bytes()[:300]
+        await trio.to_thread.run_sync(client.renew, agent, [here.at])
+        assert agent.life.made_at > before.made_at
+        assert (agent.folder / "identity.pem").read_bytes()[:300] != key  # a new key, too
+        assert "web.example" in str(agent._certificate["subjectAltName"])
+        shown = issue(here.home, "agent", "other", ["bank.example"], tmp_path / "other", timedelta(days=1))
+        request = pb.RenewRequest(certificate=(shown.folder / "identity.pem").read_bytes())
+        with pytest.raises(InvalidRequest, match="not the one that the connection was made by"):
+            await trio.to_thread.run_sync(
+                client._call, here.at, agent.client_context(), methods.RENEW, request
+            )
+
+
+@guest
+async def test_the_authority_is_exchanged_while_all_go_on(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await joined(here, tmp_path / "late", await tokened(here, name="late"))
+        operator, node = Credentials(here.home / "operator"), Credentials(here.home)
+
+        rotate, look = partial(rotated, here), partial(refreshed, here)
+
+        assert not await look(agent)
+        assert await look(operator)  # it was made on the disk: the journal did not know it
+        reply = await rotate()
+        assert (len(reply.trusted), reply.signs, list(reply.waits_for)) == (2, False, ["node/1"])
+        assert not await look(agent)  # the nodes are first
+        assert await look(node)
+        reply = await rotate()  # once more changes nothing, and tells
+        assert (len(reply.trusted), reply.signs) == (2, True)
+        assert list(reply.waits_for) == ["agent/a1", "agent/late", "operator/admin"]
+        assert await look(agent)
+        assert await look(operator)
+        assert list((await rotate()).waits_for) == ["agent/late"]
+        reply = await rotate(pb.RotateRequest.STEP_FINISH)
+        assert (len(reply.trusted), list(reply.waits_for)) == (1, [])
+        assert here.node.space.get(revoked_key("agent/late"), None) is not None
+        for who in (agent, operator, node):
+            assert not await look(who)
+            assert who.folder.joinpath("trusted.pem").read_bytes().count(b"BEGIN") == 1
+        assert len(list((here.home / "authority").iterdir())) == 1
+        assert (await rotate(pb.RotateRequest.STEP_FINISH)).trusted == reply.trusted, "it begins no other"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_process_renews_between_half_and_four_fifths_of_the_life(seed, tmp_path, monkeypatch):
+    own = made(tmp_path, Authority.new(CLUSTER), life=timedelta(minutes=30))
+    life, clock, shares = own.life, MockClock(autojump_threshold=0), []
+    monkeypatch.setattr(time, "time", lambda: life.made_at + clock.current_time())
+
+    async def run():
+        async def look(_look, _endpoints, is_due, **_how):
+            if is_due:
+                shares.append(life.passed(time.time()))
+                scope.cancel()
+
+        monkeypatch.setattr(trio.to_thread, "run_sync", look)
+        with trio.move_on_after(life.lasts_s) as scope:
+            await Keeper(own, list, rng=Random(seed)).run()
+
+    trio.run(run, clock=clock)
+    assert 0.5 < shares[0] < 0.8
+
+
+@guest
+async def test_a_client_renews_by_itself_while_it_offers(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        own = issue(here.home, "operator", "ann", (), tmp_path / "ann", timedelta(seconds=60))
+        first, offers = own.life, 0
+        async with connect(here.at, identity=own, config=ClientConfig(renews_identity=True)) as journal:
+            while own.life == first:
+                await journal.put(b"a", b"")
+                offers += 1
+            assert (await journal.get(b"a")).version == offers
+
+
+@guest
+async def test_a_refused_offer_is_known_to_be_refused_and_takes_no_other_with_it(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        offers = [Offer((Put(b"cluster/c/alive/" + name, b""),)) for name in (b"a1", b"a2", b"a1")]
+
+        async def kinds(journal):
+            with pytest.raises(OffersUnresolved) as caught:
+                await journal.offer_many(offers)
+            return list(map(type, caught.value.verdicts))
+
+        async with connect(here.at, identity=agent) as journal:
+            assert await kinds(journal) == [int, PermissionDenied, int]
+        await here.put(revoked_key("agent/a1"), b"yes")
+        async with connect(here.at, identity=agent) as journal:
+            assert await kinds(journal) == [PermissionDenied] * 3
+
+
+@guest
+async def test_a_process_that_cannot_renew_says_so_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("journal.security.life.ALARM_LEFT", 2.0)  # from the start
+    monkeypatch.setattr("journal.client.keeper.SOON_S", 0.001)
+    async with founded(tmp_path / "node-1") as here:
+        agent, log, attempts = await joined(here, tmp_path / "agent", await tokened(here)), Log(), []
+
+        def endpoints():
+            attempts.append(1)
+            return ["127.0.0.1:1"]
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Keeper(agent, endpoints, log.logger).run)
+            await until(lambda: len(attempts) > 3)
+            nursery.cancel_scope.cancel()
+        [said] = log.named("identity.not_renewed")
+        assert "was not renewed, and expires in" in said["alarm"]
+        assert "127.0.0.1:1" in said["reason"]
+
+
+@guest
+async def test_a_rotation_waits_for_whose_answer_was_lost(tmp_path, monkeypatch):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await rotated(here)
+        await refreshed(here, Credentials(here.home))
+        with monkeypatch.context() as patch:
+            patch.setattr(client, "_write", lambda *_granted: None)
+            await refreshed(here, agent)
+        assert list((await rotated(here, pb.RotateRequest.STEP_LOOK)).waits_for) == ["agent/a1"]
+
+
+@guest
+async def test_a_new_key_goes_to_nodes_alone_and_outlives_a_late_answer(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent, node = await joined(here, tmp_path / "agent", await tokened(here)), Credentials(here.home)
+        late = await trio.to_thread.run_sync(client.look, node, [here.at])
+        both = (await rotated(here)).trusted
+        await refreshed(here, agent)
+        client.trust(here.home, late.trusted)
+        assert list(Keyring(here.home).authorities()) == both
+        for who, keys in ((node, 2), (agent, 0), (Credentials(here.home / "operator"), 0)):
+            assert len((await trio.to_thread.run_sync(client.look, who, [here.at])).authorities) == keys
+
+
+@guest
+async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        old, lost = (await rotated(here)).trusted
+        (here.home / "authority" / f"{lost}.pem").unlink()
+        first, second = (await rotated(here)).trusted
+        assert (first, second != lost) == (old, True)
+        assert await refreshed(here, Credentials(here.home))
+
+
+@guest
+async def test_a_backup_from_before_a_rotation_brings_no_old_authority_back(tmp_path):
+    before = Authority.new(CLUSTER)
+    await until(
+        lambda: (
+            Authority.new(CLUSTER).certificate.serial_number >> 65 > before.certificate.serial_number >> 65
+        )
+    )
+    async with founded(tmp_path / "node-1") as here:
+        await here.put(AUTHORITIES, Authorities((before.pem.decode(),)).pack())
+        agent = await joined(here, tmp_path / "agent", await tokened(here))
+        assert before.pem not in (agent.folder / "trusted.pem").read_bytes()
+
+
+@guest
+async def test_connections_by_the_old_authority_end_with_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(direct_port, "REQUEST_S", 0.2)
+    async with founded(tmp_path / "node-1") as here:
+        forged = issue(here.home, "operator", "forged", (), tmp_path / "forged", timedelta(days=1))
+        kept_open = channel(here.at, forged)
+        await call(kept_open, methods.STATUS, journal_pb2.StatusRequest())
+
+        def is_in():
+            return any(
+                each.caller.identity == forged.identity for each in listener_of(here.server)._connections
+            )
+
+        await rotated(here)
+        assert is_in()
+        await refreshed(here, Credentials(here.home))
+        await until(lambda: not is_in())
+        await bridge.host().run(kept_open.close)
+
+
+@guest
+async def test_a_used_token_undoes_no_revocation(tmp_path):
+    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
+        for number, token in enumerate((await tokened(here), here.tokens["agent"])):
+            agent = await joined(here, tmp_path / f"agent-{number}", token)
+            registrar = here.server._registrar
+            for note in registrar.keyring.issued():  # as a node's program does every second
+                await _enter(journal, registrar, note, CLUSTER)
+            await revoke(journal, agent.identity.short)
+            (agent.folder / client.JOINED).unlink()
+            (agent.folder / client.JOINING).write_bytes((agent.folder / "identity.pem").read_bytes())
+            with pytest.raises(PermissionDenied, match="was revoked: it needs a new join token"):
+                await joined(here, agent.folder, token)
+            (agent.folder / client.JOINING).unlink()
+            await refreshed(
+                here, await joined(here, agent.folder, await tokened(here, name=agent.identity.name))
+            )
+
+
+@guest
+async def test_nobody_renews_ahead_of_a_revocation(tmp_path, monkeypatch):
+    async with founded(tmp_path / "node-1") as here, connect(here.at) as journal:
+        agent, offer = await joined(here, tmp_path / "agent", await tokened(here, name="a1")), journal.offer
+
+        async def overtaken(wanted):
+            await trio.to_thread.run_sync(client.renew, agent, [here.at])
+            return await offer(wanted)
+
+        monkeypatch.setattr(journal, "offer", overtaken)
+        await revoke(journal, "a1")
+        with pytest.raises(PermissionDenied, match="was revoked"):
+            await refreshed(here, agent)
+
+
+@guest
+async def test_a_revocation_that_cannot_be_read_shuts_out_that_one_alone(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        agent = await joined(here, tmp_path / "agent", await tokened(here, name="a1"))
+        await here.put(revoked_key("agent/a1"), b"yes")
+        with pytest.raises(PermissionDenied, match="was revoked"):
+            await refreshed(here, agent)
+        assert await refreshed(here, Credentials(here.home / "operator"))
+
+
+@guest
+async def test_the_audit_has_logins_certificates_and_refusals_and_no_secret(tmp_path):
+    async with founded(tmp_path / "node-1") as here:
+        token = await tokened(here, name="a1")
+        agent = await joined(here, tmp_path / "agent", token)
+        await refreshed(here, agent)
+        await trio.to_thread.run_sync(client.renew, agent, [here.at])
+        with pytest.raises(PermissionDenied):
+            await joined(here, tmp_path / "thief", token)
+        await rotated(here)
+        text = here.audit.read_text()
+        assert [(entry["event"], entry["who"]) for entry in map(json.loads, text.splitlines())] == [
+            ("joined", "agent/a1"),
+            ("login", "agent/a1"),
+            ("renewed", "agent/a1"),
+            ("refused", ""),
+            ("login", "operator/admin"),
+            ("rotation", "operator/admin"),
+        ]
+        assert not [word for word in (token.secret.hex(), str(token)[-20:], "BEGIN") if word in text]

@@ -1,0 +1,252 @@
+"""Every method of every service at both ports: a client finds the same, or is told where to call.
+
+With requests that end and that stay open, that are right, wrong, missing or given up, in any packing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import grpc
+import grpc.aio
+import pytest
+
+from journal.errors import PermissionDenied
+from journal.offers import Offer, Put
+from journal.rpc import bridge, methods
+from journal.rpc.methods import Method
+from journal.rpc.pb import admin_pb2, identity_pb2, vault_pb2
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server import generic
+from journal.security.policy import Caller
+from tests.journal.rpc.harness import Served, batch, guest, served, until
+from tests.journal.rpc.server.test_direct_port import is_idle
+
+LOST = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))
+ENDLESS = (methods.TAIL, generic.HEALTH_WATCH)
+REQUESTS: dict[Method, Any] = {
+    methods.SUBMIT: pb.SubmitRequest(id=7, packed=LOST),
+    methods.SUBMIT_ONCE: pb.SubmitRequest(packed=LOST),
+    methods.GET: pb.GetRequest(keys=[b"a", b"b"]),
+    methods.SCAN: pb.ScanRequest(range=pb.Range(start=b"a"), limit_keys=1),
+    methods.SCAN_IN_PARTS: pb.ScanRequest(range=pb.Range(start=b"a"), limit_keys=1),
+    methods.TAIL: pb.TailRequest(),
+    methods.LEASE_GRANT: pb.LeaseGrantRequest(ttl_ms=1),
+    methods.LEASE_KEEP_ALIVE: pb.LeaseKeepAliveRequest(lease=7),
+    methods.LEASE_REVOKE: pb.LeaseRevokeRequest(lease=7),
+    methods.LEASE_INFO: pb.LeaseInfoRequest(lease=7),
+    methods.OUTCOME: pb.OutcomeRequest(client=b"c", sequence=1),
+    methods.STATUS: pb.StatusRequest(),
+    methods.ADMIN_STATUS: pb.StatusRequest(),
+    methods.TRANSFER_LEADERSHIP: admin_pb2.TransferLeadershipRequest(to=9),
+    methods.COMPACT: admin_pb2.CompactRequest(revision=99),
+    methods.CHANGE_MEMBERS: admin_pb2.ChangeMembersRequest(),
+    methods.CHAIN: admin_pb2.ChainRequest(),
+    methods.ACTIVITY: admin_pb2.ActivityRequest(),
+    methods.READ_SNAPSHOT: admin_pb2.ReadSnapshotRequest(),
+    methods.SEAL: vault_pb2.SealRequest(name=b"a", data=b"b"),
+    methods.OPEN: vault_pb2.OpenRequest(name=b"a", sealed=b"b"),
+    methods.KEYS: vault_pb2.KeysRequest(),
+    methods.TRUSTED: identity_pb2.TrustedRequest(),
+    methods.JOIN: identity_pb2.JoinRequest(secret=b"s"),
+    methods.RENEW: identity_pb2.RenewRequest(),
+    methods.ROTATE: identity_pb2.RotateRequest(),
+    generic.HEALTH_CHECK: generic.HEALTH_CHECK.request(),
+    generic.HEALTH_WATCH: generic.HEALTH_WATCH.request(),
+    generic.REFLECTION: generic.REFLECTION.request(list_services="*"),
+}
+UNKNOWN = [
+    f"/{service}/Nonsense"
+    for service in (*sorted({method.service for method in (*methods.ALL, *generic.ALL)}), "a.b")
+]
+PACKINGS = (None, grpc.Compression.Gzip, grpc.Compression.Deflate)
+
+
+def named(method: Method) -> str:
+    return method.path.rpartition(".")[2]
+
+
+class Outcome(NamedTuple):
+    """What a client got."""
+
+    replies: list[bytes]
+    code: grpc.StatusCode | None = None
+    """None: it had enough, and left."""
+    text: str = ""
+    trailers: Any = ()
+
+
+async def ask(
+    here: Served,
+    path: str,
+    messages: Sequence[bytes],
+    *,
+    direct_port: bool,
+    ends: bool = True,
+    enough: int = 99,
+    packing: grpc.Compression | None = None,
+) -> Outcome:
+    """Call a method with any messages, whatever it takes; leave after ``enough`` replies."""
+
+    async def converse() -> Outcome:
+        channel = here.direct if direct_port else here.channel
+        call: Any = channel.stream_stream(path)(compression=packing)
+        replies: list[bytes] = []
+        try:
+            for message in messages:
+                await call.write(message)
+            if ends:
+                await call.done_writing()
+            while len(replies) < enough:
+                reply = await call.read()
+                if reply is grpc.aio.EOF:
+                    return Outcome(replies, await call.code())
+                replies.append(reply)
+        except grpc.aio.AioRpcError as error:
+            return Outcome(replies, error.code(), error.details() or "", error.trailing_metadata())
+        call.cancel()
+        return Outcome(replies)
+
+    return await bridge.host().run(converse)
+
+
+def comparable(method: Method, outcome: Outcome) -> Any:
+    replies = [method.decode_reply(reply) for reply in outcome.replies]
+    for reply in replies:
+        if isinstance(reply, pb.NodeStatus):
+            for field in ("uptime_s", "disk_bytes", "disk_free_bytes", "time_ms"):  # they move on
+                reply.ClearField(field)
+    # gRPC's own health service says no more than a code.
+    said = (outcome.text, outcome.trailers) if method in methods.ALL else ()
+    return replies, outcome.code, said
+
+
+def test_all_methods_are_tried() -> None:
+    assert {*REQUESTS, methods.EXCHANGE} == {*methods.ALL, *generic.ALL}
+
+
+@pytest.mark.parametrize("method", REQUESTS, ids=named)
+def test_a_right_request_is_answered_alike(method: Method) -> None:
+    """Packed or not, and whether the client ends it or not: some never do."""
+
+    @guest
+    async def run() -> None:
+        async with served() as here:
+            await here.put(b"a")
+            await here.put(b"b")
+            for ends in (True, False):
+                stays = method in ENDLESS or (method.client_streams and not ends)
+                found = [
+                    await ask(
+                        here,
+                        method.path,
+                        [REQUESTS[method].SerializeToString()],
+                        direct_port=direct_port,
+                        ends=ends,
+                        enough=1 if stays else 99,
+                        packing=packing,
+                    )
+                    for direct_port in (False, True)
+                    for packing in PACKINGS
+                ]
+                assert (found[0].code is None) is stays
+                answers = [comparable(method, outcome) for outcome in found]
+                assert answers == [answers[0]] * len(answers)
+            await until(lambda: is_idle(here.server))
+
+    run()
+
+
+@pytest.mark.parametrize("method", REQUESTS, ids=named)
+def test_a_missing_message_is_said_alike(method: Method) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here:
+            ours = method in methods.ALL  # gRPC's own packages leave such a call unanswered
+            for direct_port in (False, True) if ours or method.client_streams else (True,):
+                outcome = await ask(here, method.path, [], direct_port=direct_port)
+                if method.client_streams:
+                    assert outcome == Outcome([], grpc.StatusCode.OK)
+                else:
+                    assert outcome.code is grpc.StatusCode.INVALID_ARGUMENT
+                    assert "must be one message" in outcome.text
+
+    run()
+
+
+@pytest.mark.parametrize("method", REQUESTS, ids=named)
+def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) -> None:
+    """``guest`` fails a test by whose way gRPC had to log something, as it does for a deserializer that
+    raises, and for its own services."""
+
+    @guest
+    async def run() -> None:
+        async with served() as here:
+            for direct_port in (False, True) if method in methods.ALL else (True,):
+                for ends in (True, False):
+                    outcome = await ask(
+                        here, method.path, [b"\xff\xff\xff"], direct_port=direct_port, ends=ends
+                    )
+                    assert outcome.code is grpc.StatusCode.INVALID_ARGUMENT
+                    assert method.request.DESCRIPTOR.full_name in outcome.text
+            await until(lambda: is_idle(here.server))
+            assert await here.put(b"k") == 1
+
+    run()
+
+
+@guest
+async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
+    async with served() as here:
+        seen: list[tuple[Method, type]] = []
+
+        def guard(caller: Caller, method: Method, request: Any) -> None:
+            assert caller.identity is None and caller.address.startswith("127.0.0.1:")
+            seen.append((method, type(request)))
+            raise PermissionDenied(f"{caller} may not call {method.name}")
+
+        here.server.edge.guard = guard
+        for direct_port in (False, True):
+            # gRPC's own packages serve theirs at gRPC's own port, and tell nothing there.
+            judged = methods.ALL if not direct_port else REQUESTS
+            for method in (method for method in judged if method in REQUESTS):
+                seen.clear()
+                messages = [REQUESTS[method].SerializeToString()]
+                outcome = await ask(here, method.path, messages, direct_port=direct_port)
+                assert seen == [(method, method.request)]
+                if method in (methods.SUBMIT, methods.LEASE_KEEP_ALIVE):  # what else is on the stream goes on
+                    assert outcome.code is grpc.StatusCode.OK
+                    (reply,) = [method.decode_reply(reply) for reply in outcome.replies]
+                    error = reply.results[0].error if method is methods.SUBMIT else reply.error
+                    assert f"may not call {method.name}" in error.message
+                    assert method is not methods.SUBMIT or reply.results[0].id == 7
+                else:
+                    assert outcome.code is grpc.StatusCode.PERMISSION_DENIED
+                    assert "nobody known at 127.0.0.1:" in outcome.text
+
+
+@guest
+async def test_who_gives_up_leaves_nothing_behind() -> None:
+    async with served() as here:
+        for method, request in REQUESTS.items():
+            for direct_port in (False, True):
+                for messages in ([], [request.SerializeToString()]):
+                    await ask(here, method.path, messages, direct_port=direct_port, ends=False, enough=0)
+        edge = here.server.edge
+        await until(lambda: is_idle(here.server) and not edge.streams and not here.node.tails.open)
+        assert here.log.named("rpc.bug") == []
+
+
+@pytest.mark.parametrize("ends", [True, False], ids=["ended", "open"])
+@guest
+async def test_what_nobody_serves_is_said_as_soon_as_it_is_called(ends: bool) -> None:
+    async with served() as here:
+        for path in UNKNOWN:
+            for direct_port in (False, True):
+                outcome = await ask(here, path, [], direct_port=direct_port, ends=ends)
+                assert outcome.code is grpc.StatusCode.UNIMPLEMENTED, path
+        assert path in outcome.text
+        outcome = await ask(here, methods.EXCHANGE.path, [], direct_port=True, ends=ends)
+        assert outcome.code is grpc.StatusCode.UNIMPLEMENTED
+        assert outcome.text.endswith("call 127.0.0.1:1")

@@ -1,0 +1,175 @@
+"""Messages that are packed: unpacked within bounds, one in a turn of the loop."""
+
+from __future__ import annotations
+
+import random
+import zlib
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from journal.rpc import methods
+from journal.rpc.http2 import frames
+from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, frame, pack_headers
+from journal.rpc.http2.packing import NotUnpacked, Unpacker, unpacked
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.edge import EdgeLimits
+from tests.journal.rpc.harness import Served, guest, served, served_fake, until
+from tests.journal.rpc.http2.test_called import Client, client_of
+from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+
+MESSAGE = bytes(range(256)) * 10
+BITS = {"gzip": 31, "deflate": 15}
+
+
+def packed(data: bytes, encoding: str = "gzip") -> bytes:
+    packer = zlib.compressobj(wbits=BITS[encoding])
+    return packer.compress(data) + packer.flush()
+
+
+def head(path: str, encoding: str) -> bytes:
+    fields = {
+        ":method": "POST",
+        ":path": path,
+        "content-type": "application/grpc",
+        "grpc-encoding": encoding,
+    }
+    return pack_headers([(name.encode(), value.encode()) for name, value in fields.items()])
+
+
+def marked(data: bytes) -> bytes:
+    """Return a message that says that it is packed."""
+    return b"\1" + frames.message_prefix(len(data))[1:] + data
+
+
+def call(stream: int, path: str, message: bytes, *, ends: bool = True) -> bytes:
+    parts = [
+        message[at : at + frames.FRAME_BYTES_MAX] for at in range(0, len(message), frames.FRAME_BYTES_MAX)
+    ]
+    return frame(HEADERS, END_HEADERS, stream, head(path, "gzip")) + b"".join(
+        frame(DATA, END_STREAM if ends and number == len(parts) else 0, stream, part)
+        for number, part in enumerate(parts, 1)
+    )
+
+
+# -- one message ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("encoding", BITS)
+def test_a_message_comes_back_up_to_the_last_byte_that_is_taken(encoding: str) -> None:
+    data = packed(MESSAGE, encoding)
+    assert unpacked(encoding, data, len(MESSAGE)) == MESSAGE
+    with pytest.raises(NotUnpacked, match="more than the 2559 bytes") as refused:
+        unpacked(encoding, data, len(MESSAGE) - 1)
+    assert refused.value.status == 8
+    assert unpacked(encoding, b"", 1) == b"", "as gRPC's own server reads it"
+
+
+def test_a_small_message_is_not_unpacked_to_gigabytes() -> None:
+    bomb = packed(bytes(100_000_000))
+    assert len(bomb) < 100_000
+    with pytest.raises(NotUnpacked, match="more than"):
+        unpacked("gzip", bomb, 1_000)
+
+
+def test_what_is_damaged_is_said_to_be() -> None:
+    rng = random.Random(3)
+    data = packed(MESSAGE)
+    changed = 0
+    for _ in range(2_000):
+        broken = bytearray(data)
+        broken[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+        try:
+            assert unpacked("gzip", bytes(broken), len(MESSAGE)) == MESSAGE  # the header has idle bits
+        except NotUnpacked as error:
+            changed += error.status == 13
+    assert changed > 1_800
+    for wrong in (data[:-1], data + b"\0", data + data, MESSAGE, packed(MESSAGE, "deflate")):
+        with pytest.raises(NotUnpacked, match="not in gzip"):
+            unpacked("gzip", wrong, 100_000)
+
+
+@pytest.mark.parametrize("encoding", ["identity", ""])
+def test_a_message_that_is_marked_for_nothing_is_refused(encoding: str) -> None:
+    with pytest.raises(NotUnpacked, match="no grpc-encoding"):
+        unpacked(encoding, packed(MESSAGE), 100_000)
+
+
+def test_each_turn_unpacks_one_and_passes_over_who_has_gone() -> None:
+    turns: list[Any] = []
+    loop: Any = SimpleNamespace(call_soon=turns.append)
+    unpacker = Unpacker(loop, 10_000)
+    done: list[bytes] = []
+    data = marked(packed(MESSAGE))
+
+    def again(message: bytes) -> None:
+        done.append(message)
+        if len(done) == 1:  # whoever is served may ask at once
+            unpacker.unpack(calls[0], data, done.append)
+
+    calls: list[Any] = [SimpleNamespace(is_over=number in (1, 2), encoding="gzip") for number in range(4)]
+    for call in calls:
+        unpacker.unpack(call, data, again)
+    for count in (1, 2, 3):
+        assert len(turns) == 1
+        turns.pop()()
+        assert done == [MESSAGE] * count
+    assert turns == []
+
+
+# -- at the port ------------------------------------------------------------------------------
+
+
+async def refused(client: Client) -> dict[str, str]:
+    """Return the trailers of the next call that failed."""
+    while True:
+        kind, _flags, _stream, payload = await client.frame()
+        if kind == HEADERS and "grpc-status" in (found := client.headers(payload)):
+            return found
+
+
+@guest
+async def test_an_encoding_that_nobody_knows_is_unimplemented_and_those_that_are_known_are_said() -> None:
+    async with served() as here, client_of(here) as client:
+        await client.send(frame(HEADERS, END_HEADERS, 1, head(methods.GET.path, "snappy")))
+        found = await refused(client)
+        assert (found["grpc-status"], found["grpc-accept-encoding"]) == ("12", "identity,deflate,gzip")
+        assert "'snappy'" in found["grpc-message"]
+
+
+@pytest.mark.parametrize("path", [methods.SUBMIT_ONCE.path, methods.SUBMIT.path], ids=["call", "stream"])
+@pytest.mark.parametrize(
+    ("data", "status"), [(packed(bytes(10_000_000)), "8"), (b"nonsense", "13")], ids=["large", "damaged"]
+)
+def test_a_message_that_cannot_be_unpacked_ends_its_call_alone(path: str, data: bytes, status: str) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here, client_of(here) as client:
+            await client.send(call(1, path, marked(data), ends=False))
+            assert (await refused(client))["grpc-status"] == status
+            assert await here.put(b"k") == 1
+            await until(lambda: is_idle(here.server) and not here.server.edge.streams)
+
+    run()
+
+
+@guest
+async def test_what_is_unpacked_counts_as_long_as_it_is_worked_on() -> None:
+    """Else a thousand small requests would take gigabytes together."""
+    request = pb.GetRequest(keys=[bytes(4_000)] * 250).SerializeToString()
+    limits = EdgeLimits(direct_request_bytes_max=3_500_000)
+    async with served_fake(edge=limits) as (node, here), client_of(here) as client:
+        message = marked(packed(request))
+        await client.send(*(call(stream, methods.GET.path, message) for stream in (1, 3, 5, 7)))
+        found = await refused(client)
+        assert found["grpc-status"] == "8" and "direct_request_bytes_max" in found["grpc-message"]
+        await until(lambda: len(node.reads) == 3)
+        assert _held(here) > 3_000_000
+        for reply in node.reads:
+            reply(node.space.revision)
+        await until(lambda: is_idle(here.server))
+
+
+def _held(here: Served) -> int:
+    return listener_of(here.server)._held_bytes

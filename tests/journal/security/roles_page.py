@@ -1,0 +1,76 @@
+"""The tables of docs/security.md, read as people read them: what tests compare the rules with."""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from journal.security.identity import Role
+
+PAGE = Path(__file__).parents[3] / "docs" / "security.md"
+
+
+class Line(NamedTuple):
+    """What a role may do with some keys."""
+
+    role: Role
+    keys: str
+    how: frozenset[str]
+    only: str
+
+    def means(self, key: str, name: str, clusters: list[str] | None = None) -> bool:
+        """Whether the line is about a key, for a caller of this name."""
+        return _means(self.keys.split("/"), key.split("/"), name, clusters)
+
+
+def _means(pattern: list[str], parts: list[str], name: str, clusters: list[str] | None) -> bool:
+    if pattern == ["**"]:
+        return bool(parts)
+    if not pattern or not parts:
+        return pattern == parts
+    first, part = pattern[0], parts[0]
+    fits = {
+        "*": part != "",
+        "{self}": part == name,
+        "{cluster}": part != "" if clusters is None else part in clusters,
+    }.get(first, part == first)
+    return fits and _means(pattern[1:], parts[1:], name, clusters)
+
+
+def _tables() -> list[list[list[str]]]:
+    tables: list[list[list[str]]] = [[]]
+    for line in PAGE.read_text().splitlines():
+        if line.startswith("| "):
+            tables[-1].append([cell.strip() for cell in line.strip("|").split("|")])
+        elif tables[-1] and not line.startswith("|"):
+            tables.append([])
+    return tables
+
+
+@cache
+def lines() -> list[Line]:
+    """Return what the page says of keys."""
+    [(_head, *rows)] = [table for table in _tables() if table and table[0] == ["role", "keys", "may"]]
+    found = []
+    for role, keys, may in rows:
+        words = may.split(", ")
+        only = words.pop() if words[-1].split()[0] in ("of", "as") else ""
+        found.append(Line(Role(role), keys.strip("`"), frozenset(words), only))
+    everything = frozenset(("put", "change", "delete"))
+    found += [Line(role, "**", everything, "") for role in (Role.NODE, Role.OPERATOR)]
+    readers = (Role.NODE, Role.OPERATOR, Role.API, Role.SCHEDULER, Role.BALANCER, Role.READER)
+    return found + [Line(role, "**", frozenset(("read",)), "") for role in readers]
+
+
+def calls() -> dict[str, frozenset[Role]]:
+    """Return who may make each call, by its name."""
+    [(head, *rows)] = [table for table in _tables() if table and table[0][0] == "calls"]
+    roles = [Role(name) for name in head[1:]]
+    return {
+        call.partition(" ")[0]: frozenset(
+            role for role, cell in zip(roles, cells, strict=True) if cell == "yes"
+        )
+        for named, *cells in rows
+        for call in named.split(", ")
+    }

@@ -1,0 +1,53 @@
+"""What signs certificates, and what takes its place."""
+
+from __future__ import annotations
+
+import ssl
+import time
+from datetime import timedelta
+
+import pytest
+from cryptography import x509
+
+from journal.security import authority as module
+from journal.security.authority import Authority, new_key, new_serial
+from journal.security.credentials import host_name_of
+from journal.security.identity import Role, identity
+from tests.journal.security.identities import made, shaken
+
+NODE = host_name_of(Role.NODE)
+
+
+def test_a_new_authority_counts_with_those_who_know_the_old_one_alone(tmp_path):
+    old = Authority.new("prod")
+    new = Authority.unpack(Authority.new("prod", before=old).pack())
+    both = {
+        "old": made(tmp_path / "old", old, "node", "1"),
+        "new": made(tmp_path / "new", new, "node", "2", trusted=[old, new]),
+        "last": made(tmp_path / "last", new, "node", "3"),
+    }
+    for server, client in (("old", "new"), ("new", "old"), ("last", "new"), ("new", "last")):
+        assert None not in shaken(both[server], both[client], NODE)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shaken(both["old"], both["last"], NODE)  # who has forgotten the old one believes it no more
+
+
+def test_it_signs_for_no_longer_than_it_lasts(monkeypatch):
+    monkeypatch.setattr(module, "AUTHORITY_LIFE", timedelta(days=2))
+    authority = Authority.new("prod")
+    signed = authority.sign(identity("prod", "agent", "a1"), new_key()[1])
+    assert x509.load_pem_x509_certificate(signed).not_valid_after_utc.timestamp() == authority.expires_at
+
+
+def test_serials_rise_though_a_clock_goes_back():
+    ahead = new_serial() + (1 << 80)
+    signed = Authority.new("prod").sign(identity("prod", "agent", "a1"), new_key()[1], above=ahead)
+    assert x509.load_pem_x509_certificate(signed).serial_number > ahead
+
+
+def test_a_certificate_tells_when_it_was_made_and_when_to_worry(tmp_path):
+    life = made(tmp_path, Authority.new("prod"), life=timedelta(days=90)).life
+    assert abs(life.made_at - time.time()) < 60
+    assert life.alarm("agent/a1", life.made_at + 0.79 * life.lasts_s) == ""
+    assert "expires in 17 days" in life.alarm("agent/a1", life.made_at + 0.81 * life.lasts_s)
+    assert "needs a new join token" in life.alarm("agent/a1", life.ends_at)

@@ -1,0 +1,58 @@
+"""The folder of an identity, and TLS by it."""
+
+from __future__ import annotations
+
+import ssl
+
+import pytest
+
+from journal.security.authority import Authority
+from journal.security.credentials import Credentials, CredentialsUnusable, host_name_of
+from journal.security.identity import Role
+from tests.journal.security.identities import made, shaken
+
+
+def test_both_sides_see_who_the_other_one_is(tmp_path):
+    authority = Authority.new("prod")
+    node = made(tmp_path / "node", authority, "node", "1", ["127.0.0.1", "node.example"])
+    agent = made(tmp_path / "agent", authority)
+    assert shaken(node, agent, host_name_of(Role.NODE)) == (agent.identity, node.identity)
+    assert shaken(node, agent, "127.0.0.1") == (agent.identity, node.identity)
+
+
+def test_an_agent_is_not_taken_for_a_node(tmp_path):
+    authority = Authority.new("prod")
+    false = made(tmp_path / "false", authority)
+    agent = made(tmp_path / "agent", authority)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shaken(false, agent, host_name_of(Role.NODE))
+
+
+def test_another_authoritys_word_does_not_count(tmp_path):
+    node = made(tmp_path / "node", Authority.new("prod"), "node", "1")
+    agent = made(tmp_path / "agent", Authority.new("prod"))
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shaken(node, agent, host_name_of(Role.NODE))
+
+
+def test_a_renewed_certificate_counts_at_once(tmp_path):
+    authority = Authority.new("prod")
+    credentials = made(tmp_path, authority)
+    before = credentials.client_context()
+    assert credentials.client_context() is before
+    made(tmp_path, authority)
+    assert credentials.client_context() is not before
+
+
+def test_the_private_key_is_its_owners_alone(tmp_path):
+    made(tmp_path, Authority.new("prod"))
+    assert (tmp_path / "identity.pem").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_folder_without_an_identity_says_what_it_lacks(tmp_path):
+    with pytest.raises(CredentialsUnusable, match=r"identity\.pem: No such file"):
+        Credentials(tmp_path)
+    (tmp_path / "identity.pem").write_text("nonsense")
+    (tmp_path / "trusted.pem").write_text("nonsense")
+    with pytest.raises(CredentialsUnusable, match="no certificate"):
+        Credentials(tmp_path)

@@ -1,0 +1,135 @@
+"""Snapshots of the folders of nodes that do not run, and what is refused."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+import trio
+
+from journal.errors import DataFolderError, FolderDamaged, JournalError
+from journal.limits import Limits
+from journal.offers import Offer, Put
+from journal.paxos.effects import Effects
+from journal.paxos.membership import Membership
+from journal.paxos.messages import AcceptedValue, Reached
+from journal.program.logs import get_logger
+from journal.repair.old_copies import Course
+from journal.snapshots.file import reading
+from journal.snapshots.offline import Salvage, save_folders
+from journal.space import Space
+from journal.storage.identity import open_folder
+from journal.storage.leveldb import LevelDBStorage
+from journal.storage.log import LogStore
+from journal.storage.records import CURRENT, family_end
+from journal.types import Ballot, NodeId, Slot
+from synod.cli.survivors import what_may_be_missing
+from tests.journal.paxos.harness import members
+from tests.journal.space.world import batch, entry
+
+THREE = Membership(members(1, 2, 3))
+
+
+def made(
+    path: Path, node: int, *, folded: int, accepted: int = 0, cluster: str = "c", round_: int = 1
+) -> Path:
+    """Make a node's folder that has folded so many slots, and accepted so many more, each of one put."""
+
+    async def make() -> None:
+        storage = await open_folder(path, cluster=cluster, node=NodeId(node), create=True, first=THREE)
+        space, log = Space(storage), LogStore(storage, Limits())
+        for slot in range(1, folded + accepted + 1):
+            value = entry(batch(Offer(mutations=(Put(b"k%d" % slot, b"%d" % round_),))))
+            record = AcceptedValue(Slot(slot), Ballot(round_, NodeId(1)), value)
+            writes = log.writes_for(Effects(promised=record.ballot, accepted=[record]))
+            if slot <= folded:
+                writes += space.fold(record.slot, value).writes
+            await storage.write(writes, sync=True)
+        storage.close()
+
+    trio.run(make)
+    return path
+
+
+def files(folder: Path) -> Mapping[str, bytes]:
+    return {path.name: path.read_bytes() for path in sorted(folder.iterdir())}
+
+
+def save(file: Path, *folders: Path) -> Salvage:
+    return trio.run(save_folders, folders, file)
+
+
+def test_one_folder_is_saved_with_what_it_had_accepted_and_not_touched(tmp_path: Path) -> None:
+    folder = made(tmp_path / "one", 1, folded=5, accepted=2)
+    before = files(folder)
+    found = save(tmp_path / "file", folder)
+    assert (found.header.revision, found.undecided, found.others) == (7, 2, (2, 3))
+    assert files(folder) == before
+    with reading(tmp_path / "file") as reader:
+        assert len([key for key, _value in reader.records() if key.startswith(CURRENT)]) == 7
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["file", "one"]
+
+
+def test_several_folders_tell_more_than_each_of_them(tmp_path: Path) -> None:
+    one = made(tmp_path / "one", 1, folded=5, accepted=1)
+    two = made(tmp_path / "two", 2, folded=3, accepted=5, round_=2)
+    found = save(tmp_path / "file", two, one)
+    assert found.header.node == 1
+    assert (found.header.revision, found.undecided, found.others, found.damaged) == (8, 3, (), None)
+
+
+def test_folders_that_were_put_back_from_old_copies_do_not_make_a_majority(tmp_path: Path) -> None:
+    """All that is there is of a node that knows more of the others than their folders hold."""
+    one, two, three = (made(tmp_path / f"{node}", node, folded=5) for node in (1, 2, 3))
+    assert not save(tmp_path / "whole", one, two, three).old_copies
+
+    async def went_on() -> None:
+        storage = LevelDBStorage(three, create=False)
+        course = Course(storage, NodeId(3), 30, get_logger())
+        told = [Reached(NodeId(1), 10, 99), Reached(NodeId(2), 20, 3)]
+        await storage.write(course.hear(told, [NodeId(1), NodeId(2)]), sync=True)
+        storage.close()
+
+    trio.run(went_on)
+    found = save(tmp_path / "file", one, two, three)
+    assert (found.old_copies, found.others) == ({1: 3}, ())
+    text = "\n".join(what_may_be_missing(found))
+    assert "The folder of node 1 is an old copy: that of node 3 knows that it had come farther." in text
+    assert "without nodes 2 and 3 there was no majority" in text
+    found = save(tmp_path / "two", one, three)
+    assert found.others == (1, 2)
+    assert "nodes 1 and 2 could agree on more without node 3" in "\n".join(what_may_be_missing(found))
+
+
+def test_a_damaged_space_is_folded_anew(tmp_path: Path) -> None:
+    folder = made(tmp_path / "one", 1, folded=5)
+    storage = LevelDBStorage(folder, create=False)
+    key, _value = next(storage.iterate(CURRENT, family_end(CURRENT)))
+    storage.write_now([(key, b"damaged")], sync=True)
+    storage.close()
+    assert save(tmp_path / "file", folder).header.revision == 5
+
+
+def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> None:
+    one = made(tmp_path / "one", 1, folded=1)
+    refused: list[tuple[type[JournalError], str, tuple[Path, ...]]] = [
+        (
+            DataFolderError,
+            "is not the data folder of a node; in it are folders of nodes: again, ",
+            (tmp_path,),
+        ),
+        (DataFolderError, "both of node 1", (one, Path(shutil.copytree(one, tmp_path / "again")))),
+        (DataFolderError, "of cluster 'other'", (one, made(tmp_path / "x", 2, folded=1, cluster="other"))),
+        (DataFolderError, "nothing was ever committed", (made(tmp_path / "new", 3, folded=0),)),
+    ]
+    cut = made(tmp_path / "cut", 2, folded=3)
+    for log in cut.glob("*.log"):
+        log.write_bytes(log.read_bytes()[:100])
+    refused.append((FolderDamaged, f"{cut}", (cut,)))
+    for kind, text, folders in refused:
+        with pytest.raises(kind) as error:
+            save(tmp_path / "file", *folders)
+        assert text in str(error.value)
+        assert not (tmp_path / "file").exists()

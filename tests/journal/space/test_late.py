@@ -1,0 +1,161 @@
+"""Versions that are stored late: what storage says of them, and what is said of a damaged one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgpack
+import pytest
+
+from journal.errors import DataFolderError, RecordDamaged
+from journal.offers import Delete, Offer, Put
+from journal.repair.rebuild import is_of_space
+from journal.space import Space
+from journal.space import unstored as late
+from journal.space.record import decode, value_of
+from journal.space.unstored import SLOT_BYTES, present
+from journal.storage.records import ACCEPTED, CURRENT, ENDED, OUTCOME, STATE, number_key, seal, unseal
+from journal.storage.state import State, read_state, unpack_state
+from journal.types import Revision, Slot
+from tests.journal.space.world import World
+
+FAR = 1 << 30
+
+
+def put(world: World, key: bytes, value: bytes) -> None:
+    world.offer(Offer((Put(key, value),)))
+
+
+def state_of(world: World) -> State:
+    state = read_state(world.storage)
+    assert state is not None
+    return state
+
+
+def stored_value(world: World, key: bytes) -> bytes:
+    sealed = world.storage.get(CURRENT + key)
+    assert sealed is not None
+    return value_of(decode(CURRENT + key, sealed))
+
+
+def lagging() -> World:
+    """One key put three times: the second and the third version are late."""
+    world = World(log_reach_bytes=FAR, late_bytes=FAR)
+    for value in (b"1", b"2", b"3"):
+        put(world, b"a", value)
+    world.flush()
+    return world
+
+
+def test_a_late_version_is_in_no_record_and_is_read_all_the_same() -> None:
+    world = lagging()
+    assert stored_value(world, b"a") == b"1"
+    assert (state_of(world).settled, state_of(world).pages) == (1, 2)
+    for _ in range(2):
+        found = world.space.get(b"a")
+        assert found is not None and (found.value, found.create, found.mod, found.version) == (b"3", 1, 3, 3)
+        world.crash()
+    [(key, sealed)] = present(world.storage)
+    assert value_of(decode(key, sealed)) == b"3"
+
+
+def test_a_version_is_stored_when_enough_was_folded_behind_it() -> None:
+    world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
+    put(world, b"a", b"1")
+    put(world, b"a", b"2")
+    for number in range(2):
+        assert stored_value_after_flush(world, b"a") == b"1", number
+        put(world, b"b", b"%d" % number)
+    assert stored_value_after_flush(world, b"a") == b"2"
+    assert b"a" not in world.space.versions.unstored.records
+
+
+def stored_value_after_flush(world: World, key: bytes) -> bytes:
+    world.flush()
+    return stored_value(world, key)
+
+
+def test_what_is_put_again_in_time_is_never_stored() -> None:
+    world = World(log_reach_bytes=FAR, late_bytes=2 * (SLOT_BYTES + 200))
+    for number in range(20):
+        put(world, b"a", b"%d" % number)
+    world.flush()
+    assert stored_value(world, b"a") == b"0"
+
+
+def test_new_and_deleted_keys_are_stored_with_their_slot() -> None:
+    world = lagging()
+    put(world, b"b", b"1")
+    world.offer(Offer((Delete(b"a"),)))
+    world.flush()
+    assert stored_value(world, b"b") == b"1"
+    assert not world.space.versions.unstored.records
+    world.crash()
+    assert world.space.get(b"a") is None
+
+
+def test_not_too_much_is_stored_late_with_one_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(log_reach_bytes=FAR, late_bytes=FAR)
+    for value in (b"1", b"2"):
+        for number in range(10):
+            put(world, b"key%d" % number, value)
+    world.flush()
+    monkeypatch.setattr(late, "SETTLED_TOGETHER_MAX", 4)
+    world.late_bytes = 1
+    world.crash()
+    written = []
+    for _ in range(4):
+        put(world, b"new", b"")
+        written.append(sum(key[:4] == b"kkey" for key, _value in world.pending[-1][1]))
+    assert written == [4, 4, 2, 0]
+    world.flush()
+    assert all(stored_value(world, b"key%d" % number) == b"2" for number in range(10))
+
+
+def remove(key: Callable[[World], bytes]) -> Callable[[World], None]:
+    return lambda world: world.storage.write_now([(key(world), None)], sync=True)
+
+
+def garble(key: Callable[[World], bytes]) -> Callable[[World], None]:
+    return lambda world: world.storage.write_now([(key(world), b"garbled")], sync=True)
+
+
+@pytest.mark.parametrize(
+    "harm",
+    [
+        remove(lambda _: number_key(ENDED, 2)),
+        remove(lambda _: number_key(ENDED, 3)),
+        garble(lambda _: number_key(ENDED, 3)),
+        remove(lambda _: number_key(OUTCOME, 2)),
+        remove(lambda _: number_key(OUTCOME, 3)),
+        remove(lambda _: number_key(ACCEPTED, 2)),
+        garble(lambda _: number_key(ACCEPTED, 3)),
+    ],
+)
+def test_damage_is_noticed_when_the_space_is_loaded(harm: Callable[[World], None]) -> None:
+    world = lagging()
+    harm(world)
+    with pytest.raises(RecordDamaged) as caught:
+        Space.load(world.storage)
+    assert is_of_space(caught.value), "a node folds its space anew then"
+    with pytest.raises(RecordDamaged):
+        list(present(world.storage))
+
+
+def test_a_snapshot_misses_the_record_of_a_late_key() -> None:
+    world = lagging()
+    world.storage.write_now([(CURRENT + b"a", None)], sync=True)
+    with pytest.raises(RecordDamaged, match="gone"):
+        list(present(world.storage))
+
+
+def test_an_older_state_has_everything_settled() -> None:
+    state = State(Slot(7), Revision(5), bytes(32), Revision(2), 1, 3, Slot(7), 0)
+    packed = msgpack.unpackb(unseal(STATE, state.seal()))
+    assert packed == [1, *state[:6]], "so an older program can read it"
+    assert unpack_state(state.seal()) == state
+    behind = state._replace(settled=Slot(4), pages=2)
+    assert msgpack.unpackb(unseal(STATE, behind.seal())) == [2, *behind]
+    assert unpack_state(behind.seal()) == behind
+    with pytest.raises(DataFolderError, match="format 3"):
+        unpack_state(seal(STATE, msgpack.packb([3, *behind])))

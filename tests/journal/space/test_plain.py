@@ -1,0 +1,169 @@
+"""The loops over plain offers: their two forms, as read and as compiled, do the same."""
+
+from __future__ import annotations
+
+import shutil
+from copy import deepcopy
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import msgpack
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from journal.errors import RecordDamaged
+from journal.offers import Offer, Put, offer_to_raw
+from journal.program.compiled import HERE, NOTE, SOURCES, check_compiled
+from journal.space import plain
+from journal.space.older import Page
+from journal.space.record import ABSENT, HEAD, Stored, decode, succeed
+from journal.storage.records import CURRENT, seal
+from tests.journal.space.test_offers import anything
+
+SOURCE = Path(plain.__file__).with_name("plain.py")
+
+
+@pytest.fixture(scope="module")
+def as_read() -> ModuleType:
+    if Path(plain.__file__) == SOURCE:
+        pytest.skip("journal/space/plain.py is not compiled: `make clean setup` says why")
+    module = ModuleType("journal.space.plain")
+    exec(compile(SOURCE.read_text(), str(SOURCE), "exec"), vars(module))
+    return module
+
+
+def test_what_is_compiled_is_the_present_source(as_read: ModuleType) -> None:
+    assert (HERE / NOTE).exists()
+    check_compiled()
+
+
+@pytest.mark.parametrize("changed", SOURCES)
+def test_a_source_that_changed_since_is_noticed(as_read: ModuleType, tmp_path: Path, changed: str) -> None:
+    for name in (*SOURCES, NOTE):
+        shutil.copy(HERE / name, tmp_path)
+    check_compiled(tmp_path)
+    with (tmp_path / changed).open("a") as source:
+        source.write("\n")
+    with pytest.raises(ValueError, match="make setup"):
+        check_compiled(tmp_path)
+    (tmp_path / NOTE).unlink()
+    check_compiled(tmp_path)  # as where a package was installed
+
+
+@settings(max_examples=1_000, deadline=None)
+@given(st.data())
+def test_both_check_alike(as_read: ModuleType, data: st.DataObject) -> None:
+    """Any part of a plain offer replaced by anything."""
+    offer = offer_to_raw(data.draw(st.integers(0, 9)), Offer((Put(b"a", b"b"),), (b"a",), at=3, label="l"))
+    found: Any = msgpack.unpackb(msgpack.packb(offer))
+    spot = found
+    while isinstance(spot[index := data.draw(st.integers(0, len(spot) - 1))], list) and spot[index]:
+        spot = spot[index]
+    spot[index] = data.draw(anything)
+    changed = msgpack.unpackb(msgpack.packb(found), use_list=False, strict_map_key=False)
+    good = offer_to_raw(4, Offer((Put(b"a", b""),)))
+    arguments = ((good, changed, good), 0, 2, data.draw(st.integers(5, 12)), 1, data.draw(st.booleans()))
+    assert plain.check(*arguments) == as_read.check(*arguments)
+
+
+KEYS = [b"a", b"b", b"c"]
+
+
+@st.composite
+def offers(draw: st.DrawFn) -> tuple[Any, ...]:
+    key = st.sampled_from(KEYS)
+    put = Put(draw(key), draw(st.binary(max_size=3)), draw(st.sampled_from([0, 0, 0, 0, 7])))
+    reads = tuple(draw(st.lists(key, max_size=2)))
+    ranges = ((b"a", b"b"),) if draw(st.integers(0, 9)) == 9 else ()
+    return offer_to_raw(0, Offer((put,) * draw(st.sampled_from([1, 1, 1, 1, 2])), reads, ranges, at=draw(AT)))
+
+
+AT = st.integers(90, 130)
+
+
+def history(length: int, *, deleted: bool, lease: int) -> Stored:
+    """Return the record of a key that was modified ``length`` times, the last time at revision 100."""
+    record: Stored = ABSENT
+    for revision in range(101 - length, 101):
+        is_tombstone = deleted and revision == 100
+        version = 0 if is_tombstone else record[2] + 1
+        record = succeed(record, 101 - length, revision, version, 0 if is_tombstone else lease, b"v", 0)
+    return record
+
+
+@settings(max_examples=1_000, deadline=None)
+@given(
+    st.lists(offers(), min_size=1, max_size=8).map(tuple),
+    st.lists(
+        st.builds(history, st.integers(0, 70), deleted=st.booleans(), lease=st.sampled_from([0, 0, 0, 7]))
+    ),
+    st.integers(90, 110),
+)
+def test_both_accept_alike(
+    as_read: ModuleType, found: tuple[Any, ...], histories: list[Stored], compacted: int
+) -> None:
+    records = dict(zip(KEYS, histories, strict=False))
+    results = []
+    for form in (plain, as_read):
+        state = deepcopy(records)
+        changed: dict[bytes, Stored] = {}
+        superseded: list[Any] = []
+        verdicts: list[Any] = []
+
+        def load(key: bytes, state: dict[bytes, Stored] = state) -> Stored:
+            state[key] = ABSENT
+            return ABSENT
+
+        index = form.accept(found, 0, 110, compacted, state, load, changed, superseded, verdicts)
+        results.append((index, state, changed, superseded, verdicts))
+    assert results[0] == results[1]
+    for key, record in results[0][2].items():
+        assert record == decode(CURRENT + key, seal(CURRENT + key, record[4])), "the payload says the same"
+
+
+def test_a_version_without_all_of_its_trail_is_damaged() -> None:
+    """What is compiled copies the trail without a look at where the payload ends."""
+    key = CURRENT + b"a"
+    for ordinal in (0, 3, 2**64 - 1):
+        with pytest.raises(RecordDamaged, match="too short"):
+            decode(key, seal(key, HEAD.pack(1, 5, 3, 0, ordinal)))
+
+
+@settings(max_examples=500, deadline=None)
+@given(st.lists(offers(), min_size=1, max_size=8).map(tuple), st.sets(st.sampled_from(KEYS), max_size=1))
+def test_both_propose_alike(as_read: ModuleType, found: tuple[Any, ...], written: set[bytes]) -> None:
+    records = {key: history(3, deleted=False, lease=0) for key in KEYS}
+    results = []
+    for form in (plain, as_read):
+        keys = [b"before"]
+        may = form.may_propose(found, 95, records, lambda _key: ABSENT, dict.fromkeys(written, 1), keys)
+        assert may == (len(keys) > 1), "all keys or none"
+        results.append((bool(may), keys))
+    assert results[0] == results[1]
+
+
+@settings(max_examples=500, deadline=None)
+@given(
+    st.lists(st.tuples(st.sampled_from(KEYS), st.integers(0, 70), st.integers(0, 2)), min_size=1, max_size=4),
+    st.integers(98, 101),
+    st.integers(98, 101),
+)
+def test_both_end_alike(
+    as_read: ModuleType, found: list[tuple[bytes, int, int]], floor: int, before: int
+) -> None:
+    superseded, changed = [], {}
+    for end, (key, length, fate) in enumerate(found, 111):
+        old = history(length + 1, deleted=False, lease=0)
+        create = (old[0], end, 0)[fate]  # put again, made anew, deleted
+        superseded.append((key, end, old))
+        changed[key] = succeed(old, create, end, old[2] + 1 if create else 0, 0, b"w", 0)
+    results = []
+    for form in (plain, as_read):
+        unstored: dict[bytes, Stored] = {}
+        page = Page(floor, 0, [], [], [])
+        reached = form.end(superseded, 0, before, changed, page, unstored)
+        assert len(page.keys) == reached[0] and set(unstored) == set(page.keys)
+        results.append((reached, unstored, page))
+    assert results[0] == results[1]

@@ -1,6 +1,0 @@
-"""What the tests of a node as a process take from those of its edge and of the commands."""
-
-from __future__ import annotations
-
-from tests.cli.conftest import synod as synod
-from tests.rpc.conftest import _patient as _patient

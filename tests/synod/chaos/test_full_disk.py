@@ -1,0 +1,392 @@
+"""Full and damaged disks under real nodes: small file systems of their own, real LevelDB."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from journal.client import ClientConfig
+from journal.errors import SpaceFull
+from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.repair.scrub import Scrub
+from journal.retention import KEY, Retention
+from journal.snapshots.verify import verify
+from journal.status import NodeStatus
+from journal.storage.leveldb import LevelDBStorage
+from journal.storage.records import ACCEPTED, CURRENT, family_end
+from journal.sync import SyncJournal, connect
+
+ROOT = Path(__file__).parents[3]
+DEADLINE_S = 60.0
+PATIENT = ClientConfig(timeout_s=DEADLINE_S)
+VALUE = os.urandom(256 * 1024)  # LevelDB would compress anything else away
+
+
+@contextmanager
+def small_disk(folder: Path, mib: int) -> Iterator[Callable[[int], None]]:
+    """Mount a file system of ``mib`` MiB; yields what makes it larger."""
+    folder.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mib}m", "tmpfs", str(folder)], check=True)
+
+    def grow(grown: int) -> None:
+        subprocess.run(["mount", "-o", f"remount,size={grown}m", str(folder)], check=True)
+
+    try:
+        yield grow
+    finally:
+        subprocess.run(["umount", "-l", str(folder)], check=True)
+
+
+class Nodes:
+    """Nodes as processes."""
+
+    def __init__(self, folder: Path, reserve_mib: int, *options: str, count: int = 3) -> None:
+        self.folder = folder
+        self.options = options
+        self.program = ["-m", "synod"]
+        self.reserve_mib = reserve_mib
+        with ExitStack() as probes:  # held together, so that no two are the same
+            sockets = [probes.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+            self.endpoints = {n: f"127.0.0.1:{s.getsockname()[1]}" for n, s in enumerate(sockets, 1)}
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def start(self, node: int, *, create: bool = False) -> None:
+        members = ",".join(f"{n}={endpoint}" for n, endpoint in self.endpoints.items())
+        command = [sys.executable, *self.program, "node", "--node", str(node)]
+        command += ["--dir", str(self.folder / f"node-{node}"), "--listen", self.endpoints[node]]
+        command += ["--cluster", "c", "--members", members, "--disk-reserve-mib", str(self.reserve_mib)]
+        with (self.folder / f"log-{node}").open("ab") as log:
+            self.processes[node] = subprocess.Popen(
+                [*command, *self.options, *["--create"] * create], cwd=ROOT, stdout=log, stderr=log
+            )
+
+    def log(self, node: int) -> str:
+        return (self.folder / f"log-{node}").read_text()
+
+    def terminate(self, node: int) -> None:
+        self.processes[node].terminate()
+        assert self.processes[node].wait(DEADLINE_S) == 0
+
+    def stop(self) -> None:
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+
+
+@pytest.fixture
+def tmp(tmp_path: Path) -> Path:
+    assert os.geteuid() == 0, "these tests mount file systems: run them as root"
+    return tmp_path
+
+
+@contextmanager
+def started(folder: Path, *options: str, reserve_mib: int, count: int = 3) -> Iterator[Nodes]:
+    nodes = Nodes(folder, reserve_mib, *options, count=count)
+    try:
+        for node in nodes.endpoints:
+            nodes.start(node, create=True)
+        yield nodes
+    finally:
+        nodes.stop()
+
+
+def until(condition: Callable[[], object], what: str) -> None:
+    """Ask until it holds; each question takes its own time (a call to a node)."""
+    deadline = time.monotonic() + DEADLINE_S
+    while not condition():
+        assert time.monotonic() < deadline, f"not within {DEADLINE_S:g} s: {what}"
+
+
+def health(journal: SyncJournal, endpoint: str) -> str:
+    status = journal.statuses().get(endpoint)
+    return getattr(status, "health", str(status))
+
+
+def is_taken(journal: SyncJournal, key: bytes, value: bytes = b"1") -> bool:
+    """Put a key; whether it was taken, not refused for the sake of a full disk."""
+    try:
+        journal.put(key, value)
+    except SpaceFull:
+        return False
+    return True
+
+
+def fill(journal: SyncJournal, stop: Callable[[], bool], values: int = 400) -> int:
+    for number in range(values):
+        if stop():
+            return number
+        journal.put(b"bulk/%d" % number, VALUE)
+    raise AssertionError("the disk did not fill up")
+
+
+def test_a_full_disk_of_one_node_refuses_offers_until_there_is_space(tmp: Path) -> None:
+    with ExitStack() as stack:
+        grow = stack.enter_context(small_disk(tmp / "node-2", 72))
+        nodes = stack.enter_context(started(tmp, reserve_mib=44))
+        with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
+            journal.put(b"first", b"1", label="first")
+            with pytest.raises(SpaceFull) as refused:
+                fill(journal, lambda: False)
+            assert refused.value.node == 2
+            assert "full" in health(journal, nodes.endpoints[2])
+            # Reads and deletes go on, also of offers that travel with one that is refused.
+            assert journal.get(b"first") is not None
+            journal.delete(b"first")
+            assert journal.get(b"first") is None
+            with pytest.raises(SpaceFull):
+                journal.offer(Offer(mutations=(Put(b"small", b""),)))
+            journal.compact(journal.seen)
+            # Space comes back, and nobody needs to be told.
+            grow(400)
+            until(
+                lambda: (
+                    "disk of" not in health(journal, nodes.endpoints[2])
+                    and "disk full" not in health(journal, nodes.endpoints[2])
+                ),
+                "the alarm goes",
+            )
+            until(lambda: is_taken(journal, b"again"), "offers are taken again")
+            assert all(process.poll() is None for process in nodes.processes.values())
+
+
+def churn(journal: SyncJournal, values: int) -> None:
+    """Write history, and no data."""
+    for number in range(values):
+        journal.put(b"job/%d" % number, VALUE)
+        journal.delete(b"job/%d" % number)
+
+
+def free_mib(folder: Path) -> int:
+    return shutil.disk_usage(folder).free >> 20
+
+
+def use_up(folder: Path) -> None:
+    """Be another program that writes until the disk has no byte left."""
+    with (folder / "rubbish").open("ab", buffering=0) as rubbish, pytest.raises(OSError) as full:
+        while True:
+            rubbish.write(VALUE)
+    assert full.value.errno == errno.ENOSPC
+
+
+def is_filled(journal: SyncJournal, folder: Path, left_mib: int) -> bool:
+    """Take all but ``left_mib``, as another program would; return whether the node has noticed.
+
+    Ask again until it has: the node may still be giving space back.
+    """
+    with (folder / "rubbish").open("ab") as rubbish:
+        rubbish.write(bytes(max(0, free_mib(folder) - left_mib) << 20))
+    return not is_taken(journal, b"probe")
+
+
+def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: Path) -> None:
+    with ExitStack() as stack:
+        for node in (1, 2, 3):
+            stack.enter_context(small_disk(tmp / f"node-{node}", 96))
+        nodes = stack.enter_context(started(tmp, reserve_mib=24))
+        journal = stack.enter_context(connect(list(nodes.endpoints.values()), config=PATIENT))
+        with pytest.raises(SpaceFull):
+            churn(journal, 400)
+        until(lambda: "`synod retention set`" in health(journal, nodes.endpoints[1]), "the alarm")
+        assert journal.get(b"job/0", at=1) is not None, "nobody has given up any history"
+        journal.compact(journal.revision())
+        until(lambda: is_taken(journal, b"again"), "offers are taken again")
+        until(lambda: min(free_mib(tmp / f"node-{node}") for node in (1, 2, 3)) > 60, "the space is back")
+        assert all("disk.no_space" not in nodes.log(node) for node in (1, 2, 3))
+
+
+def test_a_bounded_history_never_fills_the_smallest_disk(tmp: Path) -> None:
+    """The leader's own disk is large: only the follower can tell when to compact."""
+    with small_disk(tmp / "node-2", 96), started(tmp, "--bound-history", reserve_mib=24) as nodes:
+        with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
+            journal.transfer_leadership(1)
+            churn(journal, 240)  # more than the disk, in log and history
+            status = journal.statuses()[nodes.endpoints[1]]
+            assert isinstance(status, NodeStatus) and 0 < status.compacted < status.revision
+            until(lambda: free_mib(tmp / "node-2") > 55, "history and garbage take their shares")
+        assert "disk.no_space" not in nodes.log(2)
+
+
+@pytest.mark.parametrize("is_bounded", [True, False])
+def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: bool) -> None:
+    """The deleted values become history, for which there is no room."""
+    disk = tmp / "node-1"
+    with small_disk(disk, 256), started(tmp, reserve_mib=8, count=1) as nodes:
+        with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
+            for number in range(200):  # 50 MiB
+                journal.put(b"bulk/%d" % number, VALUE)
+            journal.compact(journal.revision())
+            until(lambda: free_mib(disk) > 157, "only the data is left")
+            until(lambda: is_filled(journal, disk, 30), "the disk is full")
+            if is_bounded:
+                journal.put(KEY, Retention(hours=72, disk_percent=10).pack())
+            journal.offer(Offer((DeleteRange(b"bulk/", b"bulk0"),)))
+            assert not journal.scan(b"bulk/", b"bulk0").items
+            if not is_bounded:
+                journal.compact(journal.revision())
+            until(lambda: free_mib(disk) > 80, "the space is back")
+            until(lambda: is_taken(journal, b"again"), "offers are taken again")
+        nodes.terminate(1)
+        assert "disk.no_space" not in nodes.log(1)
+        assert trio.run(verify, tmp / "node-1").findings == []
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> None:
+    """The node's log file is on that disk too."""
+    disk = tmp / "disk"
+    with small_disk(disk, 256), started(disk, reserve_mib=8, count=1) as nodes:
+        with connect(list(nodes.endpoints.values()), config=PATIENT) as journal:
+            journal.put(b"kept", b"1")
+            churn(journal, 160)
+            journal.put(b"deleted", VALUE)
+            until(lambda: (disk / "node-1" / "BALLAST").stat().st_size >= 30 << 20, "the ballast has grown")
+            if is_down:
+                nodes.stop()
+            with (disk / "log-1").open("ab") as log:
+                log.write(b"." * (-log.tell() % 4096))  # to the end of its last block
+            use_up(disk)
+            if is_down:
+                nodes.start(1)
+            journal.offer(Offer((Delete(b"deleted"),)))
+            until(lambda: "no offers" in health(journal, nodes.endpoints[1]), "the alarm")
+            assert journal.get(b"kept") is not None
+            journal.compact(journal.revision())
+            until(lambda: is_taken(journal, b"again"), "offers are taken again")
+        assert nodes.processes[1].poll() is None
+
+
+def test_a_node_without_any_space_waits_for_some_and_the_others_go_on(tmp: Path) -> None:
+    with (
+        small_disk(tmp / "node-2", 16),
+        started(tmp, reserve_mib=1) as nodes,
+        connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
+    ):
+        journal.put(b"first", b"1")
+        until(lambda: len(chains(journal)) == 1, "all have folded it")
+        nodes.terminate(2)
+        (tmp / "node-2" / "BALLAST").unlink()
+        use_up(tmp / "node-2")
+        nodes.start(2)
+        until(lambda: "disk.no_space" in nodes.log(2), "the node says why it waits")
+        until(lambda: is_taken(journal, b"after"), "the others go on")
+        (tmp / "node-2" / "rubbish").unlink()
+        until(lambda: len(chains(journal)) == 1, "node 2 is back")
+        assert nodes.processes[2].poll() is None and "Traceback" not in nodes.log(2)
+
+
+@pytest.mark.parametrize("data_mib", [20, 60])
+def test_a_snapshot_fits_a_small_disk_and_leaves_no_garbage(tmp: Path, data_mib: int) -> None:
+    """The larger data fits twice, but not three times."""
+    with (
+        small_disk(tmp / "node-2", 200),
+        started(tmp, "--log-slots-retained", "1", reserve_mib=8) as nodes,
+        connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
+    ):
+        journal.transfer_leadership(1)
+        for number in range(4 * data_mib):
+            until(partial(is_taken, journal, b"bulk/%d" % number, VALUE), "there is room")
+            if number % 20 == 19:
+                journal.compact(journal.revision())
+        until(lambda: len(chains(journal)) == 1, "all have folded it")
+        nodes.terminate(2)
+        for _ in range(40):
+            until(partial(is_taken, journal, b"later"), "the others go on")
+            journal.delete(b"later")
+        journal.compact(journal.revision())
+        for other in (1, 3):  # what they have queued for node 2 would spare it the snapshot
+            nodes.terminate(other)
+            nodes.start(other)
+        journal.compact(journal.put(b"last", b""))
+        nodes.start(2)
+        until(lambda: len(chains(journal)) == 1, "node 2 has caught up")
+        assert "snapshot.installed" in nodes.log(2)
+        assert ("disk.no_space" in nodes.log(2)) == (data_mib == 60)
+        until(
+            lambda: free_mib(tmp / "node-2") > 160 - data_mib,
+            "the old space and the staged one are reclaimed",
+        )
+        until(partial(is_taken, journal, b"again"), "offers are taken")
+
+
+SHORT_MANIFEST = """
+import journal.program.node as node, synod.cli
+node.MANIFEST_LOOK_S, node.manifest_bytes_max = 0.05, lambda capacity: 1_000
+synod.cli.main()
+"""
+
+
+def test_a_node_reopens_its_folder_to_shorten_the_manifest(tmp: Path) -> None:
+    nodes = Nodes(tmp, 4, count=1)
+    nodes.program = ["-c", SHORT_MANIFEST]
+    with ExitStack() as stack:
+        stack.enter_context(small_disk(tmp / "node-1", 64))
+        stack.callback(nodes.stop)
+        nodes.start(1, create=True)
+        journal = stack.enter_context(connect(list(nodes.endpoints.values()), config=PATIENT))
+        journal.put(b"first", b"1")
+        [first] = (tmp / "node-1").glob("MANIFEST-*")
+        fill(journal, lambda: "storage.reopening" in nodes.log(1), values=60)
+        until(lambda: not first.exists(), "the manifest is replaced")
+        assert journal.get(b"first") is not None and nodes.processes[1].poll() is None
+
+
+def test_damaged_records_of_a_real_folder_are_repaired_and_folded_anew(tmp: Path) -> None:
+    with (
+        started(tmp, reserve_mib=1) as nodes,
+        connect(list(nodes.endpoints.values()), config=PATIENT) as journal,
+    ):
+        for number in range(50):
+            journal.put(b"key/%d" % number, b"value %d" % number)
+        until(lambda: len(chains(journal)) == 1, "all have folded it")
+        nodes.terminate(3)
+        spoil(tmp / "node-3")
+        nodes.start(3)
+        until(lambda: "space.rebuilt" in nodes.log(3), "the space is folded anew")
+        journal.put(b"after", b"1")
+        until(lambda: len(chains(journal)) == 1, "all nodes have the same chain")
+        nodes.terminate(3)
+        assert "Traceback" not in nodes.log(3)
+        assert damages(tmp / "node-3") == []
+
+
+def spoil(folder: Path) -> None:
+    """Flip a bit of an entry, and of a key's record."""
+    storage = LevelDBStorage(folder, create=False)
+    entries = [key for key, _value in storage.iterate(ACCEPTED, family_end(ACCEPTED))]
+    keys = [key for key, _value in storage.iterate(CURRENT, family_end(CURRENT))]
+    writes = []
+    for key in (entries[-1], keys[len(keys) // 2]):
+        sealed = bytearray(storage.get(key) or b"")
+        sealed[-1] ^= 1
+        writes.append((key, bytes(sealed)))
+    storage.write_now(writes, sync=True)
+    storage.close()
+
+
+def damages(folder: Path) -> list[str]:
+    """Return what a look at all records of a folder finds."""
+    storage = LevelDBStorage(folder, create=False)
+    scrub, found = Scrub(storage), []
+    while not scrub.passes:
+        found += scrub.step(1_000)
+    storage.close()
+    return [str(error) for error in found]
+
+
+def chains(journal: SyncJournal) -> set[object]:
+    return {
+        (getattr(status, "applied", None), getattr(status, "chain", str(status)))
+        for status in journal.statuses().values()
+    }

@@ -1,0 +1,95 @@
+"""Recipes while nodes die and clients are cut off, on virtual time; judged from the commits alone."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+import trio
+
+from journal.client import connect
+from journal.connection_local import LocalConnector
+from journal.offers import Mutation, Offer
+from journal.recipes import Held
+from synod.history import Recorder
+from synod.history.client import RecordingClient, commit_json
+from synod.history.format import Change, Commit
+from synod.history.invariants import Invariants
+from synod.history.kinds import Recipes
+from tests.journal.client.wire import Wire
+from tests.journal.node.cluster import Cluster, running
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+CLIENTS = 4
+ROUNDS = 3
+
+
+async def work(cluster: Cluster, wire: Wire, recorder: Recorder, number: int) -> None:
+    """One client of the kind ``recipes``; some of its offers give up early."""
+    rng = random.Random(number)
+    async with connect(cluster.endpoints, connector=LocalConnector(wire, "test"), rng=rng) as journal:
+        client = RecordingClient(journal, recorder, f"w{number}", lambda: rng.choice([0.002, 5.0, 5.0]))
+        kind = Recipes(client, rng, f"w{number}")
+        while True:
+            await kind.step()
+            await trio.sleep(rng.uniform(0, 0.3))
+
+
+async def harm(cluster: Cluster, wires: list[Wire], rng: random.Random) -> None:
+    """Kill who leads, and cut clients off for longer than their leases last."""
+    for _ in range(ROUNDS):
+        wire = rng.choice(wires)
+        wire.is_cut = True
+        await trio.sleep(rng.uniform(0, 8))
+        leader = int((await cluster.leader()).config.node)
+        await cluster.kill(leader)
+        wire.is_cut = False
+        await trio.sleep(rng.uniform(0, 4))
+        await cluster.start(leader)
+        await trio.sleep(rng.uniform(0, 4))
+
+
+async def judged(folder: Path, seed: int) -> Invariants:
+    rng, recorder = random.Random(seed), Recorder(folder / "history.jsonl")
+    commits: list[Commit] = []
+    async with running(3) as cluster:
+        wires = [Wire(cluster) for _ in range(CLIENTS)]
+        async with trio.open_nursery() as nursery:
+            for number, wire in enumerate(wires):
+                nursery.start_soon(work, cluster, wire, recorder, seed * 100 + number)
+            await harm(cluster, wires, rng)
+            nursery.cancel_scope.cancel()
+        async with connect(cluster.endpoints, connector=LocalConnector(Wire(cluster), "test")) as journal:
+            last = await journal.revision()
+            async with journal.tail(0) as tail:
+                async for message in tail:
+                    for revision, client, sequence, label, changes, _slot in map(
+                        commit_json, message.commits
+                    ):
+                        changed = tuple(Change(*change) for change in changes)
+                        commits.append(Commit(revision, client, sequence, label, changed))
+                    if message.last >= last:
+                        break
+    recorder.close()
+    return Invariants().fold(commits)
+
+
+async def test_nothing_is_held_done_or_counted_twice(tmp_path: Path) -> None:
+    found = await judged(tmp_path, 1)
+    assert found.violations == []
+    assert found.judged > 100
+
+
+async def test_without_fences_the_judge_sees_former_holders(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unfenced(_held: Held, *mutations: Mutation, label: str = "") -> Offer:
+        return Offer(mutations, label=label)
+
+    monkeypatch.setattr(Held, "fenced", unfenced)
+    for name in ("_enqueue", "_work", "_count"):
+        monkeypatch.setattr(Recipes, name, Recipes._guarded)
+    found = await judged(tmp_path, 0)
+    assert any("of the lock wrote after holder" in violation for violation in found.violations)

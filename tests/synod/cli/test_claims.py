@@ -1,0 +1,298 @@
+"""A command checks what it claims. Every command of the tree is in one of the three tables."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+import pytest
+
+from cluster import offers
+from cluster.records.events import Delivery
+from journal import sync
+from journal.offers import prefix_range
+from synod.cli.app import app
+from synod.local import LocalCluster
+from synod.local.state import free_ports
+from tests.journal.security.load import until
+from tests.synod.cli.conftest import FAST, Done, Synod, synod_alone
+
+READY_S = 120.0
+TOKEN = f"synod-reader-{'a' * 52}-{'a' * 26}"
+
+REFUSES = {
+    "down --dir nowhere": "there is no cluster in",
+    "kill node-9": "node-9 does not run",
+    "put key value --lease 9": "lease 9 does not exist",
+    "lease revoke 9": "lease 9 does not exist",
+    "lease keep 9 --once": "lease 9 does not exist",
+    "member promote 9": "node 9 is not a member",
+    "member move 9 {dead}": "node 9 is not a member",
+    "member remove 9": "node 9 is not a member",
+    "member replace 9 1={node}": "node 9 is not a member",
+    "transfer-leader 9": "node 9 is not a member",
+    "compact 999999": "in the future",
+    "snapshot save nowhere/backup": "there is no folder nowhere",
+    "snapshot restore nothing --dir new": "No such file",
+    "offer nothing.json": "nothing.json",
+    "apply nothing.json": "cannot read nothing.json",
+    "run --cluster-name defualt -- true": "did you mean default?",
+    "exec 3f2a -- true": "has no task 3f2a",
+    "stop 3f2a": "has no task 3f2a",
+    "unqueue 3f2a": "no run 3f2a",
+    "cron add @daily --definition run-ture": "did you mean run-true:1?",
+    "cron add @daily --cluster-name defualt -- true": "did you mean default?",
+    "cron rm nihgtly": "did you mean nightly?",
+    "cron pause nihgtly": "did you mean nightly?",
+    "cron resume nihgtly": "did you mean nightly?",
+    "service scale web 1": "has no service web",
+    "service restart web": "has no service web",
+    "service rollback web": "has no service web",
+    "service rm web": "has no service web",
+    "expose web --port 8080": "has no service web",
+    "lb forget edge": "no balancer edge",
+    "instance drain 3f2a": "has no container instance 3f2a",
+    "instance activate 3f2a": "has no container instance 3f2a",
+    "instance remove 3f2a": "has no container instance 3f2a",
+    "volume move data --to 3f2a": "has no ",
+    "volume pin data 3f2a": "has no ",
+    "volume rm data": "has no volume 'data'",
+    "secret rm pasword": "did you mean password?",
+    "webhook rm caht": "did you mean chat?",
+    "undelivered --rule alarm --retry": "there is no rule alarm",
+    "undelivered --rule alarm --drop": "there is no rule alarm",
+    "ca issue reader ann --dir ann --node-dir .": "no identity can be used",
+    "ca renew --identity nowhere": "no identity can be used",
+    f"join {TOKEN} --dir ann --endpoints {{node}}": "is not of the cluster that the token is of",
+    "revoke reader/alcie": "did you mean reader/alice",
+    "revoke alcie": "did you mean alice",
+    "user rotate bbo --no-profile": "did you mean bob?",
+    "user update bbo --admin": "did you mean bob?",
+    "user rm bbo": "did you mean bob?",
+    "user rm bob --key AKIA": "bob has no access key AKIA",
+    "balancer --stop --dir nowhere": "is not a balancer's folder",
+    "node --node 1 --dir nowhere --cluster c --listen {dead} --members 1={dead} --moved": "nowhere",
+    "systemd agent --endpoints {node} --dir /a --join-token junk": "it is no join token",
+    "console --endpoint-url http://{dead}": "no API listens",
+}
+"""Commands that name something which does not exist, and what they say of it."""
+
+CREATES = "it creates what it names"
+NEEDS_NO_TARGET = {
+    "up": CREATES,
+    "init --cluster c --members 1={dead} --dir new": CREATES,
+    "lease grant 5": CREATES,
+    "member add 2={dead}": CREATES,
+    "secret put new --value 1": CREATES,
+    "webhook add new https://example.com": CREATES,
+    "user create new --admin --no-profile": CREATES,
+    "token create agent": "a token may be for a new name; it warns where one should exist",
+    "del key": "deleting is idempotent, as released: it claims a revision, and no more",
+    "retention set": "it acts on the whole cluster",
+    "ca rotate": "it acts on the whole cluster",
+    "secret rotate-key": "it acts on the whole cluster",
+    "agent adopt prod": "only a restored cluster knows what it replaces: test_restored.py",
+    "scheduler": "a server",
+    "api": "a server",
+    "blox": "a server",
+}
+"""Commands that change something and name nothing that must exist, with the reason."""
+
+READS = (
+    "status",
+    "get key",
+    "scan",
+    "tail --limit 1",
+    "diff 1 2",
+    "blame key",
+    "member list",
+    "quorum",
+    "verify .",
+    "plan --cpu 1",
+    "ps",
+    "logs 3f2a",
+    "queue",
+    "cron list",
+    "cron runs nightly",
+    "service list",
+    "service show web",
+    "lb list",
+    "instance list",
+    "volume list",
+    "retention show",
+    "secret get password",
+    "secret list",
+    "sql 'select 1'",
+    "events",
+    "webhook list",
+    "ca list",
+    "user list",
+)
+"""Commands that change nothing."""
+
+SERVERS = ("scheduler", "api", "blox", "balancer", "node", "join")
+"""They wait for a cluster that is down, by design."""
+
+
+def walk(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    if not isinstance(command, click.Group):
+        yield path
+        return
+    for name in command.commands:
+        yield from walk(command.commands[name], (*path, name))
+
+
+def command_of(line: str) -> tuple[tuple[str, ...], click.Command]:
+    path = list[str]()
+    command: click.Command = app
+    for word in line.split():
+        if not isinstance(command, click.Group):
+            break
+        path.append(word)
+        command = command.commands[word]
+    return tuple(path), command
+
+
+def lines_with(option: str) -> list[str]:
+    """Return one line for each command that has this option, and ends by itself."""
+    lines = {command_of(line)[0]: line for line in (*REFUSES, *NEEDS_NO_TARGET, *READS)}
+    lines["snapshot", "save"], lines["offer",] = "snapshot save backup", "offer offer.json"
+    lines["ca", "renew"] = "ca renew"
+    return [
+        line
+        for path, line in lines.items()
+        if path[0] not in SERVERS
+        and {option, "--endpoints"} <= {name for param in command_of(line)[1].params for name in param.opts}
+    ]
+
+
+@pytest.fixture(scope="module")
+def furnished(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """One node, with one thing of each kind whose name can be misspelled."""
+    home = tmp_path_factory.mktemp("claims")
+    cluster = LocalCluster.create(home / "cluster", nodes=1, tls="require", node_args=FAST)
+    try:
+        cluster.start()
+        cluster.wait_ready(READY_S)
+        with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+            journal.offer(offers.create_cluster("default"))
+        for line in (
+            "cron add --name nightly @daily true",
+            "secret put password --value 1",
+            "webhook add chat https://example.com",
+            "user create bob --admin --no-profile",
+            "token create reader --name alice",
+        ):
+            done = synod_alone(*line.split(), "--dir", str(cluster.folder))
+            assert done.code == 0, done
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Synod:
+    """Run a line against that cluster, in an empty directory."""
+    monkeypatch.setenv("SYNOD_DIR", str(furnished.folder))
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "offer.json").write_text('{"mutations": [{"put": "a", "value": "b"}]}')
+    places = {"node": furnished.endpoint(1), "dead": f"127.0.0.1:{free_ports(1)[0]}"}
+
+    def run(line: str, options: str = "") -> Done:
+        words, depth = shlex.split(line.format(**places)), len(command_of(line)[0])
+        return synod(*words[:depth], *options.format(**places).split(), *words[depth:])
+
+    return run
+
+
+def records(cluster: LocalCluster) -> dict[bytes, int]:
+    """Return when each record was changed. A run registers its task definition before it is placed."""
+    with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+        stored = journal.scan(b"", b"").items
+    return {key: record.mod for key, record in stored if not key.startswith(b"taskdef/")}
+
+
+def test_every_command_has_a_case_or_a_reason() -> None:
+    """A new command needs a line in REFUSES, or in NEEDS_NO_TARGET or READS if that is what it is."""
+    assert {command_of(line)[0] for line in (*REFUSES, *NEEDS_NO_TARGET, *READS)} == set(walk(app))
+
+
+@pytest.mark.parametrize("line", REFUSES)
+def test_what_does_not_exist_is_refused(line: str, say: Synod, furnished: LocalCluster) -> None:
+    before = records(furnished)
+    done = say(line)
+    assert done.code != 0 and REFUSES[line] in done.err, done
+    assert records(furnished) == before
+
+
+@pytest.mark.parametrize("line", lines_with("--timeout"))
+def test_nothing_succeeds_at_a_dead_endpoint(line: str, say: Synod, furnished: LocalCluster) -> None:
+    identity = f"--identity {furnished.identity()}"
+    done = say(line, f"--endpoints {{dead}} --timeout 0.05 {identity}")
+    assert done.code == 3, done
+
+
+@pytest.mark.parametrize("line", lines_with("--cluster"))
+def test_nothing_succeeds_in_another_cluster(line: str, say: Synod, furnished: LocalCluster) -> None:
+    before = records(furnished)
+    done = say(line, "--cluster staging --timeout 5")
+    assert done.code != 0 and "staging" in done.out + done.err, done
+    assert records(furnished) == before
+
+
+@pytest.mark.parametrize("line", ["ps", "queue", "cron list", "events", "plan --cpu 1"])
+def test_an_empty_list_of_a_misspelled_cluster_says_so(line: str, say: Synod) -> None:
+    assert "there is no cluster defualt: did you mean default?" in say(line, "--cluster-name defualt").err
+    assert "there is no cluster" not in say(line).err
+
+
+def test_what_was_so_already_is_not_reported_as_done(say: Synod) -> None:
+    for line, said in (
+        ("transfer-leader 1", "node 1 leads already"),
+        ("member add 1={node}", "is already a member, and votes"),
+        ("cron resume nightly", "was not paused"),
+        ("cron pause nightly", "is paused"),
+        ("cron pause nightly", "was paused already"),
+    ):
+        done = say(line)
+        assert done.code == 0 and said in done.out, done
+    assert say("cron resume nightly --json").json == {"name": "nightly", "paused": False, "changed": True}
+
+
+def test_a_schedule_that_no_scheduler_would_run_says_so(say: Synod) -> None:
+    until(lambda: "No scheduler is running" in say("cron resume nightly").err)
+    done = say("cron add --name nightly @daily true")
+    assert done.code == 0 and "No scheduler is running" in done.err, done
+
+
+def test_a_partial_failure_names_both_parts(say: Synod) -> None:
+    assert say("secret put spare --value 1").code == 0
+    done = say("secret rm spare spare pasword --json")
+    assert (done.code, done.json) == (1, {"removed": ["spare"], "missing": ["pasword"]})
+
+
+def test_a_dead_letter_that_cannot_be_sent_again_is_a_failure(say: Synod, furnished: LocalCluster) -> None:
+    letter = Delivery(rule="r", target="t", order=f"{1:018}.{0:010}", event="", queued_at=1, error="lost")
+    with sync.connect(furnished.endpoints, **furnished.terms) as journal:
+        journal.put(letter.dead_key, letter.pack())
+        done = say("undelivered --retry")
+        assert done.code == 1 and "1 of 1 were not retried" in done.err, done
+        assert say("undelivered --drop").code == 0
+        assert not journal.scan(*prefix_range(letter.dead_key)).items
+
+
+def test_an_identity_of_another_role_is_not_overwritten(say: Synod, furnished: LocalCluster) -> None:
+    issue = f"ca issue {{}} ann --dir ann --node-dir {furnished.node_folder(1)}"
+    assert say(issue.format("operator")).code == 0
+    assert "holds the identity operator/ann" in say(issue.format("reader")).err
+
+
+def test_a_running_cluster_is_not_secured_under_another_id(synod: Synod, cluster: LocalCluster) -> None:
+    folder = cluster.node_folder(1)
+    done = synod("init", "--cluster", "typo", "--members", f"1={cluster.endpoint(1)}", "--dir", str(folder))
+    assert done.code == 64 and f"is node 1 of cluster {cluster.cluster_id}" in done.err, done
+    assert not (folder / "identity").exists()
