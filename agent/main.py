@@ -12,7 +12,7 @@ import socket
 import time
 import uuid
 from collections.abc import Callable, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from dataclasses import replace
 from functools import partial
 
@@ -66,14 +66,13 @@ from cluster.demands import FILE_SYSTEM
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
-from journal.client import Journal, connect
-from journal.errors import JournalError
-from journal.http import Door
+from journal.client import Journal
 from journal.program.clock import FIRST_COMPARISON_S, Clock
-from journal.program.logs import configure, get_logger
-from journal.program.process import EXIT_FAILED, leaves, on_signal, run_program
+from journal.program.logs import get_logger
+from journal.program.process import leaves, on_signal
+from journal.program.skeleton import Program, open_program, run_with
 from journal.program.watched import Watched, version
-from journal.security.access import Access, find_access, terms
+from journal.security.access import Access
 from journal.security.identity import Role
 
 __all__ = ["AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run"]
@@ -81,30 +80,21 @@ __all__ = ["AgentOptions", "RuntimeKind", "instance_of", "registration_of", "run
 
 def run(options: AgentOptions) -> int:
     """Run an agent until SIGTERM or SIGINT; return the exit code. Its tasks go on running."""
-    from journal.program.secure import find_identity  # it knows how to sign, which takes long to import
+    return run_with("agent", options, _run_in_folder, expected=(AgentError, FolderError, NameInvalid))
 
-    configure(level=options.log_level, form=options.log_format)
-    log = get_logger()
-    try:
-        options.validate()
-        access = find_access(find_identity(options.identity, options.folder), options.tls)
-        name = instance_of(access) if access is not None else uuid.uuid4().hex
-        folder = AgentFolder.open(options.folder.resolve(), options.cluster, name, str(options.runtime))
+
+async def _run_in_folder(options: AgentOptions) -> None:
+    access = options.access()
+    name = instance_of(access) if access is not None else uuid.uuid4().hex
+    with closing(
+        AgentFolder.open(options.folder.resolve(), options.cluster, name, str(options.runtime))
+    ) as folder:
         if access is not None and folder.identity.instance != name:
-            folder.close()
             raise FolderError(
                 f"the identity in {access.credentials.folder} is that of container instance {name}, and"
                 f" {options.folder} belongs to {folder.identity.instance}"
             )
-    except (ValueError, NameInvalid, FolderError, JournalError) as error:
-        log.error("agent.refused", reason=str(error))
-        return EXIT_FAILED
-    log = log.bind(instance=folder.identity.instance)
-    expected = (AgentError, FolderError, JournalError)
-    try:
-        return run_program("agent", _run_and_move, options, folder, access, expected=expected, log=log)
-    finally:
-        folder.close()
+        await _run_and_move(options, folder)
 
 
 def instance_of(access: Access) -> str:
@@ -115,19 +105,20 @@ def instance_of(access: Access) -> str:
     return who.name
 
 
-async def _run_and_move(options: AgentOptions, folder: AgentFolder, access: Access | None) -> None:
+async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
     """Run an agent, and go on with the journal that takes the place of its own, should there be one."""
     while True:
         faults: list[BaseException] = []
         try:
-            await _run(options, folder, access)
+            async with open_program("agent", options, instance=folder.identity.instance) as program:
+                await _run(program, options, folder)
         except* Foreign as group:
             faults = leaves(group)
         if not faults:
             return
         # Who followed its journal until now waits for a word. Who is started beside another one ends.
         waits = any(isinstance(fault, Foreign) and fault.has_followed for fault in faults)
-        if not await _has_moved(options, folder, access, waits=waits):
+        if not await _has_moved(options, folder, waits=waits):
             raise faults[0]
 
 
@@ -138,29 +129,22 @@ async def _end_when_adopted(
     raise Foreign(f"the successor of {folder.identity.journal} is at {endpoint}", has_followed=True)
 
 
-async def _has_moved(
-    options: AgentOptions, folder: AgentFolder, access: Access | None, *, waits: bool
-) -> bool:
+async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool) -> bool:
     """Go over to the successor of the folder's journal; return whether there is one. False after a signal."""
     has_moved = False
     async with trio.open_nursery() as nursery:
         await nursery.start(on_signal, "agent", nursery.cancel_scope.cancel, get_logger())
         log = get_logger(instance=folder.identity.instance)
-        has_moved = await succeed(options.endpoints, folder, access, log, waits=waits)
+        has_moved = await succeed(options.endpoints, folder, options.access(), log, waits=waits)
         nursery.cancel_scope.cancel()
     return has_moved
 
 
-async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None) -> None:
-    log = get_logger(instance=folder.identity.instance)
+async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> None:
+    log, watched, access = program.log, program.watched, program.access
     is_docker = options.runtime is RuntimeKind.DOCKER
     folder.update(engine=str(options.docker_socket.resolve()) if is_docker else "")
-    watched = Watched("agent", log, name=folder.identity.instance)
     async with AsyncExitStack() as stack:
-        beside = await stack.enter_async_context(trio.open_nursery())
-        stack.callback(beside.cancel_scope.cancel)
-        if options.http_listen:
-            beside.start_soon(watched.serve, options.http_listen, Door(access))
         engine: DockerApi | None = None
         if is_docker:
             engine = DockerApi(options.docker_socket)
@@ -177,13 +161,8 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
             network.allow(own[0].socket.getsockname()[1] if own else 0, services)
         runtime, size, known = await open_runtime(options, folder, stack, log, told, network)
         known |= prepare(folder, options.confinement, log)
-        journal = await stack.enter_async_context(
-            connect(
-                options.endpoints,
-                cluster=folder.identity.history or folder.identity.journal or None,
-                **terms(access),
-            )
-        )
+        cluster = folder.identity.history or folder.identity.journal
+        journal = await stack.enter_async_context(program.connect(cluster))
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
         registration = replace(
             registration_of(options, size, known),
@@ -221,8 +200,7 @@ async def _run(options: AgentOptions, folder: AgentFolder, access: Access | None
             stack.push_async_callback(leave_network, agent, log)
         log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
         nursery = await stack.enter_async_context(trio.open_nursery())
-        await nursery.start(on_signal, "agent", nursery.cancel_scope.cancel, get_logger())
-        nursery.start_soon(watched.run, journal)
+        program.on_stop = nursery.cancel_scope.cancel  # so that what is on the stack is cleaned up
         if isinstance(runtime, DockerRuntime):
             nursery.start_soon(runtime.images.run, options.images, clock)
         nursery.start_soon(_end_when_adopted, agent, journal, folder, access, log)

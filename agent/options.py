@@ -28,6 +28,8 @@ from agent.serve.introspection import OFF, Names
 from cluster.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.records.instances import NOT_NAMED
+from journal.program.skeleton import ProgramOptions
+from journal.security.access import Access, find_access
 
 _CGROUP = re.compile(r"[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*")
 
@@ -40,16 +42,10 @@ class RuntimeKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AgentOptions:
+class AgentOptions(ProgramOptions):
     """What an agent is started with. ``validate`` checks it."""
 
-    endpoints: tuple[str, ...]
-    """Nodes of the journal, ``host:port``."""
     folder: Path
-    identity: Path | None = None
-    """The folder of its identity. None: ``folder/identity``, if that is there; else it has none."""
-    tls: str | None = None
-    """How to speak to the journal, and who is heard at its ports: see ``journal.client.connect``."""
     cluster: str = DEFAULT_CLUSTER
     cpu: int | None = None
     """CPU units to offer: 1024 a core. None: all that the machine has."""
@@ -99,15 +95,16 @@ class AgentOptions:
     logs_listen: str = ""
     """Where what tasks wrote is served to the cluster, ``host:port``, or ``off``; "": any port, where the
     journal reaches this machine."""
-    http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
-    log_level: str = "info"
-    log_format: str = "kv"
+
+    def access(self) -> Access | None:
+        """Without ``identity`` it is ``folder/identity``, if that exists."""
+        from journal.program.secure import find_identity  # it knows how to sign, which takes long to import
+
+        return find_access(find_identity(self.identity, self.folder), self.tls)
 
     def validate(self) -> None:
         """Raise ``ValueError`` that names the option that is wrong."""
-        if not self.endpoints:
-            raise ValueError("endpoints must name at least one node")
+        ProgramOptions.validate(self)
         check_name(self.cluster, "cluster")
         for name in (
             "cpu",

@@ -29,15 +29,14 @@ from api.services import SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import SharedFeed, share
-from journal.client import Journal, connect
+from journal.client import Journal
 from journal.collector import calm_the_collector
-from journal.errors import JournalError
 from journal.http import Door, HttpServer, Limits, listeners
 from journal.program.clock import Clock
-from journal.program.logs import configure, get_logger
-from journal.program.process import EXIT_FAILED, on_signal, run_program
+from journal.program.logs import get_logger
+from journal.program.skeleton import ProgramOptions, open_program, run_with
 from journal.program.watched import Watched
-from journal.security.access import Access, find_access
+from journal.security.access import Access
 from journal.security.audit import PLACE
 
 HEAD_BYTES_MAX = 64 * 1024
@@ -48,25 +47,18 @@ USER_SHARE = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ApiOptions:
-    """What ``synod api`` is told."""
+class ApiOptions(ProgramOptions):
+    """What an API process is started with."""
 
-    endpoints: tuple[str, ...]
-    """Nodes of the journal, ``host:port``."""
-    journal: str | None = None
-    """The journal's cluster id that the nodes must have; None: whichever they have."""
-    identity: Path | None = None
-    tls: str | None = None
-    """As whom, and how, to speak to the journal: see ``journal.client.connect``."""
     settings: ApiSettings = field(default_factory=ApiSettings)
     address_file: Path | None = None
     """Where the address that it serves is written once it serves, for who started it on port 0."""
     audit_log: Path | None = None
     """None: in the identity's folder, where there is one."""
-    http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
-    log_level: str = "info"
-    log_format: str = "kv"
+
+    def validate(self) -> None:
+        ProgramOptions.validate(self)
+        self.settings.validate()
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,49 +79,21 @@ Serve = Callable[[Process], Awaitable[None]]
 
 def run(options: ApiOptions, name: str = "api", serve: Serve | None = None) -> int:
     """Serve until SIGTERM or SIGINT; return the exit code. ``serve``: in place of AWS's services."""
-    configure(level=options.log_level, form=options.log_format)
-    log = get_logger()
-    try:
-        options.settings.validate()
-    except ValueError as error:
-        log.error("api.refused", reason=str(error))
-        return EXIT_FAILED
-    return run_program(
-        name, partial(_run, name, serve or _serve), options, expected=(JournalError, OSError), log=log
-    )
+    return run_with(name, options, partial(_run, name, serve or _serve), expected=(OSError,))
 
 
 async def _run(name: str, serve: Serve, options: ApiOptions) -> None:
-    log = get_logger()
-    watched = Watched(name, log)
-    is_stopping = trio.Event()
-    serves = False
-
-    async with trio.open_nursery() as nursery:
-
-        def stop() -> None:
-            is_stopping.set()
-            if not serves:  # else it ends first what it is serving
-                nursery.cancel_scope.cancel()
-
-        await nursery.start(on_signal, name, stop, log)
-        access = find_access(options.identity, options.tls)
-        if options.http_listen:
-            nursery.start_soon(watched.serve, options.http_listen, Door(access))
-        async with connect(
-            options.endpoints, cluster=options.journal, identity=options.identity, tls=options.tls
-        ) as journal:
-            nursery.start_soon(watched.run, journal)
-            log.info("api.connects", pid=os.getpid(), endpoints=",".join(options.endpoints))
-            clock = watched.clock
-            await clock.compared.wait()
-            async with share(journal) as feed, _gate(options.settings, access, journal, clock) as gate:
-                serves = True
-                calm_the_collector()
-                watched.replica = lambda: feed.revision
-                app = _bare_app(options, journal, LiveState(journal, feed), access, gate, clock)
-                await serve(Process(options, app, Door(access, gate.is_revoked), watched, is_stopping, feed))
-        nursery.cancel_scope.cancel()
+    async with open_program(name, options) as program, program.connect() as journal:
+        program.log.info("api.connects", pid=os.getpid(), endpoints=",".join(options.endpoints))
+        watched, access, clock = program.watched, program.access, program.watched.clock
+        await clock.compared.wait()
+        async with share(journal) as feed, _gate(options.settings, access, journal, clock) as gate:
+            stop = trio.Event()
+            program.on_stop = stop.set  # from here on, requests that are being served may finish
+            calm_the_collector()
+            watched.replica = lambda: feed.revision
+            app = _bare_app(options, journal, LiveState(journal, feed), access, gate, clock)
+            await serve(Process(options, app, Door(access, gate.is_revoked), watched, stop, feed))
 
 
 @asynccontextmanager

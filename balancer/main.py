@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-import trio
-
 from balancer.haproxy import Haproxy, HaproxyError, find_haproxy
 from balancer.holds import releases
 from balancer.loop import Balancing, why_not_free
@@ -25,12 +23,11 @@ from balancer.metrics import metrics_of
 from cluster import keys
 from cluster.feed import follow, share
 from cluster.keys import NameInvalid
-from journal.client import Journal, connect
-from journal.errors import JournalError
+from journal.client import Journal
 from journal.offers import Delete, Offer
-from journal.program.logs import configure, get_logger
-from journal.program.process import on_signal, run_program
-from journal.program.watched import Watched
+from journal.program.skeleton import ProgramOptions, Refused, open_program, run_with
+from journal.security.access import Access
+from journal.security.credentials import Tls
 from journal.security.identity import Role
 
 NAME = "name"
@@ -38,31 +35,22 @@ NAME = "name"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BalancerOptions:
-    """What ``synod balancer`` is told."""
+class BalancerOptions(ProgramOptions):
+    """What a balancer is started with."""
 
-    endpoints: tuple[str, ...]
     folder: Path
     bind: str = ""
     """The address at which listeners are served; empty: all of this machine."""
-    journal: str | None = None
-    """The journal's cluster id; None: whichever the nodes have."""
-    identity: Path | None = None
-    tls: str | None = None
-    http_listen: str = ""
-    log_level: str = "info"
-    log_format: str = "kv"
 
-
-class Refused(Exception):
-    """The balancer cannot do what it was told; the text says why."""
+    def probe_access(self) -> Access | None:
+        """Plain HTTP is served beside HTTPS: scrapers of release 0.2.0 had nothing else."""
+        access = self.access()
+        return access._replace(tls=Tls.ALLOW) if access else None
 
 
 def run(options: BalancerOptions) -> int:
     """Run a balancer until SIGTERM or SIGINT; return the exit code."""
-    configure(level=options.log_level, form=options.log_format)
-    expected = (JournalError, HaproxyError, Refused, NameInvalid, OSError)
-    return run_program("balancer", _run, options, expected=expected, log=get_logger())
+    return run_with("balancer", options, _run, expected=(HaproxyError, NameInvalid, OSError))
 
 
 def retire(folder: Path) -> str:
@@ -109,24 +97,17 @@ def _name(folder: Path, journal: Journal) -> str:
 
 
 async def _run(options: BalancerOptions) -> None:
-    log = get_logger()
     find_haproxy()
     folder = options.folder.resolve()
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     bind = options.bind or ("::" if socket.has_dualstack_ipv6() else "0.0.0.0")
     if why := why_not_free(bind, 0):
         raise Refused(f"--bind {bind}: {why}")
-    watched = Watched("balancer", log)
-    watched.reasons = [lambda: "it has not heard the journal yet"]
     with _locked(folder):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(on_signal, "balancer", nursery.cancel_scope.cancel, log)
-            if options.http_listen:
-                nursery.start_soon(watched.serve, options.http_listen)
-            async with connect(
-                options.endpoints, cluster=options.journal, identity=options.identity, tls=options.tls
-            ) as journal:
-                nursery.start_soon(watched.run, journal)
+        async with open_program("balancer", options) as program:
+            watched, log = program.watched, program.log
+            watched.reasons = [lambda: "the cluster's state is being read"]
+            async with program.connect() as journal:
                 name = _name(folder, journal)
                 log.info("balancer.started", name=name, pid=os.getpid(), folder=str(folder))
                 async with share(journal) as feed:

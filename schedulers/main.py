@@ -10,20 +10,16 @@ import os
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
 
 from cluster.feed import ClusterFeed, follow
-from journal.client import Journal, connect
+from journal.client import Journal
 from journal.collector import calm_the_collector
-from journal.errors import JournalError
-from journal.http import Door
-from journal.program.logs import configure, get_logger
-from journal.program.process import EXIT_FAILED, on_signal, run_program
+from journal.program.logs import get_logger
+from journal.program.skeleton import ProgramOptions, open_program, run_with
 from journal.program.watched import Watched
-from journal.security.access import find_access
 from schedulers.queue.loop import QueueScheduler
 from schedulers.schedule.loop import ScheduleScheduler
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
@@ -40,30 +36,18 @@ KINDS = (SERVICE, QUEUE, SCHEDULE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SchedulerOptions:
+class SchedulerOptions(ProgramOptions):
     """What a scheduler process is started with. ``validate`` checks it."""
 
-    endpoints: tuple[str, ...]
-    """Nodes of the journal, ``host:port``."""
-    journal: str | None = None
-    """The journal's cluster id; None: whichever the nodes have."""
-    identity: Path | None = None
-    tls: str | None = None
-    """As whom, and how, to speak to the journal: see ``journal.client.connect``."""
     kinds: tuple[str, ...] = KINDS
     grace_s: float = GRACE_S_DEFAULT
     """How long an agent may be away before its services' tasks are replaced elsewhere."""
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
     """After how long a task without a health check that is RUNNING counts as healthy."""
-    http_listen: str = ""
-    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
-    log_level: str = "info"
-    log_format: str = "kv"
 
     def validate(self) -> None:
         """Raise ``ValueError`` that names the option that is wrong."""
-        if not self.endpoints:
-            raise ValueError("endpoints must name at least one node")
+        ProgramOptions.validate(self)
         if self.grace_s < 0:
             raise ValueError(f"grace_s must not be negative, but is {self.grace_s}")
         if self.healthy_after_s < 0:
@@ -75,30 +59,13 @@ class SchedulerOptions:
 
 def run(options: SchedulerOptions) -> int:
     """Run the schedulers until SIGTERM or SIGINT; return the exit code."""
-    configure(level=options.log_level, form=options.log_format)
-    log = get_logger()
-    try:
-        options.validate()
-    except ValueError as error:
-        log.error("scheduler.refused", reason=str(error))
-        return EXIT_FAILED
-    return run_program("scheduler", _run, options, expected=(JournalError,), log=log)
+    return run_with("scheduler", options, _run)
 
 
 async def _run(options: SchedulerOptions) -> None:
-    log = get_logger()
-    watched = Watched("scheduler", log)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(on_signal, "scheduler", nursery.cancel_scope.cancel, log)
-        if options.http_listen:
-            door = Door(find_access(options.identity, options.tls))
-            nursery.start_soon(watched.serve, options.http_listen, door)
-        async with connect(
-            options.endpoints, cluster=options.journal, identity=options.identity, tls=options.tls
-        ) as journal:
-            nursery.start_soon(watched.run, journal)
-            log.info("scheduler.started", pid=os.getpid(), kinds=",".join(options.kinds))
-            await _Schedulers(options, journal, watched).run()
+    async with open_program("scheduler", options) as program, program.connect() as journal:
+        program.log.info("scheduler.started", pid=os.getpid(), kinds=",".join(options.kinds))
+        await _Schedulers(options, journal, program.watched).run()
 
 
 class _Schedulers:

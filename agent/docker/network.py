@@ -2,8 +2,8 @@
 
 In the network mode awsvpc all containers of a task are in the network namespace of its pause container
 (``agent.docker.pause``), which has an address in the engine's bridge, or in the agent's own subnet
-(``agent.net.network``). What the engine refuses of a container that has joined another's network is the pause's:
-names of hosts, DNS servers, kernel parameters.
+(``agent.net.network``). What the engine refuses of a container that has joined another's network is the
+pause's: names of hosts, DNS servers, kernel parameters.
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ class ApiSettings:
     verify_signatures: bool = False
     """Whether SigV4 signatures are required: the same as ``auth="require"``."""
     auth: str | None = None
-    """Who is heard without an access key, in the words of ``api.auth.gate.Auth``. None: whoever may come plain."""
+    """Who is heard without an access key, in the words of ``api.auth.gate.Auth``. None: whoever may come
+    plain."""
     user_requests_per_s: float = 100.0
     """What one user or task may ask for in the long run; five seconds' worth may come at once."""
     local_reads: bool = False

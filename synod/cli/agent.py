@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -10,7 +11,7 @@ from journal.security.access import TLS_CHOICES
 from synod.cli.adopt import adopt
 from synod.cli.common import Number, examples, parse_address, parse_endpoints
 from synod.cli.joining import join, join_token_option, own_identity
-from synod.cli.programs import http_listen_option, log_options
+from synod.cli.programs import program_options
 from synod.cli.tasks import numbers, pairs
 
 
@@ -210,12 +211,11 @@ from synod.cli.tasks import numbers, pairs
     help="Where the cluster reads what tasks have written, or 'off'.  [default: any port, where the journal"
     " reaches this machine]",
 )
-@http_listen_option
-@log_options[0]
-@log_options[1]
+@program_options
 @click.pass_context
 def agent(
     context: click.Context,
+    /,
     endpoints: str | None,
     folder: Path | None,
     identity: Path | None,
@@ -248,9 +248,7 @@ def agent(
     dns: str,
     dns_upstreams: tuple[str, ...],
     logs_listen: str,
-    http_listen: str,
-    log_level: str,
-    log_format: str,
+    **common: Any,
 ) -> int | None:
     """Run an agent: it offers this machine's resources and runs the tasks placed on it.
 
@@ -311,9 +309,7 @@ def agent(
             dns=dns,
             dns_upstreams=dns_upstreams,
             logs_listen=logs_listen if logs_listen in ("", OFF) else parse_address(logs_listen, "--logs"),
-            http_listen=http_listen,
-            log_level=log_level,
-            log_format=log_format,
+            **common,
         )
     )
 

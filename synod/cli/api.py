@@ -12,7 +12,7 @@ import click
 from journal.security.access import TLS_CHOICES
 from synod.cli.common import Number, Target, examples, target_options
 from synod.cli.joining import join, join_token_option
-from synod.cli.programs import http_listen_option, log_options
+from synod.cli.programs import program_options
 
 ACCOUNT_DEFAULT = "123456789012"
 REGION_DEFAULT = "us-east-1"
@@ -134,9 +134,7 @@ keep_options = _options(
 @keep_options
 @access_options
 @join_token_option
-@http_listen_option
-@log_options[0]
-@log_options[1]
+@program_options
 def api(
     target: Target,
     listen: str,
@@ -155,9 +153,7 @@ def api(
     user_rate: float,
     audit_log: Path | None,
     join_token: str | None,
-    http_listen: str,
-    log_level: str,
-    log_format: str,
+    **common: Any,
 ) -> int:
     """Serve the ECS API: what boto3, aws-cli and everything built on them speak.
 
@@ -197,8 +193,6 @@ def api(
             settings=settings,
             address_file=address_file,
             audit_log=audit_log,
-            http_listen=http_listen,
-            log_level=log_level,
-            log_format=log_format,
+            **common,
         )
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -17,7 +18,7 @@ from synod.cli.common import (
 )
 from synod.cli.failures import REJECTED, CommandFailed, misuse
 from synod.cli.joining import join, join_token_option, own_identity
-from synod.cli.programs import http_listen_option, log_options
+from synod.cli.programs import program_options
 
 
 @click.command(
@@ -43,9 +44,7 @@ from synod.cli.programs import http_listen_option, log_options
 @click.option("--bind", default="", metavar="ADDRESS", help="The IP address to serve at.  [default: all]")
 @join_token_option
 @identity_options
-@http_listen_option
-@log_options[0]
-@log_options[1]
+@program_options
 def balancer(
     endpoints: str | None,
     folder: Path,
@@ -55,9 +54,7 @@ def balancer(
     join_token: str | None,
     identity: Path | None,
     tls: str | None,
-    http_listen: str,
-    log_level: str,
-    log_format: str,
+    **common: Any,
 ) -> int | None:
     """Have HAProxy serve the cluster's load balancers on this machine.
 
@@ -89,9 +86,7 @@ def balancer(
             journal=cluster,
             identity=identity,
             tls=tls,
-            http_listen=http_listen,
-            log_level=log_level,
-            log_format=log_format,
+            **common,
         )
     )
 
@@ -115,7 +110,8 @@ def _join(token: str, folder: Path, identity: Path | None, endpoints: tuple[str,
 def _retire(folder: Path, target: Target) -> None:
 
     from balancer.haproxy import HaproxyError
-    from balancer.main import Refused, release, retire
+    from balancer.main import release, retire
+    from journal.program.skeleton import Refused
 
     try:
         name = retire(folder)

@@ -11,7 +11,7 @@ from synod.cli.api import access_options, arn_options
 from synod.cli.common import Target, examples, target_options
 from synod.cli.failures import misuse
 from synod.cli.joining import join, join_token_option
-from synod.cli.programs import http_listen_option, log_options
+from synod.cli.programs import program_options
 
 
 @click.command(
@@ -39,9 +39,7 @@ from synod.cli.programs import http_listen_option, log_options
 @arn_options
 @access_options
 @join_token_option
-@http_listen_option
-@log_options[0]
-@log_options[1]
+@program_options
 def blox(
     target: Target,
     state_listen: str,
@@ -51,7 +49,7 @@ def blox(
     auth: str | None,
     user_rate: float,
     join_token: str | None,
-    **logging: Any,
+    **common: Any,
 ) -> int:
     """Serve Blox: its cluster-state service and daemon scheduler.
 
@@ -78,6 +76,6 @@ def blox(
         identity=target.identity,
         tls=target.tls,
         settings=settings,
-        **logging,
+        **common,
     )
     return run(options, "blox", partial(serve, state_listen, scheduler_listen))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -13,27 +15,23 @@ from synod.cli.failures import misuse
 from synod.cli.joining import certificate_hours_option, join_token_option, own_identity
 from synod.cli.joining import join as join_cluster
 
-log_options = (
-    click.option(
-        "--log-level",
-        type=click.Choice(["debug", "info", "warning", "error"]),
-        default="info",
-        show_default=True,
-    ),
-    click.option("--log-format", type=click.Choice(["kv", "json"]), default="kv", show_default=True),
-)
-
 
 def _address(_context: click.Context, parameter: click.Parameter, text: str | None) -> str:
     return parse_address(text, parameter.opts[0]) if text else ""
 
 
-http_listen_option = click.option(
-    "--http-listen",
-    metavar="HOST:PORT",
-    callback=_address,
-    help="Where /metrics, /livez and /readyz are served. Without it: nowhere.",
-)
+def program_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that every long-running program has. They are named like ``ProgramOptions``' fields."""
+    http_listen = click.option(
+        "--http-listen",
+        metavar="HOST:PORT",
+        callback=_address,
+        help="Where /metrics, /livez and /readyz are served. Without it: nowhere.",
+    )
+    levels = click.Choice(["debug", "info", "warning", "error"])
+    level = click.option("--log-level", type=levels, default="info", show_default=True)
+    form = click.option("--log-format", type=click.Choice(["kv", "json"]), default="kv", show_default=True)
+    return http_listen(level(form(command)))
 
 
 def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str], ...]:
@@ -154,7 +152,6 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
 )
 @certificate_hours_option
 @join_token_option
-@http_listen_option
 @click.option(
     "--disk-reserve-mib",
     type=click.IntRange(1),
@@ -194,8 +191,7 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
 @click.option(
     "--heartbeat-interval-ms", type=click.IntRange(5, 10_000), default=100, show_default=True, metavar="MS"
 )
-@log_options[0]
-@log_options[1]
+@program_options
 def node(
     node: int,
     folder: Path,
@@ -213,7 +209,6 @@ def node(
     audit_log: Path | None,
     certificate_hours: float,
     join_token: str | None,
-    http_listen: str,
     alarm_disk_free_mib: int,
     disk_reserve_mib: int,
     create: bool,
@@ -222,8 +217,7 @@ def node(
     rejoin: str | None,
     election_timeout_ms: int,
     heartbeat_interval_ms: int,
-    log_level: str,
-    log_format: str,
+    **common: Any,
 ) -> int:
     """Run one node of the journal, until SIGTERM. It hands leadership over before it stops.
 
@@ -285,11 +279,9 @@ def node(
             policy=Roles(),
             roles=roles,
             audit_log=audit_log,
-            http_listen=http_listen,
             disk_free_bytes_min=alarm_disk_free_mib << 20,
             limits=Limits(disk_reserve_bytes=disk_reserve_mib << 20, log_slots_retained=log_slots_retained),
-            log_level=log_level,
-            log_format=log_format,
+            **common,
         )
     )
 
@@ -325,9 +317,7 @@ def node(
     metavar="SECONDS",
     help="How long a service's task without a health check must have been running to count as healthy.",
 )
-@http_listen_option
-@log_options[0]
-@log_options[1]
+@program_options
 def scheduler(
     endpoints: str,
     cluster: str | None,
@@ -336,9 +326,7 @@ def scheduler(
     join_token: str | None,
     grace: float,
     healthy_after: float,
-    http_listen: str,
-    log_level: str,
-    log_format: str,
+    **common: Any,
 ) -> int:
     """Run a scheduler: it keeps services at what is wanted of them.
 
@@ -357,8 +345,6 @@ def scheduler(
             tls=tls,
             grace_s=grace,
             healthy_after_s=healthy_after,
-            http_listen=http_listen,
-            log_level=log_level,
-            log_format=log_format,
+            **common,
         )
     )

@@ -7,7 +7,6 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 from synod.local.api import health, trusted_by
-from synod.local.kinds import kind_of
 
 if TYPE_CHECKING:
     from synod.local.cluster import LocalCluster
@@ -35,9 +34,8 @@ def view_programs(cluster: LocalCluster, timeout_s: float = 2.0) -> list[Program
 
     def view(name: str) -> ProgramView:
         pid = running.get(name)
-        trusted = None if kind_of(name) == "balancer" else trusted_by(cluster)  # its probes are plain HTTP
-        said = health(programs[name], timeout_s, trusted) if pid else "down"
-        return ProgramView(name, pid, programs[name], said, "https" if trusted else "http")
+        said = health(programs[name], timeout_s, trusted_by(cluster)) if pid else "down"
+        return ProgramView(name, pid, programs[name], said, cluster.scheme)
 
     views = {name: view(name) for name in programs if name not in running}
     waiting = [name for name in programs if name in running]

@@ -15,6 +15,7 @@ from balancer.slots import SLOTS_MIN
 from cluster.records.balancing import DELAY_ATTRIBUTE
 from synod.chaos.control import steady
 from synod.chaos.traffic import Load, Route, web_command
+from synod.local.api import health, trusted_by
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, ask, ask_on, certificate, connection_to, fixed, forward, until
 
@@ -201,6 +202,12 @@ def shows(port, host, pem):
 
 def page(world, path):
     return ask(int(world.cluster.programs()["balancer-1"].rpartition(":")[2]), path, method="GET")
+
+
+def test_probes_are_served_by_https_and_by_plain_http(world):
+    endpoint, trusted = world.cluster.programs()["balancer-1"], trusted_by(world.cluster)
+    assert trusted is not None
+    until(lambda: health(endpoint, WITHIN_S, trusted) == health(endpoint, WITHIN_S, None) == "ok")
 
 
 def reloads(world):

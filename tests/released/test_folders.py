@@ -17,7 +17,7 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from tests.released.conftest import READY_S, Released, records
 from tests.synod.cli.conftest import (
-    Synod,  # noqa: F401  # a fixture
+    Synod,  # a fixture
     synod,  # noqa: F401  # a fixture
 )
 

@@ -5,9 +5,9 @@ What a batch does when the machine dies while it is being written is drawn: it m
 the disk though nobody was told, or not be there at all (a batch is never torn: LevelDB's log has
 a checksum per batch, and drops a torn one). A full disk fails the write that does not fit.
 
-``spoil`` damages what is there, at rest, as ``tests.journal.paxos.damage`` does under the core: bits flip, records
-get lost or turn up in each other's place. A lost block is more than a lost record: LevelDB has checksums
-of its blocks, and fails to read it.
+``spoil`` damages what is there, at rest, as ``tests.journal.paxos.damage`` does under the core: bits flip,
+records get lost or turn up in each other's place. A lost block is more than a lost record: LevelDB has
+checksums of its blocks, and fails to read it.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A checker that has never caught anything proves nothing. Each mutant breaks one rule by a patch of the
 production code (or of what it stands on); ``hunt`` runs seed after seed until a run fails. The core's own
-planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around them.
-They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
+planted bugs (``tests/journal/paxos/planted.py``) are hunted here too, with whole nodes and clients around
+them. They are in ``planted_core`` and ``planted_disks``; ``mutants`` is the command.
 
 ``witnesses.json`` has the seed that caught each one last. ``confirm`` tries it first, so that CI checks every
 mutant at the cost of about one run each, and searches only where a change has made that seed miss.

@@ -15,7 +15,7 @@ from scripts.console.stage import DEADLINE_S, staged
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.api.console.test_browser import (
-    Person,  # noqa: F401
+    Person,
     browser,  # noqa: F401
 )
 from tests.api.world import until

@@ -1,8 +1,9 @@
 """Bad input to real nodes under load: each piece gets its error, and harms nobody.
 
-What each error says exactly is tested with the code that says it (``tests/journal/rpc``, ``tests/journal/client``,
-``tests/journal/space``). Here it is the whole: three nodes that serve clients meanwhile go on serving them,
-none ends or restarts, none logs a traceback, and the recorded history still holds.
+What each error says exactly is tested with the code that says it (``tests/journal/rpc``,
+``tests/journal/client``, ``tests/journal/space``). Here it is the whole: three nodes that serve clients
+meanwhile go on serving them, none ends or restarts, none logs a traceback, and the recorded history still
+holds.
 """
 
 from __future__ import annotations

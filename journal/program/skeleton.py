@@ -1,0 +1,131 @@
+"""What the scheduler, the agent, the API and the balancer share as programs: options, logs, signals, probes
+and the connection to the journal.
+
+    def run(options):
+        return run_with("example", options, _run, expected=(JournalError,))
+
+    async def _run(options):
+        async with open_program("example", options) as program, program.connect() as journal:
+            ...
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from journal.client import Journal, connect
+from journal.errors import JournalError
+from journal.http import Door
+from journal.program.logs import configure, get_logger
+from journal.program.process import EXIT_FAILED, on_signal, run_program
+from journal.program.watched import Watched
+from journal.security.access import Access, find_access, terms
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProgramOptions:
+    """The options of every program. Each adds its own in a subclass."""
+
+    endpoints: tuple[str, ...]
+    """Nodes of the journal, ``host:port``."""
+    journal: str | None = None
+    """The cluster id that the nodes must have; None: any."""
+    identity: Path | None = None
+    tls: str | None = None
+    """The client certificate's directory, and when to allow plaintext: see ``journal.client.connect``."""
+    http_listen: str = ""
+    """Where ``/metrics``, ``/livez`` and ``/readyz`` are served, ``host:port``. Empty: nowhere."""
+    log_level: str = "info"
+    log_format: str = "kv"
+
+    def validate(self) -> None:
+        """Raise ``ValueError`` that names the option that is wrong."""
+        if not self.endpoints:
+            raise ValueError("endpoints must name at least one node")
+
+    def access(self) -> Access | None:
+        """Return the credentials to connect with; None: plaintext. Raises ``JournalError``."""
+        return find_access(self.identity, self.tls)
+
+    def probe_access(self) -> Access | None:
+        """Return the credentials with which ``http_listen`` is served."""
+        return self.access()
+
+
+Options = TypeVar("Options", bound=ProgramOptions)
+
+
+class Refused(Exception):
+    """The program cannot start as it was configured; the message says why."""
+
+
+def run_with(
+    name: str,
+    options: Options,
+    main: Callable[[Options], Awaitable[None]],
+    *,
+    expected: tuple[type[Exception], ...] = (),
+) -> int:
+    """Set up logging, check the options and run ``main``; return the exit code.
+
+    ``Refused``, an error of the journal and an ``expected`` error are one log line and no traceback.
+    """
+    configure(level=options.log_level, form=options.log_format)
+    log = get_logger()
+    try:
+        options.validate()
+    except ValueError as error:
+        log.error(f"{name}.refused", reason=str(error))
+        return EXIT_FAILED
+    return run_program(name, main, options, expected=(Refused, JournalError, *expected), log=log)
+
+
+@dataclass(slots=True)
+class Program:
+    """A running program."""
+
+    options: ProgramOptions
+    access: Access | None
+    log: FilteringBoundLogger
+    watched: Watched
+    on_stop: Callable[[], None]
+    """Called at SIGTERM and SIGINT. It cancels the whole program; replace it to stop in an orderly way."""
+
+    @asynccontextmanager
+    async def connect(self, cluster: str | None = None) -> AsyncIterator[Journal]:
+        """Connect to the journal, or to the one with the id ``cluster``. Meanwhile its reachability and the
+        clock are watched, and the certificate is renewed."""
+        cluster = cluster or self.options.journal
+        async with (
+            connect(self.options.endpoints, cluster=cluster, **terms(self.access)) as journal,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(self.watched.run, journal)
+            yield journal
+            nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def open_program(name: str, options: ProgramOptions, *, instance: str = "") -> AsyncIterator[Program]:
+    """Handle signals and serve the probes, which answer while the program still waits for the journal.
+
+    ``instance``: what this process is called in its logs and heartbeats.
+    """
+    log = get_logger(instance=instance) if instance else get_logger()
+    access = options.access()
+    async with trio.open_nursery() as nursery:
+        program = Program(
+            options, access, log, Watched(name, log, name=instance), nursery.cancel_scope.cancel
+        )
+        await nursery.start(on_signal, name, lambda: program.on_stop(), log)
+        if options.http_listen:
+            nursery.start_soon(program.watched.serve, options.http_listen, Door(options.probe_access()))
+        yield program
+        nursery.cancel_scope.cancel()
