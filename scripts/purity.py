@@ -1,9 +1,12 @@
-"""Check what import contracts cannot see in the pure modules: calls that reach outside.
+"""Check that pure code reaches nothing outside its arguments.
 
-``import random`` is fine there for ``random.Random`` as a type, and ``datetime`` for its
-arithmetic; ``random.random()`` and ``datetime.now()`` are not. Builtins that read or write
+Pure are the packages of the contract "pure" in ``pyproject.toml``, and each module with the word PURE in the
+first paragraph of its docstring. None may import, even indirectly, what that contract forbids.
+
+Imports do not show everything. ``import random`` is fine for ``random.Random`` as a type, and ``datetime``
+for its arithmetic; ``random.random()`` and ``datetime.now()`` are not. Builtins that read or write
 the world are not fine either, nor is ``hash``, which differs between processes for strings and
-bytes. The modules are those of the contract "pure" in ``pyproject.toml``: one list for both checks.
+bytes.
 
 Run: ``python scripts/purity.py`` (``make check`` does). Prints each breach; exit code 1 if any.
 """
@@ -15,6 +18,9 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+
+import grimp
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -51,25 +57,53 @@ def _is_datetime(value: ast.expr) -> bool:
     return ast.unparse(value).split(".")[-1] in {"datetime", "date"}
 
 
+def _config(root: Path) -> tuple[list[str], dict[str, Any]]:
+    """Return the project's packages, and the contract "pure"."""
+    config = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
+    [contract] = [contract for contract in config["contracts"] if contract["id"] == "pure"]
+    return config["root_packages"], contract
+
+
 def pure_files(root: Path) -> list[Path]:
-    """Return the source files of the modules that the contract "pure" names."""
-    config = tomllib.loads((root / "pyproject.toml").read_text())
-    contracts = config["tool"]["importlinter"]["contracts"]
-    [modules] = [contract["source_modules"] for contract in contracts if contract["id"] == "pure"]
-    files: list[Path] = []
-    for module in modules:
-        path = root / module.replace(".", "/")
-        files += sorted(path.rglob("*.py")) if path.is_dir() else [path.with_suffix(".py")]
-    return files
+    """Return the source files of the pure packages, and those that are marked."""
+    packages, contract = _config(root)
+    pure = [root / name.replace(".", "/") for name in contract["source_modules"]]
+    if modules := [path.name for path in pure if not path.is_dir()]:
+        raise SystemExit(f'the contract "pure" lists packages only; mark these with PURE instead: {modules}')
+    files = sorted(file for package in packages for file in (root / package).rglob("*.py"))
+    return [file for file in files if any(map(file.is_relative_to, pure)) or _is_marked(file)]
+
+
+def _is_marked(file: Path) -> bool:
+    source = file.read_text()
+    return source.startswith('"""') and "PURE" in source[3:].partition('"""')[0].partition("\n\n")[0]
+
+
+def forbidden_imports(root: Path, files: list[Path]) -> Iterator[str]:
+    """Yield, for each file that imports something forbidden, the shortest chain of imports to it."""
+    packages, contract = _config(root)
+    graph = grimp.build_graph(*packages, include_external_packages=True, cache_dir=None)
+    for allowed in contract["ignore_imports"]:
+        importer, imported = allowed.split(" -> ")
+        graph.remove_import(importer=importer, imported=imported)
+    names = contract["forbidden_modules"]
+    forbidden = {module for module in graph.modules for name in names if f"{module}.".startswith(f"{name}.")}
+    for file in files:
+        module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        if reached := sorted(graph.find_upstream_modules(module) & forbidden):
+            chains = (graph.find_shortest_chain(module, name) or () for name in reached)
+            yield " -> ".join(min(chains, key=len))
 
 
 def main() -> int:
+    sys.path.insert(0, str(ROOT))
     files = pure_files(ROOT)
     found = [
         f"{file.relative_to(ROOT)}:{line}: {what}"
         for file in files
         for line, what in breaches(file.read_text())
     ]
+    found += forbidden_imports(ROOT, files)
     print("\n".join(found) if found else f"Pure: {len(files)} modules checked.")
     return 1 if found else 0
 

@@ -1,4 +1,4 @@
-"""What the engine says of containers and images, in our words. PURE."""
+"""What the engine says of containers and images, in our words."""
 
 from __future__ import annotations
 

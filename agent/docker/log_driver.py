@@ -1,4 +1,4 @@
-"""Where the engine puts what a container writes, and how much of it. PURE."""
+"""Where the engine puts what a container writes, and how much of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A container definition in the words of the Docker Engine API. PURE."""
+"""A container definition in the words of the Docker Engine API."""
 
 from __future__ import annotations
 

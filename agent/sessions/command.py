@@ -1,4 +1,4 @@
-"""A command that somebody wants to run in a container, and what a session asks of one that runs. PURE."""
+"""A command that somebody wants to run in a container, and what a session asks of one that runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each operation of CloudWatch Logs needs: its action, on the group that it names. PURE.
+"""What each operation of CloudWatch Logs needs: its action, on the group that it names.
 
 Groups are the smallest thing that there are rights to: their streams have none of their own.
 """

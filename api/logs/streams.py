@@ -1,4 +1,4 @@
-"""Which containers write to which log group, and the names of their streams. PURE."""
+"""Which containers write to which log group, and the names of their streams."""
 
 from __future__ import annotations
 

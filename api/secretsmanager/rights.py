@@ -1,4 +1,4 @@
-"""What each operation of Secrets Manager needs: its action, on the secret that it names. PURE."""
+"""What each operation of Secrets Manager needs: its action, on the secret that it names."""
 
 from __future__ import annotations
 

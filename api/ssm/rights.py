@@ -1,4 +1,4 @@
-"""What each operation of Parameter Store needs: its action, on each parameter or path that it names. PURE."""
+"""What each operation of Parameter Store needs: its action, on each parameter or path that it names."""
 
 from __future__ import annotations
 

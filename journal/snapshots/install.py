@@ -1,4 +1,4 @@
-"""Putting a fetched snapshot into the place of the space, so that a crash at any moment does no harm.
+"""Putting a fetched snapshot into the place of the space, so that a crash at any moment does no harm. PURE.
 
 The marker (``TRANSFER`` in phase ``INSTALLING``) is durable before the first step. From then on the
 node *is* at the snapshot's slot: its core starts there, and what its folder holds of the space is

@@ -1,4 +1,5 @@
 """The records of how far storages had come: of this node's own starts, and what it knows of the members.
+PURE.
 
 These records are this node's own, as those of ``peers`` are: a snapshot of the space does not carry them.
 """

@@ -1,4 +1,4 @@
-"""The acceptor's durable state: its promise, and the value accepted for each slot.
+"""The acceptor's durable state: its promise, and the value accepted for each slot. PURE.
 
 Paxos Made Simple, section 2.4: an acceptor's promise and acceptances must be on stable storage
 before it answers. Here they only become writes; ``paxos.effects`` says what waits for them.

@@ -1,4 +1,4 @@
-"""Which incarnation of each peer this node has met, and whether its peers have disowned it.
+"""Which incarnation of each peer this node has met, and whether its peers have disowned it. PURE.
 
 An incarnation is the random number that a data folder was made with (``identity``). A peer
 that comes under its number with another one has another folder, so it has forgotten what it

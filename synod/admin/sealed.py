@@ -1,4 +1,4 @@
-"""Where the journal holds sealed values, and which keys they need. PURE."""
+"""Where the journal holds sealed values, and which keys they need."""
 
 from __future__ import annotations
 

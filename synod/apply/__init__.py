@@ -1,4 +1,4 @@
-"""What ``synod apply`` makes of a file: read it, see what it describes, and plan what is to change. PURE.
+"""What ``synod apply`` makes of a file: read it, see what it describes, and plan what is to change.
 
 * ``read``: a file's values, be it JSON or YAML.
 * ``shape``: parameters of the API's calls, made of such values.

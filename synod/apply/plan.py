@@ -1,4 +1,4 @@
-"""What is to be done so that what files describe is there. PURE.
+"""What is to be done so that what files describe is there.
 
 A task definition is registered anew where the latest revision differs from it in anything. Of a service only
 what the file says is changed: the number of tasks stays what somebody scaled it to, unless the file has one.
