@@ -235,8 +235,8 @@ def test_a_cache_that_is_full_of_what_is_not_stored_keeps_it() -> None:
 
 
 PROGRAM = """
-from tests.space.test_restart import history
-from tests.space.world import World
+from tests.journal.space.test_restart import history
+from tests.journal.space.world import World
 world = World()
 for value in history(3, 120):
     world.fold(value)
