@@ -1,4 +1,4 @@
-"""Refuses edits of a Compose file that would run one container twice on the same data. PURE.
+"""Refuses edits of a Compose file that would run one container twice on the same data.
 
 A Compose service becomes a container in the task of its group, and the group's first member names the ECS
 service. So joining, parting, reordering or renaming can move a container to another ECS service, and
