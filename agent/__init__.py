@@ -1,19 +1,15 @@
-"""What runs tasks on one machine and says what became of them.
+"""Runs tasks on one machine and reports what became of them. From the top; each imports only what is below:
 
-* ``decide``: PURE. What to do next, from what is desired and what is there.
-* ``loop``: what it hears, and what it does about it. ``presence``: registration and lease.
-  ``replica``: its copy of the instance's records. ``machine``: starts, stops and watches containers.
-* ``runtime``: the port to whatever runs a container, and the in-memory one for tests. ``process`` and
-  ``docker`` are the real ones; ``supervisor`` with ``supervision``, ``cgroups`` and ``ports`` are for
-  processes.
-* ``folder``: the agent's folder: its identity, and each task written down before it is acted on.
-* ``succession``: when another cluster stands at the journal's address.
-* ``network``: addresses for tasks; ``neighbours``: the routes to those of other machines; ``firewall``.
-* ``confine``: the directory of an agent that refuses tasks which could take its machine over.
-* ``attributes``, ``size``: what it says of its machine. ``introspection``: what it tells programs there.
-* ``port``: what it serves to the cluster: ``logs``, what containers wrote; ``sessions``, commands in them.
-  ``reach``: the way there. ``places``, ``attach``: into a task of this machine.
-* ``main``: the program; ``options``; ``runtimes``: sets up the runtime that they name; ``metrics``.
+* ``main``: the program. ``runtimes`` sets up the runtime that its ``options`` name.
+* ``client``: what calls an agent, for logs, commands in containers and volumes.
+* ``dns``: the DNS server. ``serve``: the other listeners, for tasks, this machine and the cluster.
+* ``control``: the control loop, registration and lease.
+* ``logs``, ``volumes``, ``sessions``: what containers wrote, their data, and commands in them.
+* ``docker``, ``process``: the runtimes.
+* ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
+* ``supervisor`` with ``supervision``: a container's parent process. Running tasks know its path.
+* ``runtime``: the interface of a runtime, and one in memory for tests.
+* ``decide``: what to do next, from what is desired and what is there. It is pure.
 
-Running tasks outlive the agent, and the journal being away.
+Running tasks outlive the agent, and an unreachable journal.
 """

@@ -7,10 +7,10 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import NamedTuple
 
+from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.client.merge import Stream, merged
 from agent.client.places import definition_of, names_of
-from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
 from cluster.records import LastStatus
 from cluster.state import ClusterState, TaskView

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import socket
 import ssl
 from typing import Any
 
 import trio
 
+from agent.net.keepalive import notice_loss
 from cluster.ops import ClusterError
 from journal.endpoints import host_of
 from journal.security.credentials import Credentials, host_name_of, identity_of
 from journal.security.identity import Role
 
 OPEN_S_MAX = 10.0
-IDLE_S, AGAIN_S, TRIES = 15, 5, 4
-"""Who says nothing for so long is asked whether it is still there, every so often, so many times."""
 SPEAKS_PLAIN = "it speaks plain only: start it with an identity"
 
 
@@ -65,14 +63,3 @@ def why_broken(error: BaseException) -> str:
     if isinstance(cause, ssl.SSLError) and "ALERT" in (cause.reason or ""):
         return f"it does not accept this identity: {cause.reason.lower().replace('_', ' ')}"
     return "the connection broke off"
-
-
-def notice_loss(stream: trio.abc.Stream) -> None:
-    """Have a connection fail once the other machine has gone without a word, though nothing is sent."""
-    if isinstance(stream, trio.SSLStream):
-        stream = stream.transport_stream
-    if isinstance(stream, trio.SocketStream):
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, IDLE_S)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, AGAIN_S)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, TRIES)

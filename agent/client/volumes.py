@@ -10,8 +10,9 @@ from typing import Any
 
 import trio
 
-from agent.client.reach import OPEN_S_MAX, AgentAway, notice_loss, reach
+from agent.client.reach import OPEN_S_MAX, AgentAway, reach
 from agent.client.sessions import upgraded
+from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import FROM_AGENT, Frame, Kind
 from agent.volumes.archive import Checksum, piped

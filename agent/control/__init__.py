@@ -1,1 +1,6 @@
-"""The agent's control loop: it follows the journal, acts on containers, and reports."""
+"""The agent's control loop.
+
+* ``loop`` reconciles what the ``replica`` says is desired with the containers of the ``machine``.
+* ``presence``: registration and lease. ``succession``: when another cluster has the journal's address.
+* ``surroundings``: the cluster's names and other machines. ``neighbours``: the routes to their tasks.
+"""

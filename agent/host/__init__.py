@@ -1,1 +1,5 @@
-"""This machine: its size and attributes, its control groups, and the agent's directory."""
+"""This machine.
+
+Its ``size`` and ``attributes``, its ``cgroups``, the agent's directory (``folder``) and what ``confine`` does
+to it. ``task_inputs`` fetches a task's secrets and environment files.
+"""

@@ -31,6 +31,8 @@ from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
 from journal.types import Revision
 
+VOLUMES = "volumes"
+VOLUME_DATA = "data"
 FORMAT = 1
 NOTHING_SEEN = Revision(0)
 
@@ -172,6 +174,11 @@ class AgentFolder:
 def read_identity(path: Path) -> Identity | None:
     """Return whose folder it is, without opening it; None where there is none. Raises ``FolderError``."""
     return _read_identity(path)
+
+
+def volume_directory(folder: Path, name: str) -> Path:
+    """Return where the data of a process's pinned volume is. ``folder`` is the agent's."""
+    return folder / VOLUMES / name / VOLUME_DATA
 
 
 def container_folder(agent_folder: Path, task: str, container: str) -> Path:

@@ -3,6 +3,6 @@
 ``lines`` says what is asked for and what comes back. ``files`` reads what processes wrote, ``engine`` what a
 Docker engine has, ``archive`` what earlier agents kept. ``collect`` copies from these into the ``store``
 (whose files are ``segments``), joining lines by ``multiline``; ``retention`` and ``eviction`` bound the
-store, and the ``keeper`` runs all that for an agent. ``serve`` answers over HTTP, ``client`` asks one agent,
-``merge`` and ``follow`` many; ``local`` and ``fallback`` read an agent's directory without the agent.
+store, and the ``keeper`` runs all that for an agent. ``serve`` answers over HTTP; its clients are in
+``agent.client``.
 """

@@ -20,6 +20,7 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
 from agent.host.cgroups import Group
+from agent.host.folder import volume_directory
 from agent.host.task_inputs import variables_of
 from agent.net.metadata_address import own_address
 from agent.net.ports import pick_port, pick_range
@@ -27,7 +28,6 @@ from agent.process.accounts import volume_group
 from agent.process.files import attempt_folder, is_alive, read_json
 from agent.process.names import resolver_files
 from agent.supervisor import SPOOL
-from agent.volumes.directories import volume_directory
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
 from cluster.records.pins import pinned_volumes

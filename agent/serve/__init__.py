@@ -1,1 +1,6 @@
-"""What an agent serves: to tasks, to programs on its machine, and to the cluster."""
+"""What an agent serves.
+
+* To tasks: ``task_metadata``, ``task_credentials``.
+* To programs on its machine: ``introspection``, ``metrics``.
+* To the cluster: the ``listener`` for logs, sessions, volumes and ``usage``.
+"""

@@ -1,5 +1,5 @@
 """Commands in running containers, from any machine: ``synod exec``.
 
 ``frames`` is what both ends say. PURE. ``serve`` is the agent's end, which runs a ``command``: ``beside`` a
-process, or ``in_docker``. ``client`` is the other end, and ``console`` the terminal that is there.
+process, or ``in_docker``. The other end is ``agent.client.sessions``.
 """

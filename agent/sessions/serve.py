@@ -14,7 +14,7 @@ from http import HTTPStatus
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.client.reach import notice_loss
+from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun, Command, Start, Wanted
 from agent.sessions.frames import (
     AHEAD_MAX,

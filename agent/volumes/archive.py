@@ -16,11 +16,12 @@ from typing import IO, Any, NamedTuple, TypeVar, cast
 
 import trio
 
+from agent.host.folder import VOLUME_DATA
 from agent.volumes.store import Export, Receive, Send, VolumeError
 from journal.program.process import leaves
 
 T = TypeVar("T")
-TOP = "data"
+TOP = VOLUME_DATA
 PIECE_BYTES = 1024 * 1024
 """What passes between trio and the thread at a time: each passage waits for both to be scheduled."""
 TAR_BUFFER_BYTES = 32 * 1024

@@ -13,18 +13,13 @@ from typing import TypeVar
 
 import trio
 
+from agent.host.folder import VOLUMES, volume_directory
 from agent.volumes import archive
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
 from agent.volumes.store import Export, Found, Receive, Send, VolumeError, flush
 from cluster.records import DockerVolume
 
 T = TypeVar("T")
-VOLUMES = "volumes"
-
-
-def volume_directory(folder: Path, name: str) -> Path:
-    """Return where the data of a pinned volume is. ``folder`` is the agent's."""
-    return folder / VOLUMES / name / archive.TOP
 
 
 class DirectoryStore:

@@ -20,8 +20,8 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.client.reach import notice_loss
 from agent.decide.volumes import may_replace
+from agent.net.keepalive import notice_loss
 from agent.sessions.frames import DATA_MAX, PROTOCOL, TO_AGENT, Frame, FrameInvalid, Frames, Kind, numbered
 from agent.volumes.archive import checksum, piped
 from agent.volumes.keeper import VolumeKeeper

@@ -15,12 +15,12 @@ from http import HTTPStatus
 
 import trio
 
+from agent.client.deletions import Deletions
 from agent.client.follow import FOLLOW_INTERVAL_S, Selection, written
 from agent.client.logs import LogReader, LogsAway
 from agent.client.places import names_of, only_container
-from agent.client.reach import notice_loss
 from agent.client.sessions import relay
-from agent.logs.deletions import Deletions
+from agent.net.keepalive import notice_loss
 from agent.sessions.command import Wanted
 from agent.sessions.frames import PROTOCOL, Frame, Kind
 from api.auth.policy.needs import Need

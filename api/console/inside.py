@@ -8,9 +8,9 @@ from http import HTTPStatus
 import trio
 
 from agent.client.ask import Agents
+from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway
 from agent.client.reach import AgentAway
-from agent.logs.deletions import Deletions
 from agent.logs.lines import Wanted
 from agent.serve import usage as agents_usage
 from api.auth.policy.needs import Need

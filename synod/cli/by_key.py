@@ -17,9 +17,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from agent.client.follow import Piece, Selection
-from agent.client.reach import notice_loss
 from agent.client.sessions import session_on
 from agent.client.terminal import sit_at
+from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun, Command, Wanted
 from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget

@@ -75,10 +75,10 @@ def logs(
     access = find_access(target.identity, target.tls)
 
     async def show(journal: Journal) -> None:
+        from agent.client.deletions import Deletions
+        from agent.client.fallback import has_files
         from agent.client.logs import LogsAway
         from agent.client.places import TaskElsewhere, definition_of, find_place
-        from agent.logs.deletions import Deletions
-        from agent.logs.fallback import has_files
         from cluster.ops import ClusterError, find_task
         from cluster.records.tasks import SERVICE_GROUP
 
@@ -203,7 +203,7 @@ async def _process_logs(
 ) -> None:
     import trio
 
-    from agent.logs.local import LocalLog
+    from agent.client.local_logs import LocalLog
 
     logs = [LocalLog(place.folder, place.task, name) for name in place.containers]
     try:

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from agent.client.fallback import FallbackReader
 from agent.client.follow import FOLLOW_INTERVAL_S, Piece, Selection, written
 from agent.client.logs import LogsAway
-from agent.logs.fallback import FallbackReader
 from journal.text import printable
 from synod.cli.failures import UNAVAILABLE, CommandFailed
 from synod.cli.output import emit_bytes
 from synod.cli.terminal import screen
 
 if TYPE_CHECKING:
-    from agent.logs.deletions import Deletions
+    from agent.client.deletions import Deletions
     from cluster.feed import ClusterFeed
     from cluster.state import ClusterState, TaskView
     from journal.security.access import Access

@@ -16,6 +16,7 @@ import pytest
 import structlog
 import trio
 
+from agent.client.local_logs import LocalLog
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker.log_driver import LogDefaults
 from agent.host.folder import AgentFolder
@@ -24,7 +25,6 @@ from agent.logs.collect import Source
 from agent.logs.engine import EngineLog, Message, of_engine
 from agent.logs.keeper import LogKeeper
 from agent.logs.lines import LINE_BYTES_MAX, NO_ROOM, OVERFLOWED, Wanted
-from agent.logs.local import LocalLog
 from agent.logs.retention import Limits
 from agent.logs.store import DROPPED, Store
 from agent.process.spec import LogLimits

@@ -12,12 +12,12 @@ from typing import Any, cast
 import pytest
 import trio
 
+from agent.client.deletions import Deletions
 from agent.client.follow import Selection, written
 from agent.client.logs import LogReader, LogsAway, LogsRemoved
 from agent.control.machine import Machine as Containers
 from agent.decide.model import ContainerState
 from agent.docker.log_driver import LogDefaults, log_config
-from agent.logs.deletions import Deletions
 from agent.logs.engine import of_engine
 from agent.logs.lines import LINE_BYTES_MAX, Line, Lines, Wanted, split
 from agent.logs.overflow import PART_BYTES, full_bytes

@@ -26,6 +26,7 @@ PLANTED = {
     "cluster/health.py": "import journal.planted",
     "journal/client/planted.py": "import grpc",
     "journal/node/node.py": "import plyvel",
+    "agent/host/size.py": "import agent.client",
     "journal/planted.py": "import socket",
     "journal/paxos/core.py": "import journal.space",
 }
@@ -33,6 +34,7 @@ PLANTED = {
 
 BROKEN = {
     "The rooms of the journal": ("journal.paxos.core -> journal.space",),
+    "The agent's packages": ("agent.host.size -> agent.client",),
     "Imports go one way": ("journal.types -> cluster", "schedulers.placement.place -> agent"),
     "The modules that decide": ("journal.limits -> journal.planted",),
     "Only journal.rpc knows": ("journal.client.planted -> grpc",),

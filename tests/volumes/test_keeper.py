@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from agent.decide.model import LocalTask
-from agent.volumes.directories import DirectoryStore, volume_directory
+from agent.host.folder import volume_directory
+from agent.volumes.directories import DirectoryStore
 from agent.volumes.keeper import VolumeKeeper
 from cluster import keys
 from cluster.records import HostVolume, TaskDefinition, Volume, VolumeHome, task_of

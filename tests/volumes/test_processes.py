@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from agent.client.volumes import VolumeClient
-from agent.volumes.directories import volume_directory
+from agent.host.folder import volume_directory
 from agent.volumes.keeper import SEEDING
 from cluster import keys, offers
 from cluster.feed import follow
