@@ -3,7 +3,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo test sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo needs-root test test-quick conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -42,9 +42,21 @@ demo: $(STAMP) ## Three nodes, three agents, two schedulers, one killed leader: 
 setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests $(STAMP)
 
-test: setup-tests ## Run all tests; a skipped test is a failure: WORKERS=3
+needs-root:
+	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) needs root, for Docker, FUSE and network namespaces." \
+	  "make test-quick does not." >&2; exit 1; }
+
+test: needs-root setup-tests ## Run all tests, as root; a skipped test is a failure: WORKERS=3
 	@$(MAKE) -s --no-print-directory $(STAMP)
 	@$(BIN)/pytest --dist loadgroup --tx '$(WORKERS)*popen//python=sh tests/worker $(BIN)/python' $(ARGS)
+
+test-quick: $(STAMP) ## Run the quick tests that need no root, in under three minutes
+	@$(BIN)/pytest --dist loadgroup -n $(WORKERS) @tests/quick.txt $(ARGS)
+
+conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; prints client, version and result
+	@$(MAKE) -s --no-print-directory $(STAMP)
+	@sh scripts/setup-conformance $(abspath $(VENV))/conformance
+	@sh tests/worker $(BIN)/python -m pytest -q -p tests.conformance.clients -m client tests/conformance tests/api $(ARGS)
 
 sim: $(STAMP) ## Simulate whole clusters on virtual time: RUNS=200, or one SEED=
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--runs $(RUNS)) $(ARGS)

@@ -11,6 +11,8 @@ import pytest
 
 from tests.api.world import Ecs, Served, aws, define
 
+pytestmark = pytest.mark.client("awscli")
+
 SLEEP = {"command": ["sleep", "600"], "stopTimeout": 2, "memory": 256, "cpu": 128}
 
 

@@ -51,6 +51,7 @@ def service(ecs: Ecs, request: pytest.FixtureRequest) -> Iterator[str]:
     ecs.delete_service(cluster=CLUSTER, service=name, force=True)
 
 
+@pytest.mark.client("ecs-deploy")
 def test_ecs_deploy(served: Served, ecs: Ecs, service: str) -> None:
     """It registers what it was described with one change, updates the service, and waits for it."""
     before = ecs.describe_task_definition(taskDefinition=service)["taskDefinition"]
@@ -68,6 +69,7 @@ def test_ecs_deploy(served: Served, ecs: Ecs, service: str) -> None:
     assert "COLOUR" in said and "mountPoints" not in said
 
 
+@pytest.mark.client("@aws-sdk/client-ecs")
 def test_the_sdk_for_javascript(served: Served, service: str) -> None:
     told = json.loads(run(served, "node", str(NODE / "client.js"), CLUSTER, service))
     assert (len(told["tasks"]), told["running"], told["createdAt"]) == (2, 2, True)
@@ -75,6 +77,7 @@ def test_the_sdk_for_javascript(served: Served, service: str) -> None:
     assert told["refused"] == refused
 
 
+@pytest.mark.client("@bugcrowd/ecs-deployment-monitor")
 def test_ecs_deployment_monitor(served: Served, ecs: Ecs, service: str) -> None:
     """It follows a deployment by the service's events, and ends when that is steady."""
     arn = define(ecs, service, container=SLEEP)

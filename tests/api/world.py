@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
 import os
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -139,3 +141,16 @@ def until(holds: Callable[[], bool]) -> None:
     while not holds():
         assert time.monotonic() < deadline, "it does not come to that"
         time.sleep(0.2)
+
+
+SERVES = "echo $SYNOD_TASK >index.html; exec busybox httpd -f -p 127.0.0.1:$SYNOD_PORT_80"
+"""A web server that answers with its task's id, at ``PORTS``."""
+PORTS = [{"containerPort": 80, "name": "http"}]
+
+
+def who(port: int) -> str | None:
+    """Return what answers a request for shop.example at this port; None: nothing does."""
+    with suppress(OSError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+        connection.request("GET", "/", headers={"Host": "shop.example"})
+        return connection.getresponse().read().decode().strip()
+    return None

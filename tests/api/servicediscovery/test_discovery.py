@@ -1,24 +1,17 @@
-"""Cloud Map and EC2 for boto3, and an unmodified Traefik that finds a service through the API."""
+"""Cloud Map and EC2 for boto3."""
 
 from __future__ import annotations
 
-import http.client
-import subprocess
-import sys
-from contextlib import closing, suppress
-from pathlib import Path
+from contextlib import closing
 
 import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from synod.local.state import free_ports
-from tests.api.world import KEYS, ZONES, define, until
+from tests.api.world import KEYS, PORTS, SERVES, ZONES, define, until, who
 
 SRV = {"DnsRecords": [{"Type": "SRV", "TTL": 5}]}
-SERVES = "echo $SYNOD_TASK >index.html; exec busybox httpd -f -p 127.0.0.1:$SYNOD_PORT_80"
-PORTS = [{"containerPort": 80, "name": "http"}]
 
 
 def client(served, service):
@@ -163,42 +156,8 @@ def test_machines_are_ec2_instances(served, ecs):
         assert "The filter 'x'" in refused(ec2.describe_instances, Filters=[{"Name": "x"}])
 
 
-@pytest.fixture
-def traefik(served, tmp_path):
-    """Return its port. It knows the API's address and nothing else, and calls nobody else."""
-    [port] = free_ports(1)
-    provider = (
-        "region=us-east-1",
-        "accessKeyID=any",
-        "secretAccessKey=any",
-        "refreshSeconds=1",
-        "exposedByDefault=false",
-    )
-    command = [
-        Path(sys.executable).with_name("traefik"),
-        *("--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"),
-        *(f"--entryPoints.web.address=127.0.0.1:{port}", "--providers.providersThrottleDuration=100ms"),
-        *(f"--providers.ecs.{each}" for each in provider),
-    ]
-    told = {"AWS_ENDPOINT_URL": f"http://{served.endpoints[0]}", "AWS_EC2_METADATA_DISABLED": "true"}
-    with subprocess.Popen(command, env={**told, "HOME": str(tmp_path)}, cwd=tmp_path) as process:
-        yield port
-        process.kill()
-
-
-def who(port):
-    with suppress(OSError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
-        connection.request("GET", "/", headers={"Host": "shop.example"})
-        return connection.getresponse().read().decode().strip()
-
-
-def test_cloud_map_and_traefik_follow_a_service(ecs, cloud, traefik):
-    labels = {"traefik.enable": "true", "traefik.http.routers.shop.rule": "Host(`shop.example`)"}
-    define(
-        ecs,
-        "found",
-        container={"command": ["sh", "-c", SERVES], "portMappings": PORTS, "dockerLabels": labels},
-    )
+def test_cloud_map_follows_a_service(ecs, cloud):
+    define(ecs, "found", container={"command": ["sh", "-c", SERVES], "portMappings": PORTS})
     web = cloud.create_service(Name="web", NamespaceId=namespace(cloud, "found.test"), DnsConfig=SRV)[
         "Service"
     ]
@@ -209,12 +168,9 @@ def test_cloud_map_and_traefik_follow_a_service(ecs, cloud, traefik):
             each["Id"]: each["Attributes"] for each in cloud.list_instances(ServiceId=web["Id"])["Instances"]
         }
 
-    def is_routed(count):
-        return len(listed()) == count and {who(traefik) for _ in range(6)} == set(listed())
-
     ecs.create_service(serviceName="found", taskDefinition="found", desiredCount=2, serviceRegistries=[entry])
     try:
-        until(lambda: is_routed(2))
+        until(lambda: sum(bool(who(int(each["AWS_INSTANCE_PORT"]))) for each in listed().values()) == 2)
         for task, attributes in listed().items():
             assert (who(int(attributes["AWS_INSTANCE_PORT"])), attributes["ECS_SERVICE_NAME"]) == (
                 task,
@@ -222,7 +178,7 @@ def test_cloud_map_and_traefik_follow_a_service(ecs, cloud, traefik):
             )
             assert "is a task" in refused(cloud.deregister_instance, ServiceId=web["Id"], InstanceId=task)
         ecs.update_service(service="found", desiredCount=1)
-        until(lambda: is_routed(1))
+        until(lambda: len(listed()) == 1)
     finally:
         ecs.delete_service(service="found", force=True)
-    until(lambda: not listed() and who(traefik) == "404 page not found")
+    until(lambda: not listed())

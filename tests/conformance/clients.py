@@ -1,0 +1,58 @@
+"""The pytest plugin of ``make conformance``: prints a row for each client that tests are marked with.
+
+A client is named like its package: at conda-forge (``conda.txt``), at npm or at PyPI.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import defaultdict
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+CONDA = Path(sys.prefix) / "conformance"
+"""Where ``scripts/setup-conformance`` installs."""
+NODE_MODULES = Path(__file__).parents[1] / "api" / "node" / "node_modules"
+
+_clients: dict[str, str] = {}
+"""By the id of a test."""
+_passed: dict[str, bool] = {}
+
+
+def program(name: str) -> Path:
+    path = CONDA / "bin" / name
+    assert path.exists(), f"{name} is not installed: run `make conformance`"
+    return path
+
+
+def version_of(name: str) -> str:
+    for file in (*CONDA.glob(f"conda-meta/{name}-[0-9]*.json"), NODE_MODULES / name / "package.json"):
+        if file.exists():
+            return json.loads(file.read_text())["version"]
+    try:
+        return metadata.version(name)
+    except metadata.PackageNotFoundError:
+        return "not installed"
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    for item in session.items:
+        _clients.update((item.nodeid, mark.args[0]) for mark in item.iter_markers("client"))
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    if report.when == "call" or not report.passed:
+        _passed[report.nodeid] = _passed.get(report.nodeid, True) and report.passed
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    results = defaultdict(list)
+    for test, client in _clients.items():
+        results[client].append(_passed.get(test, False))
+    terminalreporter.write_line(f"\n{'client':<36}{'version':<14}result")
+    for client, passed in sorted(results.items()):
+        result = f"{'ok' if all(passed) else 'FAILED'}, {sum(passed)} of {len(passed)}"
+        terminalreporter.write_line(f"{client:<36}{version_of(client):<14}{result}")
