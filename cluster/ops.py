@@ -1,13 +1,11 @@
-"""What people and programs do to a cluster: register a definition, find and stop a task, drain.
-
-Each is a read, an offer, and the same again where somebody else was faster.
-"""
+"""What people and programs do to a cluster: register a definition, find and stop a task, drain."""
 
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from cluster import keys, offers
 from cluster.feed import ClusterFeed
@@ -25,8 +23,11 @@ from cluster.records import (
     TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-from journal.client import Journal, OfferRejected
-from journal.offers import Reason
+from cluster.transitions import INSTANCE, check
+from cluster.update import R, Table, change, transact
+from journal.client import Journal
+from journal.client.transactions import Transaction
+from journal.offers import Offer
 from journal.types import Revision
 
 INSTANCE_SHOWN = 8
@@ -237,22 +238,17 @@ async def stop_task(
 
     Raises ``TaskNotFound`` where it is gone meanwhile, and what ``Journal.offer`` raises.
     """
-    key = keys.task(view.cluster, view.instance, view.id)
-    while True:
-        record = await journal.get(key)
-        if record is None or record.value is None:
+    place = view.cluster, view.instance
+    tasks = Table(Task, partial(keys.task, *place), keys.tasks_of(*place))
+
+    def decide(task: Task | None) -> Task:
+        if task is None:
             raise TaskNotFound(f"cluster {view.cluster} has no task {view.id} any more")
-        task = Task.unpack(record.value)
         if task.desired_status is DesiredStatus.STOPPED:
-            return None
-        offer = offers.stop(
-            view.cluster, view.instance, view.id, task, record.mod, code=code, reason=reason, now=now
-        )
-        try:
-            return await journal.offer(offer)
-        except OfferRejected as rejected:
-            if rejected.receipt.reason is not Reason.EXPECT:
-                raise
+            return task
+        return offers.stopped(task, code=code, reason=reason, now=now)
+
+    return await _updated(journal, tasks, view.id, decide, f"stop {view.id}")
 
 
 async def set_instance_status(
@@ -262,20 +258,30 @@ async def set_instance_status(
 
     Raises ``InstanceNotFound``, ``IllegalTransition``, and what ``Journal.offer`` raises.
     """
-    while True:
-        record = await journal.get(keys.instance(cluster, instance))
-        if record is None or record.value is None:
+
+    def decide(record: ContainerInstance | None) -> ContainerInstance:
+        if record is None:
             raise InstanceNotFound(f"cluster {cluster} has no container instance {instance}")
-        registration = ContainerInstance.unpack(record.value)
-        if registration.status is status:
-            return None
-        try:
-            return await journal.offer(
-                offers.set_instance_status(cluster, instance, registration, record.mod, status)
-            )
-        except OfferRejected as rejected:
-            if rejected.receipt.reason is not Reason.EXPECT:
-                raise
+        if record.status is not status:
+            check(INSTANCE, record.status, status, f"container instance {instance}")
+        return replace(record, status=status)
+
+    prefix = keys.within(cluster, keys.Kind.INSTANCE)
+    instances = Table(ContainerInstance, partial(keys.instance, cluster), prefix)
+    return await _updated(journal, instances, instance, decide, f"instance {instance}: {status}")
+
+
+async def _updated(
+    journal: Journal, table: Table[R], name: str, decide: Callable[[R | None], R], label: str
+) -> Revision | None:
+    """Update a record; return the revision of the commit, or None if nothing changed."""
+
+    async def update(transaction: Transaction) -> Transaction:
+        await table.update(transaction, name, decide)
+        return transaction
+
+    done = await transact(journal, update, label)
+    return done.revision if done.offer() else None
 
 
 async def ensure_definition(
@@ -292,8 +298,9 @@ async def ensure_definition(
 
     Raises ``RecordInvalid`` for a definition that cannot run.
     """
-    while True:
-        revisions = [at.record for at in feed.state.family(family)]
+
+    def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
+        revisions = [at.record for at in state.family(family)]
         wanted = TaskDefinition(
             family=family,
             revision=revisions[-1].revision + 1 if revisions else 1,
@@ -306,13 +313,7 @@ async def ensure_definition(
         for known in reversed(revisions):
             same = replace(wanted, revision=known.revision, registered_at=known.registered_at)
             if known == same and known.status is DefinitionStatus.ACTIVE:
-                return known
-        try:
-            offer = offers.register_task_definition(wanted, at=feed.state.revision)
-            await feed.reached(await journal.offer(offer))
-        except OfferRejected as rejected:
-            if rejected.receipt.reason in (Reason.TYPE, Reason.LIMIT):
-                raise
-            await feed.reached(await journal.revision())  # somebody else changed the family
-        else:
-            return wanted
+                return None, known
+        return offers.register_task_definition(wanted, at=state.revision), wanted
+
+    return await change(journal, feed, decide)

@@ -1,5 +1,4 @@
-"""Writes and reads secrets: a record that all may see, and beside it the values, sealed by the nodes'"
-" vaults."""
+"""Writes and reads secrets: a record that anyone may read, and its values, which the nodes seal."""
 
 from __future__ import annotations
 
@@ -8,17 +7,14 @@ from typing import NamedTuple
 
 from cluster import keys
 from cluster.codec import Record
-from cluster.offers.common import label_of
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.references import Found, find, parse, records_of
 from cluster.secrets.versions import is_expired
-from journal.client import Journal, OfferRejected
-from journal.errors import Unavailable
-from journal.offers import Delete, DeleteRange, Mutation, Offer, Put, prefix_range
-from journal.types import Revision
+from cluster.update import transact
+from journal.client import Journal
+from journal.client.transactions import Transaction
+from journal.offers import Delete, DeleteRange, Offer, prefix_range
 
-CHANGES_MAX = 50
-"""How often a change is decided anew, where others are faster, before it is given up."""
 SCANNED_AT_ONCE = 200
 
 
@@ -49,27 +45,24 @@ Decide = Callable[[bytes | None], Awaitable[Change | None]]
 async def change(journal: Journal, key: bytes, decide: Decide, label: str) -> None:
     """Do what ``decide`` says of the secret or the parameter at ``key``. Raises what it raises, and
     ``VaultClosed``, ``Unavailable``."""
-    for _ in range(CHANGES_MAX):
-        at = await journal.get(key)
-        wanted = await decide(None if at is None else at.value)
+
+    async def write(transaction: Transaction) -> None:
+        wanted = await decide(await transaction.get(key))
         if wanted is None:
             return
-        mutations: list[Mutation] = [
-            Delete(key) if wanted.record is None else Put(key, wanted.record.pack()),
-            *(Delete(keys.sealed(key, version)) for version in wanted.gone),
-        ]
+        if wanted.record is None:
+            transaction.delete(key)
+        else:
+            transaction.put(key, wanted.record.pack())
+        for version in wanted.gone:
+            transaction.delete(keys.sealed(key, version))
         if wanted.record is None or wanted.is_new:
-            mutations.append(DeleteRange(*prefix_range(keys.sealed_values(key))))
+            transaction.delete_range(*prefix_range(keys.sealed_values(key)))
         if wanted.value is not None:
             place = keys.sealed(key, wanted.version)
-            mutations.append(Put(place, await journal.seal(place, wanted.value)))
-        expect = ((key, Revision(0) if at is None else at.mod),)
-        try:
-            await journal.offer(Offer(tuple(mutations), expect=expect, label=label_of(label)))
-        except OfferRejected:
-            continue  # somebody else was faster
-        return
-    raise Unavailable(f"gave up after {CHANGES_MAX} attempts that met others' changes")
+            transaction.put(place, await journal.seal(place, wanted.value))
+
+    await transact(journal, write, label)
 
 
 async def erase_expired(journal: Journal, now: float) -> int:

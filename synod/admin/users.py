@@ -5,31 +5,25 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from dataclasses import replace
 
 from api.auth.policy import principals as users
 from api.auth.policy.principals import KEYS_MAX, AccessKey, Attached, User
 from api.auth.policy.teams import overlap
-from cluster.codec import RecordInvalid
 from cluster.ops import ClusterError, near
 from cluster.task_keys import USERS
-from journal.client import Journal, OfferRejected
-from journal.offers import Offer, Reason, prefix_range
+from cluster.update import Table, transact
+from journal.client import Journal
+from journal.client.transactions import Transaction
+from journal.offers import prefix_range
+
+TABLE = Table(User, users.user_key, USERS, unreadable=User())
+"""Users and roles. One whose record cannot be decoded has no permissions, as in the API."""
 
 
-async def everybody(journal: Journal, revision: int | None = None) -> dict[str, User]:
-    """Return users and roles by name. One whose record cannot be read has no rights, as at the API."""
-    rows = (await journal.scan(*prefix_range(USERS), at=revision)).items
-    named = ((key.removeprefix(USERS).decode("utf-8", "replace"), at) for key, at in rows)
-    return {name: _unpack(at.value) for name, at in named if "/" not in name}
-
-
-async def find(journal: Journal, name: str) -> tuple[User, int]:
-    """Return a user or a role, and the revision of its record. Raises ``ClusterError``."""
-    at = await journal.get(users.user_key(name))
-    if at is None:
-        raise ClusterError(f"there is no user or role {name}{near(name, await everybody(journal))}")
-    return _unpack(at.value), at.mod
+async def everybody(journal: Journal) -> dict[str, User]:
+    """Return users and roles by name."""
+    return await TABLE.list(journal)
 
 
 async def create(
@@ -39,63 +33,77 @@ async def create(
     now, (access_key, secret) = time.time(), users.new_key(random.SystemRandom())
     keys = () if is_role else (AccessKey(id=access_key, created_at=now),)
     user = User(policies=tuple(policies), keys=keys, created_at=now, is_role=is_role)
-    sealed = await journal.seal(users.first_secret_key(name, user), secret.encode())
-    try:
-        await _grant(journal, name, user.teams, users.create(name, user, sealed))
-    except OfferRejected:
-        raise ClusterError(f"{name} exists already; see `synod user update` and `rotate`") from None
+    place = users.first_secret_key(name, user)
+    sealed = await journal.seal(place, secret.encode())
+
+    async def write(transaction: Transaction) -> None:
+        await _check_teams(transaction, name, user)
+        if not await TABLE.create(transaction, name, user):
+            raise ClusterError(f"{name} exists already; see `synod user update` and `rotate`")
+        transaction.put(place, sealed)
+
+    await transact(journal, write, f"create user {name}")
     return access_key, secret
 
 
 async def add_key(journal: Journal, name: str) -> tuple[str, str]:
     """Return a further access key of a user, and its secret. Raises ``ClusterError``."""
-    user, revision = await find(journal, name)
-    if user.is_role:
-        raise ClusterError(f"{name} is a role: its tasks get short-lived keys, and it has none of its own")
-    if len(user.keys) >= KEYS_MAX:
-        first = f"synod user rm {name} --key {user.keys[0].id}"
-        raise ClusterError(f"{name} has {KEYS_MAX} keys, which is the limit; `{first}` removes the older one")
     access_key, secret = users.new_key(random.SystemRandom())
-    sealed = await journal.seal(users.secret_key(name, access_key), secret.encode())
-    key = AccessKey(id=access_key, created_at=time.time())
-    await journal.offer(users.add_key(name, user, revision, key, sealed))
+    key, place = AccessKey(id=access_key, created_at=time.time()), users.secret_key(name, access_key)
+
+    async def write(transaction: Transaction) -> None:
+        user = await _find(transaction, name)
+        if user.is_role:
+            raise ClusterError(
+                f"{name} is a role: its tasks get short-lived keys, and it has none of its own"
+            )
+        if len(user.keys) >= KEYS_MAX:
+            hint = f"`synod user rm {name} --key {user.keys[0].id}` removes the older one"
+            raise ClusterError(f"{name} has {KEYS_MAX} keys, which is the limit; {hint}")
+        transaction.put(TABLE.key(name), replace(user, keys=(*user.keys, key)).pack())
+        transaction.put(place, await journal.seal(place, secret.encode()))
+
+    await transact(journal, write, f"new key of user {name}")
     return access_key, secret
 
 
 async def set_policies(journal: Journal, name: str, policies: Sequence[Attached]) -> None:
-    offer = users.change_policies(name, *await find(journal, name), policies)
-    await _grant(journal, name, User(policies=tuple(policies)).teams, offer)
+    async def write(transaction: Transaction) -> None:
+        user = replace(await _find(transaction, name), policies=tuple(policies))
+        await _check_teams(transaction, name, user)
+        transaction.put(TABLE.key(name), user.pack())
 
-
-async def _grant(journal: Journal, name: str, teams: Sequence[str], offer: Offer) -> None:
-    """Commit an offer that gives a user these teams. It stands on all users, so no two can overlap."""
-    while True:
-        at = await journal.revision()
-        there = {other: user.teams for other, user in (await everybody(journal, at)).items()}
-        if why := overlap(name, {**there, name: teams}):
-            raise ClusterError(why)
-        try:
-            await journal.offer(offer._replace(ranges=(prefix_range(USERS),), at=at))
-            return
-        except OfferRejected as rejected:
-            if rejected.receipt.reason is not Reason.RANGE:
-                raise
+    await transact(journal, write, f"policies of user {name}")
 
 
 async def remove(journal: Journal, name: str, access_key: str | None) -> None:
     """Remove a user or a role, or only one access key. Raises ``ClusterError``."""
-    user, revision = await find(journal, name)
-    if access_key is None:
-        await journal.offer(users.remove(name))
-    elif any(key.id == access_key for key in user.keys):
-        await journal.offer(users.remove_key(name, user, revision, access_key))
-    else:
-        raise ClusterError(
-            f"{name} has no access key {access_key}{near(access_key, (key.id for key in user.keys))}"
-        )
+
+    async def write(transaction: Transaction) -> None:
+        user = await _find(transaction, name)
+        if access_key is None:
+            transaction.delete(TABLE.key(name))
+            transaction.delete_range(*prefix_range(TABLE.key(name) + b"/"))
+            return
+        kept = tuple(key for key in user.keys if key.id != access_key)
+        if kept == user.keys:
+            hint = near(access_key, (key.id for key in kept))
+            raise ClusterError(f"{name} has no access key {access_key}{hint}")
+        transaction.put(TABLE.key(name), replace(user, keys=kept).pack())
+        transaction.delete(users.secret_key(name, access_key))
+
+    await transact(journal, write, f"key of user {name} removed" if access_key else f"remove user {name}")
 
 
-def _unpack(value: bytes) -> User:
-    with suppress(RecordInvalid):
-        return User.unpack(value)
-    return User()
+async def _find(transaction: Transaction, name: str) -> User:
+    user = await TABLE.get(transaction, name)
+    if user is None:
+        raise ClusterError(f"there is no user or role {name}{near(name, await TABLE.list(transaction))}")
+    return user
+
+
+async def _check_teams(transaction: Transaction, name: str, user: User) -> None:
+    """Refuse teams that overlap another user's. Listing makes concurrent grants conflict."""
+    teams = {other: one.teams for other, one in (await TABLE.list(transaction)).items()}
+    if why := overlap(name, {**teams, name: user.teams}):
+        raise ClusterError(why)

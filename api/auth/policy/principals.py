@@ -12,8 +12,8 @@ Whoever tails the journal sees the first, and nothing of the second.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple
 
@@ -23,9 +23,7 @@ from api.auth.policy.documents import DocumentInvalid, Statement, Verdict, judge
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, ApiError, invalid
 from cluster.codec import Record, empty_map
-from cluster.offers.common import label_of
 from cluster.task_keys import USERS, role_secret_key
-from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 
 KEYS_MAX = 2
 """Of one user, as in IAM: a new one beside the old one, until nobody uses that any more."""
@@ -148,44 +146,6 @@ def new_key(rng: Random) -> tuple[str, str]:
     return f"{KEY_PREFIX}{access_key}"[:20], base64.b64encode(rng.randbytes(30)).decode()
 
 
-# -- offers -----------------------------------------------------------------------------
-
-
 def first_secret_key(name: str, user: User) -> bytes:
     """Return where the secret is that a new user or role begins with."""
     return role_secret_key(name) if user.is_role else secret_key(name, user.keys[0].id)
-
-
-def create(name: str, user: User, sealed: bytes) -> Offer:
-    """Create a user or a role; it must not exist. ``sealed``: the secret that it begins with."""
-    key = user_key(name)
-    mutations = Put(key, user.pack()), Put(first_secret_key(name, user), sealed)
-    return Offer(mutations, expect=((key, 0),), label=label_of(f"create user {name}"))
-
-
-def add_key(name: str, user: User, revision: int, key: AccessKey, sealed: bytes) -> Offer:
-    """Give a user one more access key; ``revision``: of its record."""
-    new = replace(user, keys=(*user.keys, key))
-    mutations = Put(user_key(name), new.pack()), Put(secret_key(name, key.id), sealed)
-    return _changed(name, revision, *mutations, label=f"new key of user {name}")
-
-
-def remove_key(name: str, user: User, revision: int, access_key: str) -> Offer:
-    new = replace(user, keys=tuple(key for key in user.keys if key.id != access_key))
-    mutations = Put(user_key(name), new.pack()), Delete(secret_key(name, access_key))
-    return _changed(name, revision, *mutations, label=f"key of user {name} removed")
-
-
-def change_policies(name: str, user: User, revision: int, policies: Sequence[Attached]) -> Offer:
-    new = replace(user, policies=tuple(policies))
-    return _changed(name, revision, Put(user_key(name), new.pack()), label=f"policies of user {name}")
-
-
-def remove(name: str) -> Offer:
-    """Delete a user and its keys."""
-    mutations = Delete(user_key(name)), DeleteRange(*prefix_range(user_key(name) + b"/"))
-    return Offer(mutations, label=label_of(f"remove user {name}"))
-
-
-def _changed(name: str, revision: int, *mutations: Put | Delete, label: str) -> Offer:
-    return Offer(mutations, expect=((user_key(name), revision),), label=label_of(label))

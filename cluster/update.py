@@ -1,0 +1,175 @@
+"""The two ways to read, modify and write a record, retrying when another writer was faster.
+
+* ``change`` is for replicated state: it decides from the local copy and submits an offer.
+* ``Table`` is for records that are read on demand. Each method is one transaction, or, when it is given
+  a transaction in place of the journal, part of that one (``transact``).
+
+A change that involves both uses ``change`` with an async ``decide``, ``Table.read`` and ``Table.offer``.
+In every case the deciding function may run several times, so it must have no side effects.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
+from typing import Generic, Protocol, TypeVar
+
+from cluster.codec import Record, RecordInvalid
+from cluster.offers.common import label_of
+from journal.client import Journal, OfferRejected
+from journal.client.transactions import RETRIED, Transaction
+from journal.errors import Unavailable
+from journal.offers import Delete, Offer, Put, Reason, prefix_range
+from journal.types import Revision
+
+T = TypeVar("T")
+R = TypeVar("R", bound=Record)
+S_co = TypeVar("S_co", covariant=True)
+
+ATTEMPTS_MAX = 50
+
+FINAL = frozenset({Reason.TYPE, Reason.LIMIT})
+"""Rejections that deciding again from a newer state cannot cure."""
+
+
+class Contended(Unavailable):
+    """Every attempt conflicted with another writer. Nothing was written."""
+
+
+class Replicated(Protocol[S_co]):
+    """A local copy of part of the journal, such as a ``cluster.feed.Feed``."""
+
+    @property
+    def state(self) -> S_co: ...
+    async def reached(self, revision: int) -> object: ...
+
+
+async def change(
+    journal: Journal,
+    feed: Replicated[S_co],
+    decide: Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]],
+    *,
+    final: Collection[Reason] = FINAL,
+) -> T:
+    """Commit the offer that ``decide(state)`` returns; return its other value once ``feed`` shows the commit.
+
+    None in place of an offer means that there is nothing to change. Raises ``Contended``, ``OfferRejected``
+    for a reason in ``final``, and the other errors of ``Journal.offer``.
+    """
+    for _ in range(ATTEMPTS_MAX):
+        offer, value = await _result(decide(feed.state))
+        if offer is None:
+            return value
+        try:
+            revision = await journal.offer(offer)
+        except OfferRejected as rejected:
+            if rejected.receipt.reason in final:
+                raise
+            await feed.reached(await journal.revision())
+        else:
+            await feed.reached(revision)
+            return value
+    raise Contended(f"gave up after {ATTEMPTS_MAX} attempts that conflicted with other writers")
+
+
+async def transact(
+    source: Journal | Transaction, function: Callable[[Transaction], Awaitable[T]], label: str = ""
+) -> T:
+    """Run ``function`` in a new transaction, or in the given one. Errors as ``change``."""
+    if isinstance(source, Transaction):
+        return await function(source)
+    try:
+        return await source.transact(function, label=label_of(label))
+    except OfferRejected as rejected:
+        if rejected.receipt.reason in RETRIED:
+            raise Contended(f"gave up after repeated conflicts with other writers: {rejected}") from None
+        raise
+
+
+@dataclass(frozen=True, slots=True)
+class Table(Generic[R]):
+    """Records of one class, by name."""
+
+    record: type[R]
+    key: Callable[[str], bytes]
+    prefix: bytes
+    """Of all its keys."""
+    unreadable: R | None = None
+    """What a record that cannot be decoded reads as; by default, as absent. It still takes up its name."""
+
+    async def get(self, source: Journal | Transaction, name: str) -> R | None:
+        key = self.key(name)
+        return self._decode(await transact(source, lambda transaction: transaction.get(key)))
+
+    async def list(self, source: Journal | Transaction, starting: str = "") -> dict[str, R]:
+        """Return the records in key order, by what follows the prefix: the name, unless keys are digests.
+
+        A transaction that lists conflicts with any change to the table, so it can enforce a quota.
+        """
+        span = prefix_range(self.prefix + starting.encode())
+        rows = await transact(source, lambda transaction: transaction.scan(*span))
+        named = ((key[len(self.prefix) :].decode(errors="replace"), value) for key, value in rows)
+        return {name: record for name, value in named if "/" not in name and (record := self._decode(value))}
+
+    async def create(self, source: Journal | Transaction, name: str, record: R, *, label: str = "") -> bool:
+        """Write a record unless its name is taken; return whether it was written."""
+
+        async def create(transaction: Transaction) -> bool:
+            if is_free := await transaction.get(self.key(name)) is None:
+                transaction.put(self.key(name), record.pack())
+            return is_free
+
+        return await transact(source, create, label)
+
+    async def update(
+        self,
+        source: Journal | Transaction,
+        name: str,
+        decide: Callable[[R | None], Awaitable[R | None] | R | None],
+        *,
+        label: str = "",
+    ) -> R | None:
+        """Replace a record by ``decide(record)`` and return that. On both sides None means no record."""
+
+        async def update(transaction: Transaction) -> R | None:
+            old = await self.get(transaction, name)
+            new: R | None = await _result(decide(old))
+            if new is None and old is not None:
+                transaction.delete(self.key(name))
+            elif new is not None and new != old:
+                transaction.put(self.key(name), new.pack())
+            return new
+
+        return await transact(source, update, label)
+
+    async def delete(self, source: Journal | Transaction, name: str, *, label: str = "") -> bool:
+        """Delete a record; return whether there was one."""
+
+        async def delete(transaction: Transaction) -> bool:
+            if exists := await transaction.get(self.key(name)) is not None:
+                transaction.delete(self.key(name))
+            return exists
+
+        return await transact(source, delete, label)
+
+    async def read(self, journal: Journal, name: str) -> tuple[R | None, Revision]:
+        """Return a record and the revision of its key (0: absent), for ``offer``."""
+        found = await journal.get(self.key(name))
+        return (self._decode(found.value), found.mod) if found else (None, Revision(0))
+
+    def offer(self, name: str, record: R | None, revision: int, *, label: str = "") -> Offer:
+        """Return the offer that writes a record (None: deletes it) if its key is still at ``revision``."""
+        key = self.key(name)
+        mutation = Delete(key) if record is None else Put(key, record.pack())
+        return Offer((mutation,), expect=((key, revision),), label=label_of(label))
+
+    def _decode(self, value: bytes | None) -> R | None:
+        try:
+            return None if value is None else self.record.unpack(value)
+        except RecordInvalid:
+            return self.unreadable
+
+
+async def _result(value: T | Awaitable[T]) -> T:
+    return await value if inspect.isawaitable(value) else value
