@@ -6,7 +6,7 @@ All of it is driven by botocore's own service models. PURE.
 * ``protocols``: json, query (and ec2's kind of it), rest-json and rest-xml.
 * ``model``, ``shapes``: what an operation takes and answers; parameters checked, answers made.
 * ``signature``: who signed a request, verified.
-* ``errors``, ``arns``, ``pages``: what all services have in common.
+* ``errors``, ``arns``, ``pages``, ``tags``, ``parameters``: what all services have in common.
 
 Why not botocore's own parsers and serializers, turned round: they trust who they talk to. A boolean
 that is none is False to them, and a body that is no JSON a message.

@@ -22,6 +22,11 @@ UNKNOWN_KEY = "UnrecognizedClientException"
 UNSIGNED = "MissingAuthenticationTokenException"
 UNSUPPORTED = "UnsupportedOperationException"
 
+# Kinds of INVALID for which some services have a code of their own.
+BAD_TOKEN = "bad token"
+DUPLICATE_TAG = "duplicate tag"
+TOO_MANY_TAGS = "too many tags"
+
 REFUSALS = {DENIED, EXPIRED, INCOMPLETE, SIGNATURE, UNKNOWN_KEY, UNSIGNED}
 """What is said to those who are not known, or may not do what they ask for."""
 
@@ -30,23 +35,30 @@ class ApiError(Exception):
     """A call failed as AWS would have it fail. ``fields``: further members of the error's shape."""
 
     def __init__(
-        self, code: str, message: str, *, status: int = 400, fields: Mapping[str, Any] | None = None
+        self,
+        code: str,
+        message: str,
+        *,
+        status: int = 400,
+        fields: Mapping[str, Any] | None = None,
+        kind: str = "",
     ) -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
         self.message = message
         self.status = status
+        self.kind = kind
         self.fields = dict(fields or {})
 
     def named(self, names: Mapping[str, str]) -> ApiError:
-        """Return the same error under the name that ``names`` has for it."""
-        code = names.get(self.code, self.code)
+        """Return the same error under the name that ``names`` has for its kind, or else for its code."""
+        code = names.get(self.kind) or names.get(self.code, self.code)
         return ApiError(code, self.message, status=self.status, fields=self.fields)
 
 
-def invalid(message: str) -> ApiError:
+def invalid(message: str, kind: str = "") -> ApiError:
     """Return the error of a parameter that is not right."""
-    return ApiError(INVALID, message)
+    return ApiError(INVALID, message, kind=kind)
 
 
 def malformed(message: str) -> ApiError:

@@ -12,11 +12,15 @@ import base64
 import binascii
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from functools import cache
+from typing import Any, NamedTuple, TypeVar
 
-from api.aws.errors import ApiError, invalid
+from botocore.loaders import Loader
+
+from api.aws.errors import BAD_TOKEN, ApiError, invalid
 
 T = TypeVar("T")
 
@@ -51,26 +55,56 @@ class Page:
         return found, None
 
 
-def page(
-    operation: str, params: Mapping[str, Any], *, most: int = PAGE_MAX, usual: int = PAGE_DEFAULT
-) -> Page:
-    """Return the page that a call asks for by ``maxResults`` and ``nextToken``. Raises ``ApiError``.
+class Paging(NamedTuple):
+    """What an operation calls its page size, the token in a request, and the token in a response."""
 
-    ``most``: how large a page may be; ``usual``: how large it is where nothing is said.
+    size: str = "maxResults"
+    token: str = "nextToken"
+    next_token: str = "nextToken"
+
+
+@cache
+def paging_of(service: str, operation: str) -> Paging:
+    """Return the names in botocore's paginator, or for an operation without one, the service's usual ones."""
+    every = _paginators(service)
+    return every.get(operation) or Counter(every.values()).most_common(1)[0][0]
+
+
+@cache
+def _paginators(service: str) -> dict[str, Paging]:
+    models = Loader().load_service_model(service, "paginators-1")["pagination"]
+    return {
+        operation: Paging(model["limit_key"], model["input_token"], model["output_token"])
+        for operation, model in models.items()
+        if "limit_key" in model and isinstance(model["input_token"], str)
+    }
+
+
+def page(
+    operation: str,
+    params: Mapping[str, Any],
+    names: Paging = Paging(),  # noqa: B008
+    *,
+    most: int = PAGE_MAX,
+    usual: int = PAGE_DEFAULT,
+) -> Page:
+    """Return the page that a request asks for: of ``usual`` items by default, and at most ``most``.
+
+    Raises ``ApiError``; for a token, of the kind ``BAD_TOKEN``.
     """
-    size = params.get("maxResults")
+    size = params.get(names.size)
     if size is None:
         size = min(usual, most)
     elif not 1 <= size <= most:
-        raise invalid(f"maxResults must be between 1 and {most}.")
-    filters = {name: value for name, value in params.items() if name not in ("maxResults", "nextToken")}
+        raise invalid(f"{names.size} must be between 1 and {most}.")
+    filters = {name: value for name, value in params.items() if name not in (names.size, names.token)}
     mark = hashlib.sha256(json.dumps([operation, filters], sort_keys=True).encode()).digest()[:MARK_BYTES]
     marked = mark.hex()
-    return Page(size, _after(params.get("nextToken"), marked), marked)
+    return Page(size, _after(params.get(names.token), marked), marked)
 
 
 def foreign_token() -> ApiError:
-    return invalid("Invalid token: it is none that this API gave.")
+    return invalid("Invalid token: it was not issued by this API.", BAD_TOKEN)
 
 
 def _token(mark: str, after: str) -> str:
@@ -85,5 +119,5 @@ def _after(token: str | None, mark: str) -> str:
     except (binascii.Error, ValueError):
         raise foreign_token() from None
     if not told.startswith(mark) or len(told) == len(mark):
-        raise invalid("Invalid token: it belongs to a listing with other parameters.")
+        raise invalid("Invalid token: it belongs to a listing with other parameters.", BAD_TOKEN)
     return told[len(mark) :]

@@ -34,6 +34,7 @@ from api.aws.errors import (
     unsupported,
 )
 from api.aws.model import Model, Operation, load
+from api.aws.parameters import refuse_undeclared
 from api.aws.protocols import JSON
 from api.aws.requests import Asked
 from api.aws.shapes import answer, check
@@ -214,6 +215,8 @@ class App:
         handler = service.handlers.get(operation.name)
         if handler is None:
             raise unsupported(f"{operation.name} is not supported here.")
+        if operation.input is not None:
+            refuse_undeclared(handler, operation.input, params)
         if service.reads_state and not settings.local_reads:
             await self.api.live.latest()
         call = Call(
@@ -224,6 +227,7 @@ class App:
             here=request.headers.get("host", settings.listen),
             scheme="https" if request.caller.is_secret else "http",
             who=who,
+            service=service.name,
         )
         if who is not ROOT:
             rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)

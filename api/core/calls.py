@@ -17,6 +17,7 @@ from structlog.typing import FilteringBoundLogger
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
+from api.aws import pages
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
 from api.core.live import LiveState
@@ -68,6 +69,8 @@ class Call(Generic[A]):
     scheme: str = "http"
     """How it did."""
     who: Principal = ROOT
+    service: str = "ecs"
+    """botocore's name of the service."""
 
     @property
     def state(self) -> ClusterState:
@@ -118,6 +121,36 @@ class Call(Generic[A]):
             await self.api.live.reached(revision)
             return value
         raise server(f"Gave up after {CHANGES_MAX} attempts that met others' changes.")
+
+    def paginate(
+        self,
+        items: Iterable[T],
+        key: Callable[[T], str] = str,
+        *,
+        keep: Callable[[T], bool] | None = None,
+        descending: bool = False,
+        most: int = pages.PAGE_MAX,
+        usual: int | None = None,
+    ) -> tuple[list[T], dict[str, str | None]]:
+        """Return the requested page of ``items``, and the member of the response that has the next token.
+
+        Items are sorted by ``key``, which must be unique and not empty. ``keep`` is a filter that runs only
+        until the page is full. Raises ``ApiError``. For example::
+
+            rules, more = call.paginate(rules, lambda rule: rule.name)
+            return {"Rules": [shown(rule) for rule in rules], **more}
+        """
+        page = self.page(most=most, usual=usual)
+        if page.after:
+            items = (it for it in items if (key(it) < page.after if descending else key(it) > page.after))
+        ordered = iter(sorted(items, key=key, reverse=descending))
+        found, token = page.cut(filter(keep, ordered) if keep else ordered, key)
+        return found, {pages.paging_of(self.service, self.operation).next_token: token}
+
+    def page(self, *, most: int = pages.PAGE_MAX, usual: int | None = None) -> pages.Page:
+        """Return the requested page, for a listing that seeks in an index. ``usual`` defaults to ``most``."""
+        names = pages.paging_of(self.service, self.operation)
+        return pages.page(self.operation, self.params, names, most=most, usual=usual or most)
 
     def limited(self, name: str, most: int, *, least: int = 1) -> list[Any]:
         """Return a list parameter of ``least`` to ``most`` items. Raises ``ApiError``."""

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from api.auth.policy.needs import by_action
-from api.aws import errors
+from api.aws import errors, tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Service
 from api.ecs.present import ZONE
 from cluster.query.automaton import Budget, BudgetSpent, Program, wildcards
@@ -35,6 +35,10 @@ _FACTS: Mapping[str, Callable[[InstanceView], str]] = {
 _STATE_CODES = {"running": 16, "terminated": 48}
 
 
+@acts_on(
+    "InstanceIds Filters(Name Values) DryRun MaxResults NextToken",
+    ignored={"IncludeManagedResources": "no machine is managed by AWS, so none is hidden"},
+)
 async def describe_instances(call: Call[Arns]) -> Mapping[str, Any]:
     """Describe the machines of all clusters' container instances, by their ``ec2InstanceId``."""
     filters, budget = _filters(call), Budget()
@@ -46,15 +50,12 @@ async def describe_instances(call: Call[Arns]) -> Mapping[str, Any]:
     named = set(call.get("InstanceIds", [])) - {""}  # that is the id of one that was registered without
     if unknown := named - machines.keys():
         raise ApiError("InvalidInstanceID.NotFound", f"The instance ID {min(unknown)[:60]!r} does not exist")
-    params = {name[0].lower() + name[1:]: value for name, value in call.params.items()}
-    wanted = page(call.operation, params, most=PAGE_MAX, usual=PAGE_MAX)
-    fitting = (
-        name
-        for name in sorted(named if call.get("InstanceIds") else machines)
-        if name > wanted.after and all(_passes(machines[name], *each, budget) for each in filters)
+    found, more = call.paginate(
+        named if call.get("InstanceIds") else machines,
+        keep=lambda name: all(_passes(machines[name], *each, budget) for each in filters),
+        most=PAGE_MAX,
     )
-    found, token = wanted.cut(fitting, str)
-    return {"Reservations": [_reservation(call, machines[name]) for name in found], "NextToken": token}
+    return {"Reservations": [_reservation(call, machines[name]) for name in found], **more}
 
 
 def _filters(call: Call[Arns]) -> list[tuple[str, Program | None]]:
@@ -85,7 +86,7 @@ def _passes(view: InstanceView, name: str, values: Program | None, budget: Budge
 
 
 def _tags(view: InstanceView) -> dict[str, str]:
-    own = {tag.key: tag.value for tag in view.settings.record.tags} if view.settings else {}
+    own = tags.as_map(view.settings.record.tags) if view.settings else {}
     return {**own, "aws:ecs:clusterName": view.cluster}
 
 
@@ -101,7 +102,7 @@ def _reservation(call: Call[Arns], view: InstanceView) -> dict[str, Any]:
         "PrivateDnsName": facts["private-dns-name"],
         "Architecture": view.attributes.get("ecs.cpu-architecture"),
         "LaunchTime": view.record.registered_at,
-        "Tags": [{"Key": key, "Value": value} for key, value in _tags(view).items()],
+        "Tags": tags.as_list(_tags(view)),
     }
     number = facts["instance-id"].removeprefix("i-")
     return {"ReservationId": f"r-{number}", "OwnerId": call.arns.account, "Instances": [instance]}

@@ -1,7 +1,7 @@
 """Cloud Map: namespaces, the services in them, and their instances. Agents serve them by DNS.
 
 ==============  ==========================================================
-``found``       finds what a call names; pages, filters and writes
+``lookup``      finds what a call names; filters and writes
 ``operations``  ids of operations, which are over when they are given out
 ``namespaces``  private DNS and HTTP namespaces
 ``registries``  Cloud Map's services
@@ -32,5 +32,5 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     rights=dict.fromkeys(HANDLERS, rights.needs),
-    errors={errors.INVALID: "InvalidInput"},
+    errors={errors.INVALID: "InvalidInput", errors.TOO_MANY_TAGS: "TooManyTagsException"},
 )

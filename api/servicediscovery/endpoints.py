@@ -8,9 +8,10 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.ecs.present import ZONE
-from api.servicediscovery.lookup import namespace_named, paged, registry_of
+from api.servicediscovery.lookup import is_ours, namespace_named, registry_of
 from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.names import usable
@@ -32,6 +33,7 @@ DISCOVERED = 100
 ADDRESS, PORT, FIRST_HEALTH = "AWS_INSTANCE_IPV4", "AWS_INSTANCE_PORT", "AWS_INIT_HEALTH_STATUS"
 
 
+@acts_on("ServiceId InstanceId Attributes", ignored={"CreatorRequestId": "the call is idempotent"})
 async def register_instance(call: Call[Arns]) -> Mapping[str, Any]:
     def registered(registry: Registry, before: Endpoint | None) -> Endpoint:
         others = call.state.names.endpoints(registry.id).values()
@@ -43,6 +45,7 @@ async def register_instance(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "REGISTER_INSTANCE", *await _change(call, registered))
 
 
+@acts_on("ServiceId InstanceId")
 async def deregister_instance(call: Call[Arns]) -> Mapping[str, Any]:
     def deregistered(registry: Registry, _before: Endpoint | None) -> None:
         _endpoint(call, registry, call.get("InstanceId"))
@@ -50,6 +53,7 @@ async def deregister_instance(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "DEREGISTER_INSTANCE", *await _change(call, deregistered))
 
 
+@acts_on("ServiceId InstanceId Status")
 async def update_health(call: Call[Arns]) -> Mapping[str, Any]:
     def updated(registry: Registry, _before: Endpoint | None) -> Endpoint:
         if not registry.has_custom_health:
@@ -109,30 +113,35 @@ def _wanted(name: str, attributes: Mapping[str, str], registry: Registry) -> End
 # -- looking --------------------------------------------------------------------------
 
 
+@acts_on("ServiceId InstanceId")
 async def get_instance(call: Call[Arns]) -> Mapping[str, Any]:
     found = _endpoint(call, registry_of(call.state, call.get("ServiceId")).record, call.get("InstanceId"))
     return {"Instance": {"Id": found.id, "Attributes": _attributes(call, found)}}
 
 
+@acts_on("ServiceId MaxResults NextToken")
 async def list_instances(call: Call[Arns]) -> Mapping[str, Any]:
     registry = registry_of(call.state, call.get("ServiceId")).record
-    found, token = paged(call, call.state.names.endpoints(registry.id))
-    shown = [{"Id": at.record.id, "Attributes": _attributes(call, at.record)} for at in found]
-    return {"Instances": shown, "NextToken": token}
+    endpoints = call.state.names.endpoints(registry.id)
+    labels, more = call.paginate(endpoints)
+    found = (endpoints[label].record for label in labels)
+    return {"Instances": [{"Id": each.id, "Attributes": _attributes(call, each)} for each in found], **more}
 
 
+@acts_on("ServiceId Instances MaxResults NextToken")
 async def get_health(call: Call[Arns]) -> Mapping[str, Any]:
     registry = registry_of(call.state, call.get("ServiceId")).record
     named = {name: _endpoint(call, registry, name) for name in call.limited("Instances", DISCOVERED, least=0)}
-    every = {label: at.record for label, at in call.state.names.endpoints(registry.id).items()}
-    found, token = paged(call, named or every)
-    return {"Status": {each.id: each.health for each in found}, "NextToken": token}
+    every = named or {label: at.record for label, at in call.state.names.endpoints(registry.id).items()}
+    labels, more = call.paginate(every)
+    return {"Status": {every[label].id: every[label].health for label in labels}, **more}
 
 
+@acts_on("NamespaceName ServiceName OwnerAccount QueryParameters OptionalParameters HealthStatus MaxResults")
 async def discover_instances(call: Call[Arns]) -> Mapping[str, Any]:
     names, space, name = call.state.names, call.get("NamespaceName"), call.get("ServiceName")
     namespace = namespace_named(space)
-    if namespace not in names.namespaces:
+    if namespace not in names.namespaces or not is_ours(call):
         raise ApiError("NamespaceNotFound", f"There is no namespace {space!r}.")
     registry = names.registries.get(registry_id(namespace, name))
     if registry is None:

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import page
 from api.core.calls import Call
-from api.ecs.find import tags_of
 from api.ecs.names import arn_of
 from cluster import keys
-from cluster.records import Tag
+from cluster.arn import Arn
 from cluster.records.names import (
     Named,
     Namespace,
@@ -23,8 +21,6 @@ from cluster.records.names import (
 from cluster.state import At, ClusterState
 from journal.offers import Offer, Put
 
-T = TypeVar("T")
-
 
 def id_of(given: str) -> str:
     """Return an id that may have come as an ARN."""
@@ -33,7 +29,7 @@ def id_of(given: str) -> str:
 
 def namespace_named(given: str) -> str:
     """Return the id of a namespace that is given by its name or its ARN."""
-    return id_of(given) if given.startswith("arn:") else namespace_id(given)
+    return id_of(given) if Arn.parse(given) else namespace_id(given)
 
 
 def namespace_of(state: ClusterState, given: str) -> At[Namespace]:
@@ -48,8 +44,9 @@ def registry_of(state: ClusterState, given: str) -> At[Registry]:
     raise ApiError("ServiceNotFound", f"There is no service {given!r}.")
 
 
-def given_tags(call: Call[Arns]) -> tuple[Tag, ...]:
-    return tags_of([{"key": tag["Key"], "value": tag["Value"]} for tag in call.get("Tags", [])], "Tags")
+def is_ours(call: Call[Arns]) -> bool:
+    """Say whether ``OwnerAccount``, if it is given, is the only account there is."""
+    return bool(call.get("OwnerAccount", call.arns.account) == call.arns.account)
 
 
 def creation(call: Call[Arns]) -> dict[str, Any]:
@@ -59,7 +56,7 @@ def creation(call: Call[Arns]) -> dict[str, Any]:
         "description": call.get("Description", ""),
         "creator_request_id": call.get("CreatorRequestId", ""),
         "created_at": call.now(),
-        "tags": given_tags(call),
+        "tags": tags.merge((), call.get("Tags", ()), allow_duplicates=False),
     }
 
 
@@ -86,13 +83,6 @@ def write(state: ClusterState, record: Namespace | Registry, *also_read: bytes) 
         raise invalid(f"{problem}.")
     key = keys.namespace(record.id) if isinstance(record, Namespace) else keys.registry(record.id)
     return Offer((Put(key, record.pack()),), (key, *also_read), at=state.revision, label=f"put {record.id}")
-
-
-def paged(call: Call[Arns], items: Mapping[str, T]) -> tuple[list[T], str | None]:
-    """Return the page that a call asks for, in the order of keys, and the token of the next one."""
-    wanted = page(call.operation, {name[0].lower() + name[1:]: value for name, value in call.params.items()})
-    found, token = wanted.cut(iter(sorted(key for key in items if key > wanted.after)), str)
-    return [items[key] for key in found], token
 
 
 def filtered(call: Call[Arns], **facts: str) -> bool:

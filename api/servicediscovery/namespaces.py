@@ -8,9 +8,10 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.core.quotas import share_refusal
-from api.servicediscovery.lookup import creation, filtered, namespace_of, paged, repeats, shown_named, write
+from api.servicediscovery.lookup import creation, filtered, namespace_of, repeats, shown_named, write
 from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.records.names import (
@@ -22,6 +23,10 @@ from journal.offers import Delete, Offer, prefix_range
 NAMESPACES_MAX = 1_000
 
 
+@acts_on(
+    "Name CreatorRequestId Description Tags(Key Value) Properties.DnsProperties.SOA.TTL",
+    ignored={"Vpc": "there is one network"},
+)
 async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     wanted = _with_ttl(
         Namespace(**creation(call), in_dns=call.operation != "CreateHttpNamespace"), call.params
@@ -45,6 +50,10 @@ async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "CREATE_NAMESPACE", wanted.id)
 
 
+@acts_on(
+    "Id Namespace(Description Properties.DnsProperties.SOA.TTL)",
+    ignored={"UpdaterRequestId": "the call is idempotent"},
+)
 async def update_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     given = call.get("Namespace")
 
@@ -57,6 +66,7 @@ async def update_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "UPDATE_NAMESPACE", await call.change(decide))
 
 
+@acts_on("Id")
 async def delete_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     def decide(state: ClusterState) -> tuple[Offer, str]:
         record = namespace_of(state, call.get("Id")).record
@@ -72,17 +82,17 @@ async def delete_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "DELETE_NAMESPACE", await call.change(decide))
 
 
+@acts_on("Id")
 async def get_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Namespace": _shown(call, namespace_of(call.state, call.get("Id")).record)}
 
 
+@acts_on("Filters(Name Values Condition) MaxResults NextToken")
 async def list_namespaces(call: Call[Arns]) -> Mapping[str, Any]:
     records = (at.record for at in call.state.names.namespaces.values())
-    fitting = {
-        one.name: one for one in records if filtered(call, TYPE=_type(one), NAME=one.name, HTTP_NAME=one.name)
-    }
-    found, token = paged(call, fitting)
-    return {"Namespaces": [_shown(call, each) for each in found], "NextToken": token}
+    fitting = (one for one in records if filtered(call, TYPE=_type(one), NAME=one.name, HTTP_NAME=one.name))
+    found, more = call.paginate(fitting, lambda namespace: namespace.name)
+    return {"Namespaces": [_shown(call, each) for each in found], **more}
 
 
 def _with_ttl(record: Namespace, given: Mapping[str, Any]) -> Namespace:

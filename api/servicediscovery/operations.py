@@ -8,7 +8,9 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from api.aws.parameters import acts_on
 from api.core.calls import Call
+from api.servicediscovery.lookup import is_ours
 
 _ID = re.compile(
     r"(?P<type>(?:create|update|delete)_namespace|update_service|(?:de)?register_instance)"
@@ -21,9 +23,10 @@ def done(call: Call[Arns], kind: str, *targets: str) -> Mapping[str, Any]:
     return {"OperationId": ".".join((kind.lower(), str(int(call.now() * 1000)), *targets))}
 
 
+@acts_on("OperationId OwnerAccount")
 async def get_operation(call: Call[Arns]) -> Mapping[str, Any]:
     found = _ID.fullmatch(call.get("OperationId"))
-    if not found:
+    if not found or not is_ours(call):
         raise ApiError("OperationNotFound", f"There is no operation {call.get('OperationId')!r}.")
     at = int(found["ms"]) / 1000
     return {

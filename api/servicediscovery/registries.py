@@ -8,6 +8,7 @@ from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.core.quotas import share_refusal
 from api.servicediscovery.lookup import (
@@ -15,7 +16,6 @@ from api.servicediscovery.lookup import (
     filtered,
     id_of,
     namespace_of,
-    paged,
     registry_of,
     repeats,
     shown_named,
@@ -34,6 +34,12 @@ from journal.offers import Delete, Offer, prefix_range
 REGISTRIES_MAX = 10_000
 
 
+@acts_on(
+    "Name NamespaceId CreatorRequestId Description Type Tags(Key Value)"
+    " DnsConfig(NamespaceId RoutingPolicy DnsRecords(Type TTL))",
+    ignored={"HealthCheckCustomConfig.FailureThreshold": "it is always 1, as in AWS"},
+    refused="HealthCheckConfig",
+)
 async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
     dns = call.get("DnsConfig", {})
     given = call.get("NamespaceId") or dns.get("NamespaceId")
@@ -67,6 +73,7 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Service": _shown(call, await call.change(decide))}
 
 
+@acts_on("Id Service(Description DnsConfig.DnsRecords(Type TTL))", refused="Service.HealthCheckConfig")
 async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
     given = call.get("Service")
 
@@ -82,6 +89,7 @@ async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
     return done(call, "UPDATE_SERVICE", record.namespace, record.id)
 
 
+@acts_on("Id")
 async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
     def decide(state: ClusterState) -> tuple[Offer, None]:
         record = registry_of(state, call.get("Id")).record
@@ -94,17 +102,17 @@ async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
     return {}
 
 
+@acts_on("Id")
 async def get_service(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Service": _shown(call, registry_of(call.state, call.get("Id")).record)}
 
 
+@acts_on("Filters(Name Values Condition) MaxResults NextToken")
 async def list_services(call: Call[Arns]) -> Mapping[str, Any]:
     records = (at.record for at in call.state.names.registries.values())
-    fitting = {
-        f"{one.name} {one.namespace}": one for one in records if filtered(call, NAMESPACE_ID=one.namespace)
-    }
-    found, token = paged(call, fitting)
-    return {"Services": [_shown(call, each) for each in found], "NextToken": token}
+    fitting = (one for one in records if filtered(call, NAMESPACE_ID=one.namespace))
+    found, more = call.paginate(fitting, lambda registry: f"{registry.name} {registry.namespace}")
+    return {"Services": [_shown(call, each) for each in found], **more}
 
 
 def _ttls(given: Mapping[str, Any]) -> dict[str, int]:

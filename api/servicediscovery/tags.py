@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.ecs.find import TAGS_MAX
-from api.servicediscovery.lookup import given_tags, id_of, write
+from api.servicediscovery.lookup import id_of, write
 from cluster.records.names import (
     Namespace,
     Registry,
@@ -19,24 +20,24 @@ from cluster.state import ClusterState
 from journal.offers import Offer
 
 
+@acts_on("ResourceARN Tags(Key Value) TagKeys")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     """Add the call's ``Tags``, or take away its ``TagKeys``."""
-    added = given_tags(call)
-    dropped = {*call.get("TagKeys", []), *(tag.key for tag in added)}
 
     def decide(state: ClusterState) -> tuple[Offer, None]:
         record = _tagged(call)
-        tags = (*(tag for tag in record.tags if tag.key not in dropped), *added)
-        if len(tags) > TAGS_MAX:
-            raise ApiError("TooManyTagsException", f"A resource can have at most {TAGS_MAX} tags.")
-        return write(state, replace(record, tags=tags)), None
+        merged = tags.merge(
+            record.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_duplicates=False
+        )
+        return write(state, replace(record, tags=merged)), None
 
     await call.change(decide)
     return {}
 
 
+@acts_on("ResourceARN")
 async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"Tags": [{"Key": tag.key, "Value": tag.value} for tag in _tagged(call).tags]}
+    return {"Tags": tags.as_list(_tagged(call).tags)}
 
 
 def _tagged(call: Call[Arns]) -> Namespace | Registry:

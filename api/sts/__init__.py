@@ -6,9 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from api.aws.arns import Arns
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Service
 
 
+@acts_on()
 async def get_caller_identity(call: Call[Arns]) -> Mapping[str, Any]:
     """Say who calls: a user, or the account's root, which everybody is where nobody is asked."""
     account = call.arns.account

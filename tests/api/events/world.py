@@ -57,7 +57,9 @@ class Site:
         operation = load(service.name, service.version).operations[name]
         check(operation.input, params)
         await self.api.live.latest()
-        call = Call(api=self.api, operation=name, params=params, arns=ARNS, here="", who=who)
+        call = Call(
+            api=self.api, operation=name, params=params, arns=ARNS, here="", who=who, service=service.name
+        )
         who.require(service.rights[name](call), ARNS.account)
         said = await service.handlers[name](call)
         return operation.output and answer(operation.output, said)

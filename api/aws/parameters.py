@@ -1,0 +1,114 @@
+"""A handler declares its parameters, and any other is refused. PURE.
+
+Requests are validated against the installed botocore's models, and those grow. Without a declaration, a
+filter or a protection that AWS adds next year would be accepted and ignored::
+
+    @acts_on(
+        "Name Tags(Key Value) Properties.DnsProperties.SOA.TTL",
+        stored="KmsKeyId",
+        ignored={"Vpc": "there is one network"},
+    )
+    async def create_namespace(call): ...
+
+Members of a structure, also of one in a list or a map, are declared too: ``A(B C)`` is ``A.B A.C``. An
+exemption covers all that is inside its parameter. A handler of several operations declares the parameters
+of all. Names that an older botocore lacks do no harm: ``shapes.check`` refuses them first.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple, TypeVar
+
+from api.aws.errors import invalid
+
+H = TypeVar("H", bound=Callable[..., Any])
+
+
+class Exemption(NamedTuple):
+    """Why a parameter has no effect."""
+
+    kind: str
+    """``stored``, ``ignored`` or ``refused``: see ``acts_on``."""
+    reason: str = ""
+
+
+Declared = dict[str, "Declared | Exemption"]
+"""The members of a structure, by name. One that takes effect has its own members, if any."""
+
+
+def acts_on(
+    names: str = "", *, stored: str = "", ignored: Mapping[str, str] | None = None, refused: str = ""
+) -> Callable[[H], H]:
+    """Declare a handler's parameters. A wrapper keeps the declaration with ``functools.wraps``.
+
+    ``names`` take effect. The exemptions are listed in the manual, and are never for a filter, an order or
+    a protection: ``stored`` are kept and returned, and do nothing else; ``ignored`` have no meaning here,
+    each for the reason given; ``refused`` are those that the handler rejects with a message of its own.
+    """
+    declared: Declared = {}
+    groups: list[tuple[str, Exemption | None]] = [
+        (names, None),
+        (stored, Exemption("stored")),
+        (refused, Exemption("refused")),
+        *((text, Exemption("ignored", reason)) for text, reason in (ignored or {}).items()),
+    ]
+    for text, exemption in groups:
+        for *parents, name in _paths(text):
+            members = declared
+            for parent in parents:
+                inner = members.setdefault(parent, {})
+                assert isinstance(inner, dict), f"{parent} is exempt as a whole"
+                members = inner
+            assert name not in members, f"{'.'.join((*parents, name))} is declared twice"
+            members[name] = exemption or {}
+
+    def declare(handler: H) -> H:
+        vars(handler)["parameters"] = declared
+        return handler
+
+    return declare
+
+
+def declared_by(handler: Callable[..., Any]) -> Declared | None:
+    return getattr(handler, "parameters", None)
+
+
+def undeclared(declared: Declared, shape: Any, value: Any, where: str = "") -> Iterator[str]:
+    """Yield the paths in ``value``, which fits ``shape``, that are not declared. Null and [] say nothing."""
+    if shape.type_name == "list":
+        if shape.member.type_name != "string":  # the common case, and the long lists
+            for index, item in enumerate(value):
+                yield from undeclared(declared, shape.member, item, f"{where}[{index}]")
+    elif shape.type_name == "map":
+        for key, item in value.items():
+            yield from undeclared(declared, shape.value, item, f"{where}.{key[:60]}")
+    elif shape.type_name == "structure" and not shape.metadata.get("document"):
+        for name, item in value.items():
+            if item is None or item == []:
+                continue
+            inner, path = declared.get(name), f"{where}.{name}" if where else name
+            if inner is None:
+                yield path
+            elif isinstance(inner, dict):
+                yield from undeclared(inner, shape.members[name], item, path)
+
+
+def refuse_undeclared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> None:
+    """Raise ``ApiError`` for the first parameter that ``handler`` would ignore without saying so."""
+    declared = declared_by(handler)
+    if declared is not None and (path := next(undeclared(declared, shape, params), None)):
+        raise invalid(f"The parameter {path} is not supported by this version of Synod.")
+
+
+def _paths(text: str) -> Iterator[list[str]]:
+    parents: list[str] = []
+    for token in re.findall(r"[\w.]+\(?|\S", text):
+        if token.endswith("("):
+            parents.append(token[:-1])
+        elif token == ")":
+            parents.pop()
+        else:
+            yield ".".join((*parents, token)).split(".")
+    assert not parents, f"{parents[-1]}( is not closed"

@@ -1,0 +1,38 @@
+"""Amazon Resource Names: ``arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE``. PURE."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Arn(NamedTuple):
+    """The parts of an ARN. Any may be empty, and the resource may contain colons."""
+
+    partition: str
+    service: str
+    region: str
+    account: str
+    resource: str
+
+    @classmethod
+    def parse(cls, text: str) -> Arn | None:
+        """Return the parts of ``text``; None if it is not an ARN."""
+        parts = text.split(":", 5)
+        return cls._make(parts[1:]) if len(parts) == 6 and parts[0] == "arn" else None
+
+    def __str__(self) -> str:
+        return ":".join(("arn", *self))
+
+
+def name_in(text: str, service: str, prefix: str = "") -> str | None:
+    """Return what follows ``prefix`` in the resource of one of ``service``'s ARNs; None for any other text.
+
+    Partition, region and account are not compared: a cluster is the same in all of them.
+
+    >>> name_in("arn:aws:events:us-east-1:123456789012:rule/nightly", "events", "rule/")
+    'nightly'
+    """
+    arn = Arn.parse(text)
+    if arn is None or arn.service != service or not arn.resource.startswith(prefix):
+        return None
+    return arn.resource[len(prefix) :] or None
