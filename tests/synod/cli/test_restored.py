@@ -171,7 +171,7 @@ def test_the_first_profile_needs_nothing_of_the_nodes_folder(
 
 def test_a_restore_and_what_follows(synod: Synod, doomed: Site, tmp_path: Path) -> None:
     site = doomed
-    until(lambda: states(synod, site))
+    until(lambda: "operator/admin" in states(synod, site))
     start_agent(synod, site, "--cluster-name", "web")
     site.wait_for("agent", "agent.connected")
     site.start("balancer", shlex.split(token(synod, site, "balancer")["command"])[1:])
@@ -185,7 +185,8 @@ def test_a_restore_and_what_follows(synod: Synod, doomed: Site, tmp_path: Path) 
     restore(synod, site, backup, tmp_path / "made" / "new", unsealed)
     assert synod("secret", "get", "db", *site.admin).out == "hello"
     old = dict.fromkeys((f"agent/{INSTANCE}", f"balancer/{balancer}"), "old cluster")
-    until(lambda: states(synod, site) == {"operator/admin": "valid", **old})
+    new = dict.fromkeys(("operator/admin", "node/1", "node/2"), "valid")
+    until(lambda: states(synod, site) == new | old)
 
     site.start("balancer", shlex.split(token(synod, site, "balancer")["command"])[1:])
     site.wait_for("balancer", "balancer.started")
