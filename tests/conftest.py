@@ -17,6 +17,8 @@ import pytest
 
 from tests.dockerd import Dockerd, dockerd
 
+pytest.register_assert_rewrite("tests.support")
+
 _skipped: list[str] = []
 _left_running: list[str] = []
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -42,6 +42,7 @@ from synod.local.state import free_ports
 from tests.agent import test_docker
 from tests.agent.test_process import DEADLINE_S, Machine, local_task, machine, started
 from tests.dockerd import Dockerd
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Done, synod_alone
 
 __all__ = ["machine"]
@@ -72,7 +73,7 @@ class Shared:
     def start_agent(self, *more: str) -> None:
         own = ("--dir", str(self.folder / "agent"), "--introspection", "off", "--task-subnet", "off")
         self.start("agent", *own, "--cgroup-parent", "", *more)
-        eventually(lambda: "agent.connected" in (self.folder / "agent.log").read_text())
+        until(lambda: "agent.connected" in (self.folder / "agent.log").read_text())
 
     def stop(self, what: str) -> None:
         if process := self.processes.pop(what, None):
@@ -107,13 +108,6 @@ class Shared:
 
     def output(self, task: str) -> str:
         return self.synod("logs", task).out
-
-
-def eventually(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.fixture(scope="module")
@@ -167,7 +161,7 @@ def test_a_pinned_volume_is_open_to_the_families_that_mount_it_and_to_no_other(s
     shared.place("second", "echo second >$SYNOD_VOLUME_DB/b", "STOPPED", volume)
     (shared.folder / "agent/tasks/first/main/work/stop").touch()
     data = shared.folder / "agent/volumes/db/data"
-    eventually(lambda: (data / "a").exists() and (data / "a").read_text() == "first\n")
+    until(lambda: (data / "a").exists() and (data / "a").read_text() == "first\n")
     shared.place("third", "cat $SYNOD_VOLUME_DB/a $SYNOD_VOLUME_DB/b", "STOPPED", volume)
     assert shared.output("third") == "first\nsecond\n"
     shared.place("stranger", f"test -r {data}/a || echo closed", "STOPPED")
@@ -199,7 +193,7 @@ def test_status_warns_until_no_task_can_read_the_keys(shared: Shared) -> None:
     assert shared.synod("exec", "earlier", "--", "sh", "-c", "cd $PWD").code == 0, "it runs on as it was"
     assert "can still read the keys of node 1: stop earlier\n" in shared.synod("status").err
     (shared.folder / "agent/tasks/earlier/main/work/stop").touch()
-    eventually(lambda: "alarm" not in shared.synod("status").err)
+    until(lambda: "alarm" not in shared.synod("status").err)
 
 
 def test_a_task_from_before_confinement_keeps_its_pinned_volume(shared: Shared) -> None:
@@ -215,7 +209,7 @@ def test_a_task_from_before_confinement_keeps_its_pinned_volume(shared: Shared) 
     shared.synod("exec", "before", "--", "touch", f"{data}/before")
     assert sorted(each.name for each in data.iterdir()) == ["after", "before"]
     (shared.folder / "agent/tasks/before/main/work/stop").touch()
-    eventually(lambda: "alarm" not in shared.synod("status").err)
+    until(lambda: "alarm" not in shared.synod("status").err)
     shared.place("later", "true", "STOPPED", volume)
     assert data.parent.stat().st_mode & 0o007 == 0
 

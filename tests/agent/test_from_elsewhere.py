@@ -10,7 +10,7 @@ import sys
 import termios
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +18,7 @@ import pytest
 from journal.security.authority import Authority
 from synod.local.state import free_ports
 from tests.journal.security.identities import made
+from tests.support.waiting import until
 
 DEADLINE_S = 120.0
 ELSEWHERE = ["unshare", "--uts", "sh", "-c", 'hostname elsewhere && exec "$@"', "-"]
@@ -82,13 +83,6 @@ class Cluster:
     def audited(self, event: str) -> list[dict[str, object]]:
         lines = (self.agent_folder / "audit.log").read_text().splitlines()
         return [each for each in map(json.loads, lines) if each["event"] == event]
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def runs(lasting: str) -> bool:

@@ -19,8 +19,9 @@ from agent.decide.model import Phase
 from journal.program import pidfd
 from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
-from tests.agent.test_confined import WAIT_S, eventually
+from tests.agent.test_confined import WAIT_S
 from tests.agent.test_process import Machine, ended, local_task, machine, started, until_logged
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, synod_alone
 
 __all__ = ["machine"]
@@ -95,7 +96,7 @@ def test_an_agent_on_ipv6_serves_logs_and_names(tmp_path: Path) -> None:
             with (tmp_path / f"{name}.log").open("wb") as log:
                 words = [sys.executable, "-m", "synod", name, "--dir", str(tmp_path / name), *options.split()]
                 processes.append(subprocess.Popen(words, stdout=log, stderr=log))
-        eventually(lambda: "agent.connected" in (tmp_path / "agent.log").read_text())
+        until(lambda: "agent.connected" in (tmp_path / "agent.log").read_text())
         assert "logs.unavailable" not in (tmp_path / "agent.log").read_text()
         assert synod_alone("run", "--endpoints", node, "--wait", "--", "true", timeout_s=WAIT_S).code == 0
         assert "[::1]:" in synod_alone("scan", "cluster/default/instance/", "--endpoints", node).out

@@ -7,7 +7,7 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,6 +22,7 @@ from agent.process.spec import LogLimits
 from agent.supervisor import start_time
 from cluster.records import ContainerDefinition, KeyValue, Task, TaskDefinition
 from journal.types import Revision
+from tests.support.waiting import eventually
 
 DEADLINE_S = 20.0
 IGNORES_TERM = "trap '' TERM; echo ready; while :; do sleep 1; done"
@@ -85,13 +86,6 @@ async def started(runtime: ProcessRuntime, local: LocalTask) -> ContainerState:
     return await runtime.inspect(local.id, "main")
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what a real process does."""
-    with trio.fail_after(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.01)
-
-
 async def until_stopped(runtime: ProcessRuntime) -> None:
     with trio.fail_after(DEADLINE_S):
         while (await runtime.inspect("t1", "main")).phase is not Phase.STOPPED:  # noqa: ASYNC110
@@ -99,7 +93,7 @@ async def until_stopped(runtime: ProcessRuntime) -> None:
 
 
 async def until_logged(machine: Machine, text: str) -> None:
-    await until(lambda: text in machine.log())
+    await eventually(lambda: text in machine.log())
 
 
 async def test_restarts_leave_two_directories_and_all_output(machine: Machine) -> None:
@@ -116,7 +110,7 @@ async def test_a_supervisor_ends_although_its_directory_is_gone(machine: Machine
     supervisor = json.loads(machine.file("supervisor.json").read_text())["pid"]
     shutil.rmtree(machine.folder / "tasks")
     os.kill(int(state.runtime_id or ""), signal.SIGKILL)
-    await until(lambda: start_time(supervisor) is None)
+    await eventually(lambda: start_time(supervisor) is None)
 
 
 async def test_a_command_runs_and_its_exit_code_and_output_are_kept(machine: Machine) -> None:
@@ -213,7 +207,7 @@ async def test_sigterm_ends_the_whole_group(machine: Machine) -> None:
     assert await runtime.signal("t1", "main", kill=False)
     state = await ended(runtime)
     assert state.exit_code == 128 + signal.SIGTERM
-    await until(lambda: start_time(helper) is None)
+    await eventually(lambda: start_time(helper) is None)
 
 
 async def test_what_ignores_sigterm_is_killed_by_sigkill_even_by_another_agent(machine: Machine) -> None:
@@ -233,7 +227,7 @@ async def test_processes_left_behind_are_killed_when_the_command_ends(machine: M
     await started(runtime, local_task("sh", "-c", "sleep 600 & echo $!; exit 3"))
     assert (await ended(runtime)).exit_code == 3
     helper = int(machine.log())
-    await until(lambda: start_time(helper) is None)
+    await eventually(lambda: start_time(helper) is None)
 
 
 async def test_the_log_keeps_the_newest_output_within_its_limit(machine: Machine) -> None:
@@ -256,7 +250,7 @@ async def test_a_killed_supervisor_leaves_the_task_running_and_says_that_its_cod
     state = await runtime.inspect("t1", "main")
     supervisor = json.loads(machine.file("supervisor.json").read_text())["pid"]
     os.kill(supervisor, signal.SIGKILL)
-    await until(lambda: start_time(supervisor) is None)
+    await eventually(lambda: start_time(supervisor) is None)
     after = machine.agent()
     with trio.fail_after(DEADLINE_S):
         async with trio.open_nursery() as nursery:
@@ -329,7 +323,7 @@ async def test_an_exit_code_waits_until_the_disk_takes_it(machine: Machine) -> N
     machine.file("exit.json").mkdir(parents=True)
     runtime = machine.agent()
     await started(runtime, local_task("sh", "-c", "exit 5"))
-    await until(lambda: "cannot be written yet" in machine.file("supervisor.log").read_text())
+    await eventually(lambda: "cannot be written yet" in machine.file("supervisor.log").read_text())
     assert (await machine.agent().inspect("t1", "main")).phase is Phase.RUNNING, (
         "its claim is not released yet"
     )

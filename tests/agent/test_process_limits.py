@@ -40,16 +40,8 @@ from cluster.records import (
     Ulimit,
     Volume,
 )
-from tests.agent.test_process import (
-    DEADLINE_S,
-    Machine,
-    ended,
-    local_task,
-    machine,
-    started,
-    until,
-    until_logged,
-)
+from tests.agent.test_process import DEADLINE_S, Machine, ended, local_task, machine, started, until_logged
+from tests.support.waiting import eventually
 
 __all__ = ["machine"]
 
@@ -127,7 +119,7 @@ async def test_what_left_its_process_group_dies_with_the_container(machine: Mach
     await started(runtime, local_task("sh", "-c", "setsid sleep 600 & echo $!; sleep 0.2; exit 3", memory=16))
     assert (await ended(runtime)).exit_code == 3
     escaped = int(machine.log())
-    await until(lambda: start_time(escaped) is None)
+    await eventually(lambda: start_time(escaped) is None)
 
 
 async def test_removing_a_task_kills_what_its_supervisor_could_not(machine: Machine, groups: Cgroups) -> None:
@@ -140,7 +132,7 @@ async def test_removing_a_task_kills_what_its_supervisor_could_not(machine: Mach
         os.kill(int(machine.file(file).read_text().partition('"pid": ')[2].partition(",")[0]), 9)
     assert (await ended(runtime)).reason is not None
     await runtime.remove(local)
-    await until(lambda: start_time(escaped) is None)
+    await eventually(lambda: start_time(escaped) is None)
     assert not (groups._roots["memory"] / groups.base / "t1").exists()
 
 

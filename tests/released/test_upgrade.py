@@ -28,9 +28,10 @@ from synod.chaos import traffic
 from synod.local import LocalCluster
 from synod.local.api import health, wait_api
 from synod.local.state import free_ports
-from tests.journal.security.load import Load, until
+from tests.journal.security.load import Load
 from tests.released.conftest import READY_S, Released
 from tests.released.make import Release
+from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
 ORDER = ("node-1", "node-2", "node-3", "api", "scheduler-1", "agent-1", "agent-2", "balancer-1")

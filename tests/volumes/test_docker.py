@@ -22,7 +22,7 @@ from journal.offers import prefix_range
 from journal.security.access import find_access
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 

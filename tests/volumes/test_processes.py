@@ -25,7 +25,7 @@ from schedulers.run_task import RunRequest, run_tasks
 from schedulers.sdk import open_scheduler
 from synod.admin.volumes import Volumes
 from synod.local import LocalCluster
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 

@@ -26,7 +26,7 @@ from cluster.records import task_of
 from journal.client import connect
 from tests.agent.enclosed.conftest import DEADLINE_S, run
 from tests.agent.enclosed.processes import task_of as awsvpc_task
-from tests.agent.test_confined import eventually
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST
 
 NODE = "127.0.0.1:28001"
@@ -84,11 +84,11 @@ def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
             with (folder / f"{name}.log").open("wb") as log:
                 words = [*SYNOD, name, "--dir", str(folder / name), *options.split()]
                 processes.append(subprocess.Popen(words, stdout=log, stderr=log))
-        eventually(lambda: "agent.connected" in (folder / "agent.log").read_text())
+        until(lambda: "agent.connected" in (folder / "agent.log").read_text())
         task = Task(folder)
         yield task
         run(*SYNOD, "stop", "--endpoints", NODE, task.id)
-        eventually(lambda: "container.stopped" in task.log())
+        until(lambda: "container.stopped" in task.log())
     finally:
         for process in reversed(processes):
             process.terminate()
@@ -96,25 +96,25 @@ def task(machine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
 
 
 def test_rules_come_back_after_a_flush(task: Task, outside: str) -> None:
-    eventually(lambda: task.does(f"busybox wget -qO- {outside}"))
+    until(lambda: task.does(f"busybox wget -qO- {outside}"))
     assert "network.repaired" not in task.log()
     run("nft", "flush ruleset; add table ip filter")
     run("iptables", "-P", "FORWARD", "DROP")
-    eventually(lambda: "network.repaired" in task.log())
-    eventually(lambda: task.does(f"busybox wget -qO- {outside}"))
+    until(lambda: "network.repaired" in task.log())
+    until(lambda: task.does(f"busybox wget -qO- {outside}"))
 
 
 def test_a_closed_machine_serves_tasks_metadata_and_names_and_nothing_else(task: Task) -> None:
     with socket.create_server((str(task.gateway.ip), 28099)):
         other_port = f"busybox nc {task.gateway.ip} 28099 -e true"
-        eventually(lambda: task.does(other_port))
+        until(lambda: task.does(other_port))
         run("iptables", "-A", "INPUT", "-i", "lo", "-j", "ACCEPT")
         run("iptables", "-P", "INPUT", "DROP")
         try:
             assert not task.does(other_port)
-            eventually(lambda: task.does("busybox wget -qO- $ECS_CONTAINER_METADATA_URI_V4"))
+            until(lambda: task.does("busybox wget -qO- $ECS_CONTAINER_METADATA_URI_V4"))
             resolver = f"$(grep -o '{ROUTED[0].exploded.removesuffix('0.0')}.*' /etc/resolv.conf)"
-            eventually(lambda: task.does(f"busybox nc {resolver} 53 -e true"))
+            until(lambda: task.does(f"busybox nc {resolver} 53 -e true"))
             assert find_blocks(task.gateway, ("forward", "input"))[1] == set(), "our rules are in that table"
         finally:
             run("iptables", "-P", "INPUT", "ACCEPT")
@@ -123,11 +123,11 @@ def test_a_closed_machine_serves_tasks_metadata_and_names_and_nothing_else(task:
 def test_another_tables_drop_is_reported_with_a_remedy_that_works(task: Task, outside: str) -> None:
     run("nft", DROPS)
     assert not task.does(f"busybox wget -qO- {outside}")
-    eventually(lambda: "inet other passing" in task.log())
+    until(lambda: "inet other passing" in task.log())
     [block] = find_blocks(task.gateway, ("forward", "input"))[1]
     assert block.remedy(task.bridge) in task.log()
     run("sh", "-ec", block.remedy(task.bridge))
-    eventually(lambda: task.does(f"busybox wget -qO- {outside}"))
+    until(lambda: task.does(f"busybox wget -qO- {outside}"))
     assert find_blocks(task.gateway, ("forward", "input"))[1] == set()
 
 

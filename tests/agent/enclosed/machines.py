@@ -9,7 +9,7 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
@@ -45,6 +45,7 @@ from synod.local.balancers import stop_proxies
 from tests.agent.enclosed.conftest import run
 from tests.dockerd import IMAGE, dockerd
 from tests.names.world import BEYOND, SHOP, WEB, Beyond
+from tests.support.waiting import eventually
 
 CLUSTER = "default"
 LAN = "10.77.0.254"
@@ -184,12 +185,6 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         stop_proxies(machines.folder, machines.processes)
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    with trio.fail_after(DEADLINE_S):
-        while not holds():  # noqa: ASYNC110
-            await trio.sleep(0.05)
-
-
 async def place(journal: Journal, feed: ClusterFeed, definition: TaskDefinition, machine: int) -> str:
     rng = random.Random(f"{definition.family} {machine}")  # it draws the task's id
     with trio.fail_after(DEADLINE_S):
@@ -323,7 +318,7 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
         there = Addresses(feed, {each: await place(journal, feed, definition, each) for each in (1, 2, 3)})
         with trio.fail_after(DEADLINE_S):
             await feed.until(lambda _: len(there.containers()) == 3)
-        await until(lambda: all(len(machines.routes(number)) == 2 for number in (1, 2, 3)))
+        await eventually(lambda: all(len(machines.routes(number)) == 2 for number in (1, 2, 3)))
 
         # Each is seen by the others as who it is, and finds what it is told of itself.
         for number, container in there.containers().items():
@@ -337,7 +332,7 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
 
         # Nobody gets addresses that another machine has.
         refused = machines.start_agent(2, "10.5.1.128/25", name="refused")
-        await until(lambda: refused.poll() is not None)
+        await eventually(lambda: refused.poll() is not None)
         assert "task subnet 10.5.1.128/25 overlaps 10.5.1.0/24 of container instance" in machines.said(
             "refused"
         )
@@ -354,9 +349,9 @@ async def test_every_machine_reaches_every_task(machines: Machines) -> None:
         with trio.fail_after(DEADLINE_S):
             await feed.until(lambda state: 2 not in there.containers())
         run(*SYNOD, "instance", "remove", task.instance, *machines.as_operator)
-        await until(lambda: second.poll() is not None)
+        await eventually(lambda: second.poll() is not None)
         assert machines.routes(2) == [] and len(run("ip", "-n", "sytnm2", "-o", "link").splitlines()) == 2
-        await until(lambda: machines.routes(1) == ["10.5.3.0/24 via 10.77.0.3"])
+        await eventually(lambda: machines.routes(1) == ["10.5.3.0/24 via 10.77.0.3"])
         for number in (1, 3):
             view = feed.state.task(CLUSTER, there.tasks[number])
             assert view is not None

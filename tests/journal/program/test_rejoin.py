@@ -22,9 +22,10 @@ from journal.types import NodeId
 from synod.local import LocalCluster
 from synod.local.commands import start_words
 from synod.local.state import ADD, NodePlan, State
+from tests.support.waiting import until
 from tests.synod.chaos.conftest import Chaos
 from tests.synod.chaos.test_members import synod as command
-from tests.synod.chaos.test_members import voters, wait
+from tests.synod.chaos.test_members import voters
 from tests.synod.cli.conftest import FAST, Synod
 
 PATIENT = ClientConfig(timeout_s=40.0)
@@ -93,7 +94,7 @@ def test_a_node_that_lost_its_folder_votes_again_under_a_new_number(
     lost = c.follower()
     [third] = {1, 2, 3} - {lost, c.leader()}
     lose_folder(c, lost)
-    wait("it votes again", lambda: voters(c) == {1, 2, 3, 4} - {lost})
+    until(lambda: voters(c) == {1, 2, 3, 4} - {lost}, "it votes again")
     c.kill(third)
     c.progress()  # which needs its vote
     c.restart(third)
@@ -101,7 +102,7 @@ def test_a_node_that_lost_its_folder_votes_again_under_a_new_number(
     c.restart(lost)  # the same command, and its new folder
     assert voters(c) == {1, 2, 3, 4} - {lost}
     lose_folder(c, lost)
-    wait("it votes once more", lambda: voters(c) == {1, 2, 3, 5} - {lost})
+    until(lambda: voters(c) == {1, 2, 3, 5} - {lost}, "it votes once more")
     c.progress()
     c.finish()
     assert "Traceback" not in log(c, lost)
@@ -121,7 +122,7 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     storage.write_now([(PROMISED, b"damaged"), (PROMISED_AGAIN, b"damaged")], sync=True)
     storage.close()
     c.cluster.start_node(lost)
-    wait("it is a learner", lambda: learners(c) == {4})
+    until(lambda: learners(c) == {4}, "it is a learner")
     c.cluster.wait_ready(30.0)
     assert voters(c) == {1, 2, 3} - {lost}
     assert (folder / "lost" / "CURRENT").exists()
@@ -133,14 +134,14 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     c.kill(lost)
     (folder / "CURRENT").write_text("MANIFEST-999999\n")
     c.cluster.start_node(lost)
-    wait("it is a learner again", lambda: learners(c) == {5})
+    until(lambda: learners(c) == {5}, "it is a learner again")
     c.cluster.wait_ready(30.0)
 
     c.kill(lost)  # a folder of its number, which its peers have not met: they tell it what it lost
     shutil.rmtree(folder)
     trio.run(other_folder, folder, c.cluster.cluster_id, lost)
     c.cluster.start_node(lost)
-    wait("it is one once more", lambda: learners(c) == {6})
+    until(lambda: learners(c) == {6}, "it is one once more")
     assert "comes with another incarnation" in log(c, lost)
 
     c.cluster.wait_ready(30.0)
@@ -148,7 +149,7 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     for file in folder.glob("*.log"):
         file.unlink()
     c.cluster.start_node(lost)
-    wait("it is one a last time", lambda: learners(c) == {7})
+    until(lambda: learners(c) == {7}, "it is one a last time")
     assert "the log was cut short" in log(c, lost)
     assert "Traceback" not in log(c, lost)
 
@@ -190,7 +191,7 @@ def test_a_node_that_is_put_back_from_a_copy_votes_again_under_a_new_number(
     c.kill(old)
     put_back(c, old, copy)
     c.cluster.start_node(old)
-    wait("it votes again", lambda: voters(c) == {1, 2, 3, 4} - {old})
+    until(lambda: voters(c) == {1, 2, 3, 4} - {old}, "it votes again")
     assert OLD_COPY in log(c, old)
     c.progress()
     c.finish()
@@ -214,7 +215,7 @@ def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folde
     for node in cluster.nodes:
         cluster.start_node(node)
     for node in (1, 2):
-        wait("it waits", lambda node=node: "until the others have a leader" in log(c, node))  # type: ignore[misc]
+        until(lambda node=node: "until the others have a leader" in log(c, node), "it waits")  # type: ignore[misc]
     here = ("--dir", str(cluster.folder))
     done = command("quorum", *here)
     assert done.code == 3
@@ -249,14 +250,14 @@ def test_it_waits_where_its_old_vote_would_decide(
     hasty = ClientConfig(timeout_s=2.0)
     with connect([cluster.endpoint(1), cluster.endpoint(3)], config=hasty) as journal:
         if program[0] == "-c":
-            wait("they lead without node 2", lambda: cluster.leader() is not None)
+            until(lambda: cluster.leader() is not None, "they lead without node 2")
             assert journal.get(b"acknowledged") is None, "the planted bugs did no harm"
             return
-        wait("it waits", lambda: "node.rejoin_waits" in log(c, 3))
+        until(lambda: "node.rejoin_waits" in log(c, 3), "it waits")
         with pytest.raises(Unavailable):
             journal.get(b"acknowledged")
     cluster.start_node(2)
-    wait("all vote again", lambda: cluster.leader() is not None and voters(c) == {1, 2, 4})
+    until(lambda: cluster.leader() is not None and voters(c) == {1, 2, 4}, "all vote again")
     with connect(cluster.endpoints, config=PATIENT) as journal:
         assert journal.get(b"acknowledged") is not None
 
@@ -268,7 +269,7 @@ def test_who_was_removed_stays_away_and_says_why(rejoining: Callable[..., Chaos]
     assert command("member", "remove", str(lost), "--endpoints", ",".join(c.cluster.endpoints)).code == 0
     shutil.rmtree(c.cluster.node_folder(lost))
     c.cluster.start_node(lost)
-    wait("it ends", lambda: c.cluster.exit_code(f"node-{lost}") is not None)
+    until(lambda: c.cluster.exit_code(f"node-{lost}") is not None, "it ends")
     assert c.cluster.exit_code(f"node-{lost}") == 1
     assert "is no member of the cluster any more" in log(c, lost)
     assert not (c.cluster.node_folder(lost) / "CURRENT").exists()
@@ -291,7 +292,7 @@ def test_up_brings_back_a_node_that_lost_its_folder_if_it_was_told_to(synod: Syn
             return {node["node"]: (node["number"], node["member"]) for node in nodes}
 
         others = {node: (node, "voter") for node in {1, 2, 3} - {lost}}
-        wait("it votes again", lambda: shown() == {**others, lost: (4, "voter")})
+        until(lambda: shown() == {**others, lost: (4, "voter")}, "it votes again")
         assert f"{lost} as 4" in synod("status", *where).out
         cluster.kill_node(lost)
         nodes = synod("status", "--json", *where).json["nodes"]

@@ -34,6 +34,7 @@ from journal.security.access import Access
 from journal.status import Counters, NodeStatus
 from journal.storage.memory import MemoryStorage
 from journal.types import NodeId, Revision, Slot
+from tests.support.waiting import eventually
 
 P = ParamSpec("P")
 
@@ -69,12 +70,6 @@ def guest(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
     run.__signature__ = inspect.signature(test)  # type: ignore[attr-defined]  # pytest's fixtures
     del run.__wrapped__  # else pytest-trio sees through to the async one
     return run
-
-
-async def until(holds: Callable[[], object]) -> None:
-    """Wait for what has no event of its own; the test's deadline bounds it."""
-    while not holds():  # noqa: ASYNC110
-        await trio.sleep(0.001)
 
 
 @contextmanager
@@ -259,7 +254,7 @@ async def served(
     )
     async with trio.open_nursery() as nursery, reachable(server, node, log) as found:
         nursery.start_soon(node.run)
-        await until(lambda: node.leader_endpoint[0] == 1)
+        await eventually(lambda: node.leader_endpoint[0] == 1)
         yield found
         node.stop()
 

@@ -20,8 +20,9 @@ from journal.rpc.pb import admin_pb2, identity_pb2, vault_pb2
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import generic
 from journal.security.policy import Caller
-from tests.journal.rpc.harness import Served, batch, guest, served, until
+from tests.journal.rpc.harness import Served, batch, guest, served
 from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.waiting import eventually
 
 LOST = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))
 ENDLESS = (methods.TAIL, generic.HEALTH_WATCH)
@@ -153,7 +154,7 @@ def test_a_right_request_is_answered_alike(method: Method) -> None:
                 assert (found[0].code is None) is stays
                 answers = [comparable(method, outcome) for outcome in found]
                 assert answers == [answers[0]] * len(answers)
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
 
     run()
 
@@ -190,7 +191,7 @@ def test_garbage_is_an_invalid_argument_and_nothing_is_logged(method: Method) ->
                     )
                     assert outcome.code is grpc.StatusCode.INVALID_ARGUMENT
                     assert method.request.DESCRIPTOR.full_name in outcome.text
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
             assert await here.put(b"k") == 1
 
     run()
@@ -234,7 +235,7 @@ async def test_who_gives_up_leaves_nothing_behind() -> None:
                 for messages in ([], [request.SerializeToString()]):
                     await ask(here, method.path, messages, direct_port=direct_port, ends=False, enough=0)
         edge = here.server.edge
-        await until(lambda: is_idle(here.server) and not edge.streams and not here.node.tails.open)
+        await eventually(lambda: is_idle(here.server) and not edge.streams and not here.node.tails.open)
         assert here.log.named("rpc.bug") == []
 
 

@@ -15,7 +15,8 @@ from journal.program.node_metrics import pages
 from journal.rpc import methods
 from journal.rpc.pb import journal_pb2 as pb
 from journal.types import Revision
-from tests.journal.rpc.harness import batch, guest, served, until
+from tests.journal.rpc.harness import batch, guest, served
+from tests.support.waiting import eventually
 
 
 def samples(node: Node) -> dict[tuple[str, ...], float]:
@@ -86,5 +87,5 @@ async def test_reads_refusals_and_limits() -> None:
         assert got["synod_requests_refused_total", "InvalidRequest"] == 1
         assert got["synod_requests_refused_total", "Overloaded"] == 1
         assert got["synod_limits_hit_total", "tails_max"] == 1
-        await until(lambda: samples(found.node)["synod_tails",] == 0)
+        await eventually(lambda: samples(found.node)["synod_tails",] == 0)
         assert not found.node.tails.watches, "a tail that ends is forgotten"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from journal.types import NodeId
-from tests.journal.rpc.harness import guest, until
+from tests.journal.rpc.harness import guest
 from tests.journal.rpc.peers.test_transport import Known, Peer, learn, peer, send
+from tests.support.waiting import eventually
 
 TWO = NodeId(2)
 
@@ -15,7 +16,7 @@ async def _calls(two: Peer, one: Peer, place: str) -> None:
     said.member_endpoint = place
     two.transport.identify(said)
     two.transport.set_peers({NodeId(1): one.endpoint})
-    await until(lambda: two.log.named("peer.connected"))
+    await eventually(lambda: two.log.named("peer.connected"))
 
 
 @guest
@@ -27,10 +28,10 @@ async def test_who_runs_at_its_old_place_is_reached_there_until_it_has_moved() -
             async with peer(2) as old:
                 await _calls(old, one, old.endpoint)
                 one.transport.set_peers({TWO: old.endpoint})
-                await until(lambda: len(one.log.named("peer.connected")) == 1)
+                await eventually(lambda: len(one.log.named("peer.connected")) == 1)
                 one.transport.set_peers({TWO: "127.0.0.1:1"})  # nobody is there yet
                 send(one.transport, 2, learn(1))
-                await until(lambda: old.got)
+                await eventually(lambda: old.got)
                 assert len(one.log.named("peer.connected")) == 1, "it is the same stream"
                 one.transport.set_peers({TWO: new.endpoint})
 
@@ -38,7 +39,7 @@ async def test_who_runs_at_its_old_place_is_reached_there_until_it_has_moved() -
                 send(one.transport, 2, learn(2))  # as the core does: what a dead connection had is lost
                 return bool(new.got)
 
-            await until(is_found)
+            await eventually(is_found)
 
 
 @guest
@@ -48,7 +49,7 @@ async def test_who_calls_itself_by_its_old_place_is_found_at_the_new_one() -> No
         await _calls(two, one, "127.0.0.1:1")
         one.transport.set_peers({TWO: two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
 
 
 @guest
@@ -58,4 +59,4 @@ async def test_who_moved_before_the_members_were_told_is_found_where_it_says() -
         one.transport.set_peers({TWO: "127.0.0.1:1"})
         await _calls(two, one, two.endpoint)
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)

@@ -15,9 +15,10 @@ from journal.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, fra
 from journal.rpc.http2.packing import NotUnpacked, Unpacker, unpacked
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
-from tests.journal.rpc.harness import Served, guest, served, served_fake, until
+from tests.journal.rpc.harness import Served, guest, served, served_fake
 from tests.journal.rpc.http2.test_called import Client, client_of
 from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.support.waiting import eventually
 
 MESSAGE = bytes(range(256)) * 10
 BITS = {"gzip": 31, "deflate": 15}
@@ -149,7 +150,7 @@ def test_a_message_that_cannot_be_unpacked_ends_its_call_alone(path: str, data: 
             await client.send(call(1, path, marked(data), ends=False))
             assert (await refused(client))["grpc-status"] == status
             assert await here.put(b"k") == 1
-            await until(lambda: is_idle(here.server) and not here.server.edge.streams)
+            await eventually(lambda: is_idle(here.server) and not here.server.edge.streams)
 
     run()
 
@@ -164,11 +165,11 @@ async def test_what_is_unpacked_counts_as_long_as_it_is_worked_on() -> None:
         await client.send(*(call(stream, methods.GET.path, message) for stream in (1, 3, 5, 7)))
         found = await refused(client)
         assert found["grpc-status"] == "8" and "direct_request_bytes_max" in found["grpc-message"]
-        await until(lambda: len(node.reads) == 3)
+        await eventually(lambda: len(node.reads) == 3)
         assert _held(here) > 3_000_000
         for reply in node.reads:
             reply(node.space.revision)
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 def _held(here: Served) -> int:

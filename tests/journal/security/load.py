@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self
 
 from journal import sync
 from journal.client import ClientConfig
 from journal.offers import prefix_range
+from tests.support.waiting import until
 
 PATIENCE_S = 120.0
 PAUSE_S = 0.02
-
-
-def until(holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < deadline, "it did not happen in time"
-        time.sleep(5 * PAUSE_S)
 
 
 class Load:

@@ -8,7 +8,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -27,6 +26,7 @@ from journal.status import NodeStatus
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import ACCEPTED, CURRENT, family_end
 from journal.sync import SyncJournal, connect
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[3]
 DEADLINE_S = 60.0
@@ -100,13 +100,6 @@ def started(folder: Path, *options: str, reserve_mib: int, count: int = 3) -> It
         yield nodes
     finally:
         nodes.stop()
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    """Ask until it holds; each question takes its own time (a call to a node)."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {DEADLINE_S:g} s: {what}"
 
 
 def health(journal: SyncJournal, endpoint: str) -> str:

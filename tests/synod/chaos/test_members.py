@@ -6,7 +6,6 @@ import contextlib
 import io
 import json
 import shutil
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +15,7 @@ from synod.cli.app import run
 from synod.local.growth import grow
 from synod.local.state import free_ports
 from synod.local.view import NodeView
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Done, synod_alone
 
 Chaos = Any  # tests/synod/chaos/conftest.py
@@ -44,13 +44,6 @@ def view(c: Chaos, node: int) -> NodeView:
     return found  # type: ignore[no-any-return]
 
 
-def wait(what: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not holds():
-        assert time.monotonic() < deadline, f"not within {WAIT_S} s: {what}"
-        time.sleep(0.05)
-
-
 def says(c: Chaos, node: int, text: str) -> bool:
     """Whether a node's health has ``text`` in it."""
     said = view(c, node).said
@@ -77,7 +70,7 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     c.cluster.plan_joiner()  # as if a growth had been interrupted: it is taken up again
     assert grow(c.cluster, 5) == [4, 5]
     c.progress()
-    wait("five vote", lambda: voters(c) == {1, 2, 3, 4, 5})
+    until(lambda: voters(c) == {1, 2, 3, 4, 5}, "five vote")
     c.kill(c.follower())
     c.kill(c.follower())  # five bear the loss of two
     c.progress()
@@ -95,7 +88,7 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     one = next(node for node in c.cluster.nodes if node <= 3)
     assert member(c, "remove", str(one)).code == 0
     c.progress()
-    wait("three vote", lambda: voters(c) == {1, 2, 3, 4, 5} - {leader, one})
+    until(lambda: voters(c) == {1, 2, 3, 4, 5} - {leader, one}, "three vote")
     # Three bear the loss of one: not of the last that the clients were told of, for it takes them up to
     # ten seconds to learn of others (tests/journal/client/test_learned_members.py).
     c.kill(next(node for node in c.cluster.nodes if node > 3 and node != c.leader()))
@@ -119,20 +112,20 @@ def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[in
         plan["created"] = plan["created"] and plan["node"] != lost
     (c.cluster.folder / "cluster.json").write_text(json.dumps(state))
     c.cluster.start_node(lost)
-    wait("the node says that it was disowned", lambda: says(c, lost, "takes no part any more"))
+    until(lambda: says(c, lost, "takes no part any more"), "the node says that it was disowned")
     assert says(c, lost, f"`synod member replace {lost} NEW=HOST:PORT`")
     c.progress()
     log = c.cluster.log(f"node-{lost}")
     assert log.read_text().count("event='node.disowned'") == 1
     logs = [c.cluster.log(f"node-{other}") for other in (leader, third)]
-    wait("both refuse it", lambda: [log.read_text().count("'peer.disowned'") for log in logs] == [1, 1])
+    until(lambda: [log.read_text().count("'peer.disowned'") for log in logs] == [1, 1], "both refuse it")
 
     c.note("its voice does not make a majority, after a restart of it neither")
     c.kill(lost)
     c.kill(third)
     c.cluster.start_node(lost)
-    wait("it remembers", lambda: says(c, lost, "takes no part any more"))
-    wait("the leader steps down", lambda: says(c, leader, "no leader"))
+    until(lambda: says(c, lost, "takes no part any more"), "it remembers")
+    until(lambda: says(c, leader, "no leader"), "the leader steps down")
     c.cluster.start_node(third)
     c.progress()
 
@@ -181,7 +174,7 @@ def test_a_learner_serves_without_a_vote_and_no_step_loses_the_majority(
     assert refused.code == 2
     assert "the majority would be lost: of the voters" in refused.err
     c.kill(up)
-    wait("the leader steps down", lambda: says(c, leader, "no leader"))
+    until(lambda: says(c, leader, "no leader"), "the leader steps down")
     unserved = synod("put", "key", "two of three voters are down", "--timeout", "2", *here)
     assert unserved.code == 3
     local = synod("get", "key", "--consistency", "local", "--endpoints", endpoint)

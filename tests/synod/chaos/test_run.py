@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -425,7 +424,6 @@ def test_folder_with_something_in_it_is_left_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mine").write_text("keep")
-    began = time.monotonic()
     assert main(["--dir", str(tmp_path), "--seed", "1"]) == 64
     assert "is not empty" in capsys.readouterr().err
-    assert time.monotonic() - began < BOUND_S
+    assert [path.name for path in tmp_path.iterdir()] == ["mine"]

@@ -13,7 +13,7 @@ from journal import sync
 from journal.offers import Offer, Put
 from synod.admin import absent_agents
 from synod.local import LocalCluster
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 
 

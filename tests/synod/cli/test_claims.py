@@ -16,7 +16,7 @@ from journal.offers import prefix_range
 from synod.cli.app import app
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Done, Synod, synod_alone
 
 READY_S = 120.0

@@ -19,7 +19,7 @@ from journal import sync
 from journal.security.credentials import Credentials
 from journal.security.records import issued_key
 from synod.local.state import free_ports
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 
 INSTANCE = "0123456789abcdef0123456789abcdef"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from journal.security.credentials import Credentials
-from tests.journal.security.load import until
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
 from tests.synod.cli.test_secure_cluster import Machines
 

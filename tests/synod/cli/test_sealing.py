@@ -18,9 +18,9 @@ from journal.rpc.pb.vault_pb2 import KeysRequest
 from journal.security.vault import SEALING, Vault, key_id_of
 from synod.admin import sealing
 from synod.local import LocalCluster
-from tests.journal.security.load import until
 from tests.released.conftest import Released, second  # noqa: F401
 from tests.released.test_rolling import Mixed
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 
 READY_S = 120.0

@@ -30,7 +30,8 @@ from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.aws import client
 from synod.local.state import free_ports
-from tests.journal.security.load import Load, until
+from tests.journal.security.load import Load
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod, synod_alone, synod_process
 
 LIFE_H = 0.05

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import sys
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 
@@ -59,11 +57,3 @@ def plan(
     cluster = FuseCluster.create(folder / "cluster", nodes=len(disks), node_args=FAST)
     cluster.disks, cluster.program = dict(disks), program
     return cluster
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    """Ask until it holds; each question takes its own time (a call to a node, a look at a process)."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {DEADLINE_S:g} s: {what}"
-        os.sched_yield()

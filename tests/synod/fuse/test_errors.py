@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import signal
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -19,8 +18,9 @@ from journal.errors import JournalError, SpaceFull
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
 from synod.chaos.fuse.disk import FuseDisk
+from tests.support.waiting import until
 from tests.synod.chaos.test_members import synod
-from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan, until
+from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
 
 STORAGE_FAILED = 3
 MIB = 1 << 20
@@ -203,10 +203,12 @@ def test_a_slow_disk_of_a_minority_slows_nobody(cluster: FuseCluster, journal: S
     node = follower(cluster)
     cluster.disks[node].slow("sync", 2.0)
     try:
-        began = time.monotonic()
+        before = cluster.disks[node].look()["counts"]["sync"]
         for number in range(50):
             journal.put(b"key/%d" % number, b"1")
-        assert time.monotonic() - began < 10.0, "a sync of its own takes 2 s"
+        assert cluster.disks[node].look()["counts"]["sync"] - before < 40, (
+            "no put waited for its own sync there"
+        )
         until(lambda: journal.put(b"key", b"1") and "disk" in cluster.health(node), "the node says so")
     finally:
         cluster.disks[node].heal()

@@ -18,7 +18,8 @@ from journal.offers import Offer, Put
 from journal.rpc import bridge, channels
 from journal.rpc.client.connection import GrpcConnector, _TailStream
 from journal.types import Revision
-from tests.journal.rpc.harness import batch, guest, served, served_fake, silence, until
+from tests.journal.rpc.harness import batch, guest, served, served_fake, silence
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
@@ -152,11 +153,11 @@ def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
                         nursery.start_soon(read)
                         nursery.start_soon(submit)
                         await node.submissions(1)
-                        await until(lambda: node.reads)
+                        await eventually(lambda: node.reads)
                         frozen.set()
                 # The node notices too, and lets go of the stream.
                 with trio.fail_after(8):
-                    await until(lambda: not here.server.edge.streams)
+                    await eventually(lambda: not here.server.edge.streams)
             finally:
                 await connector.aclose()
 
@@ -220,7 +221,7 @@ async def test_calls_in_flight_fail_when_the_connection_closes() -> None:
             nursery.start_soon(fails, lambda: here.connection.get([], at=None, consistency=LINEARIZABLE))
             nursery.start_soon(fails, tail)
             await node.submissions(1)
-            await until(lambda: node.reads)
+            await eventually(lambda: node.reads)
             await here.connection.aclose()
         await here.connection.aclose()
         for call in (

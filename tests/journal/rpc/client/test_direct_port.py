@@ -24,9 +24,10 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
-from tests.journal.rpc.harness import Served, batch, guest, served, served_fake, until
+from tests.journal.rpc.harness import Served, batch, guest, served, served_fake
 from tests.journal.rpc.peers.test_direct_port import closed_port, pair, silent_port
 from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
@@ -153,7 +154,7 @@ async def test_a_connection_that_takes_no_more_calls_is_replaced_and_its_own_are
         await node.submissions(2)
         assert direct_of(here) is not was and not was.is_closed
         node.submitted[0][1]([1])
-        await until(lambda: was.is_closed)
+        await eventually(lambda: was.is_closed)
         assert direct_of(here) is not None
         node.submitted[1][1]([1])
 
@@ -174,7 +175,7 @@ async def test_a_port_that_does_not_answer_leaves_no_connection_behind(
     async with silent_port(frames.settings({})) as port, served(direct=False) as here:
         here.server.edge.direct_port = port
         assert await here.connection.submit(batch(A_PUT)) == [1]
-        await until(lambda: len(closed) == 1)
+        await eventually(lambda: len(closed) == 1)
         assert closed[0].is_closed and direct_of(here) is None
 
 
@@ -186,7 +187,7 @@ async def test_the_end_of_an_older_connection_does_not_unseat_the_present_one() 
         assert present is not None
         older = await Socket.open("127.0.0.1", here.server.direct_port, here.connection._direct._lost)
         older.close()
-        await until(lambda: older.caller.is_spent)
+        await eventually(lambda: older.caller.is_spent)
         assert direct_of(here) is present and not present.is_closed
 
 
@@ -268,7 +269,7 @@ async def test_a_connection_that_is_closed_fails_what_is_on_it() -> None:
         nursery.start_soon(submit)
         await node.submissions(1)
         await here.connection.aclose()
-        await until(lambda: not listener_of(here.server)._connections)
+        await eventually(lambda: not listener_of(here.server)._connections)
 
 
 @guest
@@ -364,6 +365,6 @@ async def test_calls_that_were_given_up_are_reset_and_leave_nothing_behind() -> 
             nursery.start_soon(partial(here.connection.get, [], at=None, consistency=LINEARIZABLE))
             await node.read_one.wait()
             nursery.cancel_scope.cancel()
-        await until(lambda: not listener_of(here.server)._waiting)
+        await eventually(lambda: not listener_of(here.server)._waiting)
         node.submitted[0][1]([1])  # comes too late, for nobody
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))

@@ -37,8 +37,9 @@ from journal.rpc.http2.frames import (
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import direct_port as listener_module
 from journal.rpc.server.edge import EdgeLimits
-from tests.journal.rpc.harness import Counted, Served, guest, served, served_fake, until
+from tests.journal.rpc.harness import Counted, Served, guest, served, served_fake
 from tests.journal.rpc.server.test_direct_port import is_idle, others_of
+from tests.support.waiting import eventually
 
 BEGIN = frames.PREFACE + frame(SETTINGS, 0, 0)
 VALUE = bytes(range(256)) * 200
@@ -192,7 +193,7 @@ async def test_a_request_may_come_in_any_frames_that_http_has_for_it() -> None:
             frame(DATA, END_STREAM, 1),
         )
         assert await client.value(1) == b"value"
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -480,9 +481,9 @@ async def test_who_does_not_read_is_hung_up_on() -> None:
         wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
         async with client_of(here, frames.PREFACE + wide) as client:
             await client.send(*(call(stream) for stream in range(1, 201, 2)))
-            await until(lambda: here.node.counters.limits_hit["direct_unread_bytes_max"] == 1)
-            await until(lambda: not others_of(here))
-        await until(lambda: is_idle(here.server))
+            await eventually(lambda: here.node.counters.limits_hit["direct_unread_bytes_max"] == 1)
+            await eventually(lambda: not others_of(here))
+        await eventually(lambda: is_idle(here.server))
         async with client_of(here) as client:
             await client.send(call(1))
             assert await client.value(1) == VALUE
@@ -514,15 +515,15 @@ async def test_who_does_not_read_is_not_read_from_until_it_does() -> None:
                     await client.send(call(2 * number + 1))
 
             nursery.start_soon(ask)
-            await until(lambda: others_of(here))
+            await eventually(lambda: others_of(here))
             (connection,) = others_of(here)
             transport: Any = connection._transport
-            await until(lambda: not transport.is_reading())
+            await eventually(lambda: not transport.is_reading())
             ended = 0
             while ended < calls:
                 kind, flags, _stream, _payload = await client.frame()
                 ended += kind == HEADERS and bool(flags & END_STREAM)
-            await until(lambda: is_idle(here.server) and not connection.unread_bytes)
+            await eventually(lambda: is_idle(here.server) and not connection.unread_bytes)
 
 
 # -- what ends a call ------------------------------------------------------------------------------
@@ -552,7 +553,7 @@ def test_what_is_not_one_message_fails_the_call_alone(body: bytes, status: str) 
             assert await client.reply(3) == (b"", status)
             await client.send(call(5))
             assert await client.value(5) == b"value"
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
 
     run()
 
@@ -568,7 +569,7 @@ async def test_a_request_need_not_be_ended_to_be_answered() -> None:
             )
             assert await client.value(stream) == b"value"
             assert await client.frame() == (RST_STREAM, 0, stream, bytes(4))
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -576,10 +577,10 @@ async def test_a_second_message_fails_a_call_that_is_served() -> None:
     """Else a client that took SubmitOnce for a stream would lose its second batch without a word."""
     async with served_fake() as (node, here), client_of(here) as client:
         await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(DATA, 0, 1, GET_REQUEST))
-        await until(lambda: node.reads)
+        await eventually(lambda: node.reads)
         await client.send(frame(DATA, 0, 1, GET_REQUEST))
         assert await client.reply(1) == (b"", "13")
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -601,7 +602,7 @@ def test_what_cannot_become_a_request_is_refused_before_it_has_come(body: bytes,
             await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(DATA, 0, 1, body))
             assert await client.reply(1) == (b"", status)
             assert await client.frame() == (RST_STREAM, 0, 1, bytes(4))
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
 
     run()
 
@@ -722,8 +723,8 @@ def test_what_breaks_the_protocol_ends_the_connection(sent: bytes, code: Code) -
         async with served() as here, client_of(here) as client:
             await client.send(sent)
             assert await client.hung_up() is code
-            await until(lambda: not others_of(here))
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: not others_of(here))
+            await eventually(lambda: is_idle(here.server))
 
     run()
 
@@ -801,8 +802,8 @@ async def test_broken_conversations_harm_nobody_else() -> None:
                     data[at:to] = rng.randbytes(to - at)
             async with client_of(here, BEGIN + bytes(data)):
                 pass
-        await until(lambda: not others_of(here))
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: not others_of(here))
+        await eventually(lambda: is_idle(here.server))
         assert here.log.named("rpc.bug") == []
         async with client_of(here) as client:
             await client.send(call(1))

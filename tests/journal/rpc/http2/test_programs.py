@@ -15,9 +15,10 @@ from journal.rpc import methods
 from journal.rpc.http2 import frames
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
-from tests.journal.rpc.harness import Served, guest, served, until
+from tests.journal.rpc.harness import Served, guest, served
 from tests.journal.rpc.http2.test_called import GET_REQUEST
 from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.waiting import eventually
 
 HERE = Path(__file__).parent / "programs"
 PACKAGES = Path(__file__).parents[4] / "scripts" / "examples" / "node" / "node_modules"
@@ -99,7 +100,7 @@ def test_calls_streams_large_messages_and_errors(command: tuple[str | Path, ...]
                 packed = answer["trailers"]["synod-error-bin"]
                 error = pb.Error.FromString(base64.b64decode(packed + "=" * (-len(packed) % 4)))
                 assert (error.code, error.message) == (code, answer["text"])
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
 
     check()
 

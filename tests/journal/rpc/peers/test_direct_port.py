@@ -30,10 +30,11 @@ from journal.rpc.peers.link import PARCEL_BYTES_MAX
 from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
-from tests.journal.rpc.harness import Served, guest, served_fake, until
+from tests.journal.rpc.harness import Served, guest, served_fake
 from tests.journal.rpc.http2.test_called import Client, client_of
 from tests.journal.rpc.peers.test_transport import Peer, learn, peer, send
 from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 BEGIN = frames.PREFACE + frames.settings({})
@@ -71,7 +72,7 @@ async def pair(**options: Any) -> AsyncIterator[tuple[Peer, Peer]]:
     """Yield two nodes, the first of which has a stream to the other."""
     async with peer(1, direct=True) as one, peer(2, direct=True, **options) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         yield one, two
 
 
@@ -98,7 +99,7 @@ async def test_parcels_go_by_the_direct_port_each_within_the_call_that_sends_it(
         send(one.transport, 2, learn(1), learn(2))
         send(one.transport, 2, learn(3))
         assert len(sent) == 2, "what is sent together goes together, and at once"
-        await until(lambda: len(two.got) == 3)
+        await eventually(lambda: len(two.got) == 3)
         assert [envelope.message for envelope in two.got] == [learn(1), learn(2), learn(3)]
 
 
@@ -109,7 +110,7 @@ async def test_where_the_direct_port_is_not_reached_parcels_go_by_grpc() -> None
             two.server.edge.direct_port = port
             one.transport.set_peers({NodeId(2): two.endpoint})
             send(one.transport, 2, learn(1))
-            await until(lambda: two.got)
+            await eventually(lambda: two.got)
             assert ways(one) == ["grpc"]
             assert [entry["port"] for entry in one.log.named("peer.direct_port_unreached")] == [str(port)]
 
@@ -126,7 +127,7 @@ def test_where_nobody_answers_at_the_direct_port_parcels_go_by_grpc(
             two.server.edge.direct_port = port
             one.transport.set_peers({NodeId(2): two.endpoint})
             send(one.transport, 2, learn(1))
-            await until(lambda: two.got)
+            await eventually(lambda: two.got)
             assert ways(one) == ["grpc"]
 
     run()
@@ -137,11 +138,11 @@ async def test_what_ends_the_direct_stream_ends_grpcs_and_both_are_opened_again(
     async with pair() as (one, two):
         (connection,) = listener_of(two.server)._connections
         connection.abort()
-        await until(lambda: len(ways(one)) == 2)
+        await eventually(lambda: len(ways(one)) == 2)
         assert ways(one) == ["direct port"] * 2
         assert "the connection was lost" in one.log.named("peer.lost")[0]["reason"]
         send(one.transport, 2, learn(7))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert len(listener_of(two.server)._connections) == 1
 
 
@@ -150,18 +151,18 @@ async def test_what_ends_grpcs_stream_ends_the_direct_one() -> None:
     async with pair() as (one, two):
         (incoming,) = two.transport._invited.values()
         one.transport.set_peers({})
-        await until(lambda: is_idle(two.server) and not two.transport._invited)
+        await eventually(lambda: is_idle(two.server) and not two.transport._invited)
         assert two.hung_up == [1]
         incoming._take_bytes(px.Parcel(envelopes=[pack_message(learn(1))]).SerializeToString())
         assert not two.got, "nothing is delivered that comes late"
-        await until(lambda: not listener_of(two.server)._connections)
+        await eventually(lambda: not listener_of(two.server)._connections)
 
 
 @guest
 async def test_a_node_that_stops_ends_the_direct_stream_too() -> None:
     async with pair() as (one, two):
         await two.stop()
-        await until(lambda: one.log.named("peer.lost"))
+        await eventually(lambda: one.log.named("peer.lost"))
         assert is_idle(two.server) and not two.transport._invited
 
 
@@ -172,7 +173,7 @@ async def test_what_the_network_does_not_take_waits_in_the_links_queue_and_arriv
     monkeypatch.setattr(pulse, "PING_INTERVAL_S", 600.0)  # pings would bring the queue on as well
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         (connection,) = listener_of(two.server)._connections
         assert connection._transport is not None
         connection._transport.pause_reading()
@@ -187,7 +188,7 @@ async def test_what_the_network_does_not_take_waits_in_the_links_queue_and_arriv
             sent += 10_000
         assert transport.get_write_buffer_size() <= UNWRITTEN_BYTES + PARCEL_BYTES_MAX
         connection._transport.resume_reading()
-        await until(lambda: len(two.got) == sent)
+        await eventually(lambda: len(two.got) == sent)
         assert [envelope.message for envelope in two.got] == [learn(number) for number in range(sent)]
         assert not link.status().queue_bytes and len(ways(one)) == 1
 
@@ -201,13 +202,13 @@ async def test_parcels_wait_for_the_connections_window_and_arrive_in_order(
     monkeypatch.setattr(connection_module.Connection, "receive_window_bytes", 100_000)
     async with peer(1, queue=64 << 20) as one, peer(2, direct=True) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         stream = one.transport._links[NodeId(2)]._stream
         assert stream is not None
         for first in range(0, 60_000, 1_000):
             send(one.transport, 2, *(learn(number) for number in range(first, first + 1_000)))
         assert not stream.is_ready
-        await until(lambda: len(two.got) == 60_000)
+        await eventually(lambda: len(two.got) == 60_000)
         assert [envelope.message for envelope in two.got] == [learn(number) for number in range(60_000)]
 
 
@@ -219,8 +220,8 @@ def test_what_is_no_parcel_ends_the_stream(garbage: bytes) -> None:
             stream = one.transport._links[NodeId(2)]._stream
             assert stream is not None
             stream.send(garbage)
-            await until(lambda: two.server.edge.counters.requests_refused["ProtocolViolation"] == 1)
-            await until(lambda: one.log.named("peer.lost") or one.log.named("peer.refused"))
+            await eventually(lambda: two.server.edge.counters.requests_refused["ProtocolViolation"] == 1)
+            await eventually(lambda: one.log.named("peer.lost") or one.log.named("peer.refused"))
             assert not two.log.named("rpc.bug") and not two.got
 
     run()
@@ -235,8 +236,8 @@ async def test_a_bug_in_what_takes_parcels_is_logged_and_ends_the_stream() -> No
 
         two.transport.start(fail, two.hung_up.append)
         send(one.transport, 2, learn(1))
-        await until(lambda: two.log.named("rpc.bug"))
-        await until(lambda: one.log.named("peer.lost"))
+        await eventually(lambda: two.log.named("rpc.bug"))
+        await eventually(lambda: one.log.named("peer.lost"))
 
 
 # -- invitations, frame by frame ---------------------------------------------------------------------
@@ -261,7 +262,7 @@ async def test_who_was_not_invited_is_told_so_at_once() -> None:
         await client.send(frame(DATA, 0, 1, b"a parcel"))
         kind, _flags, _stream, payload = await client.frame()
         assert (kind, payload) == (RST_STREAM, Code.NO_ERROR.to_bytes(4, "big"))
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -282,7 +283,7 @@ async def test_an_invitation_is_followed_once() -> None:
         while (found := await client.frame())[2] != 5:
             pass
         assert client.headers(found[3])["grpc-status"] in "56"
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -293,7 +294,7 @@ async def test_an_invitation_to_a_stream_that_is_over_is_not_followed() -> None:
         here.server._transport._invited["late"] = incoming
         await client.send(exchange("late"))
         assert await status_of(client) == "6"
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 def _append(taken: list[px.Parcel], _sender: NodeId, parcel: px.Parcel) -> None:
@@ -317,7 +318,7 @@ def test_messages_of_a_stream_come_in_any_frames(cuts: list[bytes]) -> None:
                 incoming._deliver = partial(_append, taken)
                 await client.send(exchange(incoming.invitation))
                 await client.send(*(frame(DATA, 0, 1, cut) for cut in cuts))
-                await until(lambda: len(taken) == 2)
+                await eventually(lambda: len(taken) == 2)
                 assert taken == [px.Parcel(ping=1)] * 2
                 assert not listener_of(here.server)._held_bytes
 
@@ -342,7 +343,7 @@ def test_what_cannot_be_a_message_ends_the_stream(bad: bytes) -> None:
                 assert await status_of(client) == "none"
                 assert await status_of(client) in ("8", "13")
                 assert (await client.frame())[0] == RST_STREAM
-                await until(lambda: is_idle(here.server))
+                await eventually(lambda: is_idle(here.server))
 
     run()
 
@@ -357,7 +358,7 @@ async def test_parcels_come_through_whatever_clients_leave_unfinished() -> None:
             incoming._deliver = partial(_append, taken)
             await client.send(exchange(incoming.invitation), frame(DATA, 0, 1, FRAMED + FRAMED[:6]))
             await client.send(frame(DATA, 0, 1, FRAMED[6:]))
-            await until(lambda: len(taken) == 2)
+            await eventually(lambda: len(taken) == 2)
             assert listener_of(here.server)._held_bytes == 10
 
 
@@ -389,7 +390,7 @@ async def test_a_stream_that_ends_in_the_middle_of_what_came_takes_no_more_of_it
             assert await status_of(client) == "none"
             assert await status_of(client) == "0"
             assert taken == [PARCEL]
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -427,7 +428,7 @@ async def test_a_direct_stream_that_was_given_up_before_it_was_accepted_leaves_g
             async with client_of(here, BEGIN) as client:
                 await client.send(exchange(incoming.invitation))
                 assert await status_of(client) == "none"
-            await until(lambda: is_idle(here.server))
+            await eventually(lambda: is_idle(here.server))
             by_grpc = [px.Parcel(ping=1), None]
 
             async def read() -> px.Parcel | None:
@@ -446,7 +447,7 @@ async def test_what_looks_like_a_message_inside_of_one_is_none() -> None:
             await client.send(
                 frame(DATA, 0, 1, frames.message_prefix(len(FRAMED))), frame(DATA, 0, 1, FRAMED)
             )
-            await until(lambda: taken)
+            await eventually(lambda: taken)
             assert taken == [FRAMED]
 
 
@@ -486,7 +487,7 @@ async def test_a_client_may_end_a_stream_with_a_message_or_with_trailers() -> No
                 assert await status_of(client) == "none"
                 assert await status_of(client) == "0"
                 assert len(taken) == (stream == 1)
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 # -- over gRPC ---------------------------------------------------------------------------------------
@@ -507,7 +508,7 @@ async def test_what_comes_while_a_parcel_is_written_goes_behind_it_in_one(
     monkeypatch.setattr(outgoing.GrpcStream, "send", note)
     async with peer(1) as one, peer(2, direct=False) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         await trio.testing.wait_all_tasks_blocked(0.05)
         begun.clear()
         send(one.transport, 2, learn(1), learn(2))
@@ -515,5 +516,5 @@ async def test_what_comes_while_a_parcel_is_written_goes_behind_it_in_one(
         send(one.transport, 2, learn(3))
         send(one.transport, 2, learn(4))
         assert len(begun) == 1, "one write at a time"
-        await until(lambda: len(two.got) == 4)
+        await eventually(lambda: len(two.got) == 4)
         assert len(begun) == 2

@@ -8,8 +8,9 @@ from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers import pulse
 from journal.rpc.peers.pulse import PING_INTERVAL_S, PONG_PATIENCE_S, Pulse
 from journal.types import NodeId
-from tests.journal.rpc.harness import guest, until
+from tests.journal.rpc.harness import guest
 from tests.journal.rpc.peers.test_transport import peer
+from tests.support.waiting import eventually
 
 
 class FakeTime:
@@ -77,8 +78,8 @@ async def test_links_say_how_they_are() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint, NodeId(3): "127.0.0.1:1"})
         two.transport.set_peers({NodeId(1): one.endpoint})
-        await until(lambda: one.transport.links()[NodeId(2)].round_trip_s is not None)
-        await until(lambda: two.transport.links()[NodeId(1)].round_trip_s is not None)
+        await eventually(lambda: one.transport.links()[NodeId(2)].round_trip_s is not None)
+        await eventually(lambda: two.transport.links()[NodeId(1)].round_trip_s is not None)
         good, bad = one.transport.links()[NodeId(2)], one.transport.links()[NodeId(3)]
         assert good.connected and good.why == "" and good.heard_ago_s is not None
         assert good.round_trip_s is not None and 0 < good.round_trip_s < 5
@@ -91,8 +92,8 @@ async def test_one_way_links_are_told_from_whole_ones() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         two.transport.set_peers({NodeId(1): "127.0.0.1:1"})
-        await until(lambda: one.transport.links()[NodeId(2)].connected)
-        await until(lambda: two.transport.links()[NodeId(1)].heard_ago_s is not None)
+        await eventually(lambda: one.transport.links()[NodeId(2)].connected)
+        await eventually(lambda: two.transport.links()[NodeId(1)].heard_ago_s is not None)
         there, back = one.transport.links()[NodeId(2)], two.transport.links()[NodeId(1)]
         assert there.connected and there.round_trip_s is None and there.heard_ago_s is None
         assert not back.connected and back.heard_ago_s is not None

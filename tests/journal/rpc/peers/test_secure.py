@@ -19,10 +19,11 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from journal.types import NodeId
-from tests.journal.rpc.harness import CLUSTER, guest, until
+from tests.journal.rpc.harness import CLUSTER, guest
 from tests.journal.rpc.peers.test_transport import Peer, learn, send
 from tests.journal.rpc.secure import made
 from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.waiting import eventually
 
 
 @asynccontextmanager
@@ -66,9 +67,9 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             meet(*found)
             one, two, three, four = found
             for each in (one, two, three):
-                await until(lambda each=each: len(ways(each)) == (2 if each is one else 3))
-            await until(lambda: len(ways(four)) == 2)
-            await until(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
+                await eventually(lambda each=each: len(ways(each)) == (2 if each is one else 3))
+            await eventually(lambda: len(ways(four)) == 2)
+            await eventually(lambda: one.log.named("peer.refused") and four.log.named("peer.refused"))
             assert ways(one) == ["direct port"] * 2
             assert sorted(ways(two)) == sorted(ways(three)) == ["TLS", "TLS", "direct port"]
             assert ways(four) == ["TLS", "TLS"]
@@ -80,7 +81,7 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
                 for to in (1, 2, 3):
                     send(sender.transport, to, learn(to))
             for each in (one, two, three):
-                await until(lambda each=each: len(each.got) == 2)
+                await eventually(lambda each=each: len(each.got) == 2)
 
             # The first node gets its identity, at the same address: nobody has to be told.
             port = one.server.port
@@ -89,10 +90,12 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             await one.start()
             meet(*found)
             for each in found:
-                await until(lambda links=each.transport.links: all(to.connected for to in links().values()))
+                await eventually(
+                    lambda links=each.transport.links: all(to.connected for to in links().values())
+                )
             assert set(ways(one)) == {"TLS"}
             gc.collect()  # gRPC keeps a connection for as long as the object of its call is there
-            await until(lambda: not (two.server.plain_callers or three.server.plain_callers))
+            await eventually(lambda: not (two.server.plain_callers or three.server.plain_callers))
 
     run()
 
@@ -115,7 +118,7 @@ def test_nobody_passes_for_a_node(tmp_path, authority):
                     meet(one, two)
                     send(one.transport, 2, learn(1))
                     two.transport.send([])
-                    await until(lambda: one.log.named("peer.refused") and two.log.named("peer.refused"))
+                    await eventually(lambda: one.log.named("peer.refused") and two.log.named("peer.refused"))
                     (here,), (there,) = one.log.named("peer.refused"), two.log.named("peer.refused")
                     expected = {
                         "agent/2": ("its certificate is of another role", "agent/2 may not speak for node 2"),
@@ -155,7 +158,7 @@ def test_a_peer_waits_until_its_stream_is_accepted(tmp_path, authority):
                             assert "waits until its stream is accepted" in await call.details()
 
             await bridge.host().run(hurry)
-            await until(lambda: is_idle(one.server))
+            await eventually(lambda: is_idle(one.server))
             assert not one.log.named("rpc.bug")
 
     run()

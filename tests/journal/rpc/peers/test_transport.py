@@ -27,8 +27,9 @@ from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Credentials, Tls
 from journal.types import Ballot, NodeId, Slot
-from tests.journal.rpc.harness import CLUSTER, DIRECT, FakeNode, Log, guest, make_transport, until
+from tests.journal.rpc.harness import CLUSTER, DIRECT, FakeNode, Log, guest, make_transport
 from tests.journal.rpc.secure import made
+from tests.support.waiting import eventually
 
 BALLOT = Ballot(3, NodeId(1))
 
@@ -117,7 +118,7 @@ async def test_messages_arrive_in_order_and_to_whom_they_are_for() -> None:
             send(one.transport, 2, learn(number))
         send(one.transport, 3, Heartbeat(BALLOT, Slot(1), 2))
         send(one.transport, 9, learn(1))  # nobody: lost
-        await until(lambda: len(two.got) == 100 and three.got)
+        await eventually(lambda: len(two.got) == 100 and three.got)
         assert two.got == [Envelope(NodeId(1), NodeId(2), learn(number)) for number in range(100)]
         assert three.got == [Envelope(NodeId(1), NodeId(3), Heartbeat(BALLOT, Slot(1), 2))]
 
@@ -129,7 +130,7 @@ async def test_both_directions_at_once() -> None:
         two.transport.set_peers({NodeId(1): one.endpoint})
         send(one.transport, 2, learn(1))
         two.transport.send([Envelope(NodeId(2), NodeId(1), learn(2))])
-        await until(lambda: one.got and two.got)
+        await eventually(lambda: one.got and two.got)
         assert one.got[0].sender == 2 and two.got[0].sender == 1
 
 
@@ -151,16 +152,16 @@ async def test_news_that_nobody_waits_for_rides_with_the_next_message(
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, news)
         await trio.testing.wait_all_tasks_blocked(0.05)
         assert not two.got
         send(one.transport, 2, probe)
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert [envelope.message for envelope in two.got] == [news, probe]
         monkeypatch.setattr(link, "_NEWS_DELAY_S", 0.001)
         send(one.transport, 2, news)  # alone, and still not lost
-        await until(lambda: len(two.got) == 3)
+        await eventually(lambda: len(two.got) == 3)
     assert parcels == [2, 1]
 
 
@@ -172,14 +173,14 @@ async def test_news_that_an_accept_brings_as_well_is_not_sent(monkeypatch: pytes
     kept = [Heartbeat(other, Slot(5), 0), Heartbeat(BALLOT, Slot(6), 0), probe, learn(1)]
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, Heartbeat(BALLOT, Slot(5), 0), accept)
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert [envelope.message for envelope in two.got] == [accept]
         for earlier in kept:
             two.got.clear()
             send(one.transport, 2, earlier, accept)
-            await until(lambda: len(two.got) == 2)
+            await eventually(lambda: len(two.got) == 2)
             assert [envelope.message for envelope in two.got] == [earlier, accept]
 
 
@@ -190,14 +191,14 @@ async def test_news_that_had_no_company_is_not_waited_with_again(monkeypatch: py
     news, probe = Heartbeat(BALLOT, Slot(1), 0), Heartbeat(BALLOT, Slot(1), 7)
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, news)
-        await until(lambda: len(two.got) == 1)
+        await eventually(lambda: len(two.got) == 1)
         monkeypatch.setattr(link, "_NEWS_DELAY_S", 60.0)
         send(one.transport, 2, news)  # at once
-        await until(lambda: len(two.got) == 2)
+        await eventually(lambda: len(two.got) == 2)
         send(one.transport, 2, probe)  # soon after that: the news would have had company
-        await until(lambda: len(two.got) == 3)
+        await eventually(lambda: len(two.got) == 3)
         send(one.transport, 2, news)
         await trio.testing.wait_all_tasks_blocked(0.05)
         assert len(two.got) == 3, "it waits again"
@@ -207,12 +208,12 @@ async def test_news_that_had_no_company_is_not_waited_with_again(monkeypatch: py
 async def test_who_goes_has_hung_up_and_who_comes_again_has_not() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert two.hung_up == []
         one.transport.set_peers({})
-        await until(lambda: two.hung_up == [1])
+        await eventually(lambda: two.hung_up == [1])
 
 
 @guest
@@ -221,11 +222,11 @@ async def test_large_messages_travel_in_parts() -> None:
     async with peer(1, queue=64 << 20) as one, peer(2, queue=64 << 20) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         accepted = tuple(AcceptedValue(Slot(slot), BALLOT, bytes([slot]) * 2_000_000) for slot in range(1, 9))
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         large = Promise(BALLOT, Slot(1), Slot(0), accepted)
         sent = [learn(1), large, learn(2), large]
         send(one.transport, 2, *sent)
-        await until(lambda: len(two.got) == 4)
+        await eventually(lambda: len(two.got) == 4)
         assert [envelope.message for envelope in two.got] == sent
 
 
@@ -233,10 +234,10 @@ async def test_large_messages_travel_in_parts() -> None:
 async def test_one_message_over_the_whole_queue_still_gets_through() -> None:
     async with peer(1, queue=1000) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         accept = Accept(BALLOT, Slot(1), bytes(100_000), Slot(0))
         send(one.transport, 2, accept)
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert two.got[0].message == accept
 
 
@@ -244,15 +245,15 @@ async def test_one_message_over_the_whole_queue_still_gets_through() -> None:
 async def test_a_full_queue_drops_and_says_so_once() -> None:
     async with peer(1, queue=10_000) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         send(one.transport, 2, *(learn(number) for number in range(1000)))  # no chance to write between
         assert len(one.log.named("peer.queue_full")) == 1
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         await trio.testing.wait_all_tasks_blocked(0.05)
         assert 50 < len(two.got) < 200
         assert [envelope.message for envelope in two.got] == [learn(number) for number in range(len(two.got))]
         send(one.transport, 2, learn(7777))  # and goes on
-        await until(lambda: two.got[-1].message == learn(7777))
+        await eventually(lambda: two.got[-1].message == learn(7777))
 
 
 @guest
@@ -269,7 +270,7 @@ async def test_while_a_peer_is_away_only_the_latest_are_kept() -> None:
         back = Peer(2, listen=endpoint)
         await back.start()
         try:
-            await until(lambda: len(back.got) == 10)
+            await eventually(lambda: len(back.got) == 10)
             await trio.testing.wait_all_tasks_blocked(0.05)
             slots = [cast(Accept, envelope.message).slot for envelope in back.got]
             assert slots == list(range(91, 101))
@@ -284,16 +285,16 @@ async def test_a_restarted_peer_is_reached_again_within_a_second() -> None:
         endpoint = two.endpoint
         one.transport.set_peers({NodeId(2): endpoint})
         for _ in range(3):
-            await until(lambda: one.transport._links[NodeId(2)]._connected)
+            await eventually(lambda: one.transport._links[NodeId(2)]._connected)
             await two.stop()
-            await until(lambda: not one.transport._links[NodeId(2)]._connected)
+            await eventually(lambda: not one.transport._links[NodeId(2)]._connected)
             await trio.sleep(0.3)  # long enough that a backoff has begun to grow
             two = await Peer(2, listen=endpoint).start()
             with trio.fail_after(1):
                 send(one.transport, 2, learn(1))
-                await until(lambda two=two: two.got)  # type: ignore[misc]
+                await eventually(lambda two=two: two.got)  # type: ignore[misc]
         await two.stop()
-        await until(lambda: len(one.log.named("peer.lost")) == 4)
+        await eventually(lambda: len(one.log.named("peer.lost")) == 4)
 
 
 def test_no_backoff_is_long() -> None:
@@ -330,7 +331,7 @@ def test_a_peer_that_does_not_fit_is_refused_and_logged_once(
                 patch.setattr(link.Link, "_attempt", counted)
                 one.transport.set_peers({NodeId(2): other.endpoint})
                 send(one.transport, 2, learn(1))
-                await until(lambda: len(attempts) > 3)
+                await eventually(lambda: len(attempts) > 3)
                 assert len(one.log.named("peer.refused")) == 1, one.log.entries
                 (refused,) = one.log.named("peer.refused")
                 by_tls = _identities is not None and node != 2  # then its certificate says so before
@@ -352,13 +353,13 @@ async def test_a_peer_that_fits_at_last_is_taken() -> None:
         async with peer(1) as one:
             wrong = await Peer(2, cluster="another").start()
             one.transport.set_peers({NodeId(2): wrong.endpoint})
-            await until(lambda: one.log.named("peer.refused"))
+            await eventually(lambda: one.log.named("peer.refused"))
             await wrong.stop()
             right = await Peer(2, listen=wrong.endpoint).start()
             try:
-                await until(lambda: one.log.named("peer.connected"))
+                await eventually(lambda: one.log.named("peer.connected"))
                 send(one.transport, 2, learn(5))
-                await until(lambda: right.got)
+                await eventually(lambda: right.got)
             finally:
                 await right.stop()
 
@@ -383,10 +384,10 @@ async def test_peers_come_and_go_with_the_membership() -> None:
     async with peer(1) as one, peer(2) as two, peer(2) as moved:
         one.transport.set_peers({NodeId(1): one.endpoint, NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         one.transport.set_peers({NodeId(2): moved.endpoint})
         send(one.transport, 2, learn(2))
-        await until(lambda: moved.got)
+        await eventually(lambda: moved.got)
         assert len(two.got) == 1
         one.transport.set_peers({})
         send(one.transport, 2, learn(3))
@@ -442,7 +443,7 @@ async def test_what_no_correct_node_sends_harms_nobody() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run, send_unknown_and_known)
-            await until(lambda: two.got)
+            await eventually(lambda: two.got)
             delivered.set_result(None)
         assert two.got[0].message == learn(1)
         assert len(two.log.named("peer.violation")) == 1
@@ -475,7 +476,7 @@ async def test_stopping_is_quick_on_both_sides() -> None:
     async with peer(1) as one, peer(2) as two:
         one.transport.set_peers({NodeId(2): two.endpoint})
         two.transport.set_peers({NodeId(1): one.endpoint})
-        await until(lambda: one.log.named("peer.connected") and two.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected") and two.log.named("peer.connected"))
         began = trio.current_time()
         await one.stop()
         assert trio.current_time() - began < 0.5
@@ -537,15 +538,15 @@ async def test_each_side_tells_its_incarnation_and_waits_until_it_is_admitted() 
         first.at_once = second.at_once = False
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: second.replies)
+        await eventually(lambda: second.replies)
         assert second.asked == [(1, b"11111111")]
         assert first.asked == []
         second.replies.pop()(NodeId(1))
-        await until(lambda: first.replies)
+        await eventually(lambda: first.replies)
         assert first.asked == [(2, b"22222222")]
         assert not one.log.named("peer.connected")
         first.replies.pop()(NodeId(2))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert first.refused == [(2, None)]
 
 
@@ -555,7 +556,7 @@ async def test_a_sender_with_another_incarnation_is_refused_and_told_so() -> Non
         second.disowned = {1}
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: first.refused)
+        await eventually(lambda: first.refused)
         [(by, error)] = first.refused
         assert by == 2 and type(error) is Disowned and str(error) == "node 1 lost its folder"
         (logged,) = one.log.named("peer.refused")
@@ -569,7 +570,7 @@ async def test_nothing_is_sent_to_a_receiver_with_another_incarnation() -> None:
         first.disowned = {2}
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: one.log.named("peer.refused"))
+        await eventually(lambda: one.log.named("peer.refused"))
         assert first.refused == [], "it is not this node that was refused"
         assert two.got == []
 
@@ -581,7 +582,7 @@ async def test_who_opens_a_stream_is_told_what_is_known_of_it_before_it_says_any
         first.is_old_copy = True
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: one.log.named("peer.refused"))
+        await eventually(lambda: one.log.named("peer.refused"))
         assert first.told[0] == (2, *second.known[1])
         assert second.told == [] and two.got == []
 
@@ -612,11 +613,11 @@ async def test_who_becomes_a_member_opens_a_new_stream_to_be_recorded() -> None:
     async with known_pair() as (one, _first, two, second):
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
-        await until(lambda: one.log.named("peer.connected"))
+        await eventually(lambda: one.log.named("peer.connected"))
         two.transport.set_peers({NodeId(1): one.endpoint})
-        await until(lambda: [peer for peer, _incarnation in second.asked].count(1) == 2)
+        await eventually(lambda: [peer for peer, _incarnation in second.asked].count(1) == 2)
         two.transport.set_peers({})
-        await until(lambda: second.asked.count((1, b"11111111")) > 2)
+        await eventually(lambda: second.asked.count((1, b"11111111")) > 2)
 
 
 @guest
@@ -627,11 +628,11 @@ async def test_who_calls_is_answered_though_it_is_no_member_that_is_known() -> N
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         two.transport.send([Envelope(NodeId(2), NodeId(1), learn(7))])
-        await until(lambda: one.got == [Envelope(NodeId(2), NodeId(1), learn(7))])
+        await eventually(lambda: one.got == [Envelope(NodeId(2), NodeId(1), learn(7))])
         one.transport.set_peers({})  # it calls no more
-        await until(lambda: not two.transport.links())
+        await eventually(lambda: not two.transport.links())
 
 
 @guest
@@ -641,7 +642,7 @@ async def test_who_does_not_say_where_it_is_reached_is_not_answered() -> None:
         two.transport.set_peers({})
         one.transport.set_peers({NodeId(2): two.endpoint})
         send(one.transport, 2, learn(1))
-        await until(lambda: two.got)
+        await eventually(lambda: two.got)
         assert not two.transport.links()
 
 
@@ -659,7 +660,7 @@ async def test_a_message_to_all_is_packed_once(monkeypatch: pytest.MonkeyPatch) 
         sent = [Accept(BALLOT, Slot(slot), bytes([slot]) * 300, Slot(0)) for slot in range(1, 4)]
         for message in sent:
             sender.transport.send([Envelope(NodeId(1), to, message) for to in (NodeId(2), NodeId(3))])
-        await until(lambda: len(second.got) == len(third.got) == 3)
+        await eventually(lambda: len(second.got) == len(third.got) == 3)
         assert [envelope.message for envelope in second.got] == sent
         assert [envelope.message for envelope in third.got] == sent
         assert packed == sent

@@ -15,10 +15,11 @@ from journal.rpc.server.generic import HEALTH_WATCH
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
-from tests.journal.rpc.harness import CLUSTER, guest, served, until
+from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
 from tests.journal.rpc.server.test_direct_port import SUBMIT, listener_of
 from tests.journal.rpc.server.test_door import call, channel, refused
+from tests.support.waiting import eventually
 
 ONE = EdgeLimits(direct_connections_max=1)
 
@@ -49,7 +50,7 @@ async def test_a_call_past_the_limit_replaces_an_idle_connection():
         first, second = (plain(f"127.0.0.1:{here.server.direct_port}") for _ in range(2))
         for each in (first, second):
             assert (await call(each, methods.SUBMIT_ONCE, SUBMIT)).packed
-            await until(lambda: len(listener_of(here.server)._connections) == 1)
+            await eventually(lambda: len(listener_of(here.server)._connections) == 1)
         assert here.node.counters.limits_hit["direct_connections_max"] >= 1
         await close(first, second)
 
@@ -97,7 +98,7 @@ def test_grpc_s_own_port_closes_idle_connections_so_that_others_get_in(monkeypat
             first, second = plain(here.endpoint), plain(here.endpoint)
             watch = await keep_busy(first)
             assert (await refused(second, methods.SUBMIT_ONCE, SUBMIT)).code() is grpc.StatusCode.UNAVAILABLE
-            await until(lambda: log.warning.called)
+            await eventually(lambda: log.warning.called)
             assert "grpc_connections_max=1 is reached" in log.warning.call_args.kwargs["reason"]
 
             async def after_the_first_is_idle():

@@ -28,7 +28,8 @@ from journal.rpc.server.direct_port import Listener
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.generic import HEALTH_CHECK
 from journal.rpc.server.server import Server
-from tests.journal.rpc.harness import FakeNode, Served, batch, guest, served, served_fake, until
+from tests.journal.rpc.harness import FakeNode, Served, batch, guest, served, served_fake
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
@@ -121,7 +122,7 @@ async def test_large_requests_and_large_replies_pass_the_windows() -> None:
         request = pb.GetRequest(keys=[b"0", b"1", b"2"])
         for reply in [await here.call(methods.GET, request, direct_port=True) for _ in range(3)]:
             assert [record.value for record in reply.records] == [value] * 3
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -187,7 +188,7 @@ async def test_calls_past_the_limit_are_told_to_come_again() -> None:
             nursery.start_soon(submit)
             await node.submissions(3)
             node.submitted[2][1]([1])
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -200,7 +201,7 @@ async def test_what_nobody_waits_for_counts_while_the_node_works_on_it() -> None
         assert "direct_calls_max=2" in error.details()
         for _data, reply in node.submitted:
             reply([1])
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
         assert here.log.named("rpc.bug") == []
 
 
@@ -224,7 +225,7 @@ async def test_requests_that_do_not_end_are_bounded_together() -> None:
         assert "direct_request_bytes_max=100000" in error.details()
         assert dict(error.trailing_metadata())["retry-after-ms"] == "50"
         assert node.submitted == []
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 # -- how calls end -----------------------------------------------------------------------------
@@ -259,7 +260,7 @@ async def test_a_client_that_vanishes_leaves_nothing_behind() -> None:
 
         await bridge.host().run(vanish)
         node.submitted[0][1]([1])
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest

@@ -20,10 +20,11 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
 from tests.journal.rpc.client.test_direct_port import direct_of
-from tests.journal.rpc.harness import batch, guest, served, served_fake, until
+from tests.journal.rpc.harness import batch, guest, served, served_fake
 from tests.journal.rpc.http2.test_called import client_of
 from tests.journal.rpc.peers.test_direct_port import status_of
 from tests.journal.rpc.server.test_direct_port import is_idle, listener_of, others_of
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
@@ -80,7 +81,7 @@ async def test_a_tail_that_is_left_is_cancelled_at_the_node() -> None:
         async with here.connection.tail(Revision(0), []) as tail:
             await anext(tail)
             assert here.node.tails.open == 1
-        await until(lambda: here.node.tails.open == 0 and is_idle(here.server))
+        await eventually(lambda: here.node.tails.open == 0 and is_idle(here.server))
 
 
 @guest
@@ -156,10 +157,10 @@ async def test_streams_that_wait_for_their_readers_are_bounded_together_and_who_
                 kind, _flags, _stream, payload = await greedy.frame()
                 found = greedy.headers(payload) if kind == HEADERS else {}
             assert found["grpc-status"] == "8" and "direct_stream_bytes_max=350000" in found["grpc-message"]
-            await until(lambda: here.node.tails.open == 3)
+            await eventually(lambda: here.node.tails.open == 3)
             assert sorted(len(one._unsent) for one in others_of(here)) == [1, 2]
             assert here.node.counters.limits_hit["direct_stream_bytes_max"] == 1
-        await until(lambda: is_idle(here.server))
+        await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -203,7 +204,7 @@ async def test_streams_whose_messages_wait_count_once_among_the_calls_of_a_conne
                 )
                 assert (kind, of) == ((HEADERS if stream < 5 else RST_STREAM), stream)
                 (connection,) = others_of(here)
-                await until(lambda: len(connection._unsent) == min(stream, 3) // 2 + 1)  # noqa: B023
+                await eventually(lambda: len(connection._unsent) == min(stream, 3) // 2 + 1)  # noqa: B023
 
 
 @guest
@@ -249,7 +250,7 @@ async def test_a_scan_that_is_left_while_it_waits_for_a_window_leaves_nothing_be
                 assert await status_of(client) == "none"
                 assert len((await client.frame())[3]) == 100
                 await client.send(frames.reset(1, Code.CANCEL))
-                await until(lambda: is_idle(here.server))
+                await eventually(lambda: is_idle(here.server))
 
 
 @guest
@@ -264,9 +265,9 @@ async def test_a_reader_of_the_socket_that_stops_holds_up_the_stream_not_the_mem
                 frame(HEADERS, frames.END_HEADERS, 1, headers_of(methods.TAIL.path, "h:1", ())),
                 frame(DATA, frames.END_STREAM, 1, frames.message_prefix(len(request)) + request),
             )
-            await until(lambda: len(others_of(here)) == 1)
+            await eventually(lambda: len(others_of(here)) == 1)
             (connection,) = others_of(here)
-            await until(lambda: connection._is_paused)
+            await eventually(lambda: connection._is_paused)
             await here.put(b"meanwhile")
             assert connection.unread_bytes < 2 * here.node.config.limits.tail_message_bytes_max + 256 * 1024
             last, data = 0, bytearray()
@@ -298,7 +299,7 @@ async def test_a_client_sends_ahead_of_the_node_what_its_window_has_and_no_more(
         await client.send(submits(1, *[A_SUBMIT] * 25))
         await node.submissions(3)
         (connection,) = others_of(here)
-        await until(lambda: connection.stream_bytes > 22 * len(A_SUBMIT))
+        await eventually(lambda: connection.stream_bytes > 22 * len(A_SUBMIT))
         await client.send(frame(frames.PING, 0, 0, bytes(8)))
         opened = 0
         while True:
@@ -316,7 +317,7 @@ async def test_a_client_sends_ahead_of_the_node_what_its_window_has_and_no_more(
         while not opened:
             kind, _flags, stream, payload = await client.frame(but=(frames.SETTINGS, HEADERS, DATA))
             opened += int.from_bytes(payload, "big") if stream else 0
-        await until(lambda: connection.stream_bytes == 0)
+        await eventually(lambda: connection.stream_bytes == 0)
 
 
 @guest
@@ -330,8 +331,8 @@ async def test_what_clients_submit_and_nobody_takes_is_bounded_together() -> Non
             kind, _flags, _stream, payload = await greedy.frame()
             found = greedy.headers(payload) if kind == HEADERS else {}
         assert found["grpc-status"] == "8" and "direct_stream_bytes_max=1000000" in found["grpc-message"]
-        await until(lambda: here.server.edge.streams == 1)
-        await until(lambda: sum(one.stream_bytes for one in others_of(here)) <= len(A_SUBMIT) + 10)
+        await eventually(lambda: here.server.edge.streams == 1)
+        await eventually(lambda: sum(one.stream_bytes for one in others_of(here)) <= len(A_SUBMIT) + 10)
         for _data, reply in list(node.submitted):
             reply([1])
         await node.submissions(3)
@@ -355,7 +356,7 @@ def test_what_cannot_be_a_request_ends_the_stream_and_its_work(rest: bytes, stat
             await client.send(rest)
             assert await status_of(client) == "none"
             assert await status_of(client) == status
-            await until(lambda: is_idle(here.server) and not here.server.edge.streams)
+            await eventually(lambda: is_idle(here.server) and not here.server.edge.streams)
             node.submitted[0][1]([1])  # for nobody
 
     run()

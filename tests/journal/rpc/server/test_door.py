@@ -25,9 +25,10 @@ from journal.security.credentials import Credentials, Tls, host_name_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
-from tests.journal.rpc.harness import CLUSTER, batch, guest, served, until
+from tests.journal.rpc.harness import CLUSTER, batch, guest, served
 from tests.journal.rpc.secure import made
 from tests.journal.rpc.server.test_direct_port import listener_of
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
@@ -105,7 +106,7 @@ def test_programs_by_tls_and_plain_are_served_at_one_address(node, agent):
             )
             assert status.plain_callers > 0
             await bridge.host().run(by_tls.close)
-            await until(lambda: not callers(here))
+            await eventually(lambda: not callers(here))
 
     run()
 
@@ -221,7 +222,7 @@ def test_certificates_are_exchanged_while_offers_come_and_none_is_lost(tmp_path,
                         offers.start_soon(offer, there)
                         await trio.lowlevel.checkpoint()
                 revision += 50
-                await until(connection.done.done)
+                await eventually(connection.done.done)
             assert (await there.status()).revision == revision
             assert len(serials) == 5
             await connector.aclose()
@@ -249,7 +250,7 @@ def test_connections_are_left_in_time_before_their_certificate_ends(tmp_path, no
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
             assert callers(here)
             monkeypatch.setattr(time, "time", lambda now=time.time: now() + 19.95)
-            await until(lambda: not callers(here))
+            await eventually(lambda: not callers(here))
             await bridge.host().run(by_tls.close)
 
     run()
@@ -282,7 +283,7 @@ def test_who_says_nothing_or_nonsense_costs_nobody_else_anything(node, agent, mo
             begun = hello.unsent
             for number in range(60):  # silent, or in the middle of their first word
                 others.start_soon(said_to, port, begun[: 40 * (number % 3)])
-            await until(lambda: here.node.counters.limits_hit["entering_max"] >= 40)
+            await eventually(lambda: here.node.counters.limits_hit["entering_max"] >= 40)
             by_tls = channel(here.endpoint, agent)
             assert (await call(by_tls, methods.SUBMIT_ONCE, SUBMIT)).packed
             for nonsense in (
@@ -315,7 +316,7 @@ def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatc
             for nobody in nobodies:
                 assert (await call(nobody, generic.HEALTH_CHECK, generic.HEALTH_CHECK.request())).status
             listener = listener_of(here.server)
-            await until(lambda: len(listener._connections) == 4)
+            await eventually(lambda: len(listener._connections) == 4)
             large = pb.GetRequest(keys=[bytes(2_000)] * 100)
             error = await refused(nobodies[-1], methods.GET, large)
             assert "may not ask for so much" in error.details()

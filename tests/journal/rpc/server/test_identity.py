@@ -36,10 +36,11 @@ from journal.security.records import AUTHORITIES, Authorities, revoked_key, toke
 from journal.security.tokens import parse_token
 from synod.admin.enrolment import found, issue, new_token
 from synod.admin.identities import revoke
-from tests.journal.rpc.harness import CLUSTER, Log, guest, served, until
+from tests.journal.rpc.harness import CLUSTER, Log, guest, served
 from tests.journal.rpc.secure import made
 from tests.journal.rpc.server.test_direct_port import listener_of
 from tests.journal.rpc.server.test_door import call, channel
+from tests.support.waiting import eventually
 
 
 @asynccontextmanager
@@ -265,7 +266,7 @@ async def test_a_process_that_cannot_renew_says_so_once(tmp_path, monkeypatch):
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Keeper(agent, endpoints, log.logger).run)
-            await until(lambda: len(attempts) > 3)
+            await eventually(lambda: len(attempts) > 3)
             nursery.cancel_scope.cancel()
         [said] = log.named("identity.not_renewed")
         assert "was not renewed, and expires in" in said["alarm"]
@@ -310,7 +311,7 @@ async def test_a_rotation_whose_key_was_lost_is_begun_again(tmp_path):
 @guest
 async def test_a_backup_from_before_a_rotation_brings_no_old_authority_back(tmp_path):
     before = Authority.new(CLUSTER)
-    await until(
+    await eventually(
         lambda: (
             Authority.new(CLUSTER).certificate.serial_number >> 65 > before.certificate.serial_number >> 65
         )
@@ -337,7 +338,7 @@ async def test_connections_by_the_old_authority_end_with_it(tmp_path, monkeypatc
         await rotated(here)
         assert is_in()
         await refreshed(here, Credentials(here.home))
-        await until(lambda: not is_in())
+        await eventually(lambda: not is_in())
         await bridge.host().run(kept_open.close)
 
 

@@ -18,7 +18,8 @@ from journal.rpc import bridge, methods
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.server import ListenFailed, Server
-from tests.journal.rpc.harness import FakeNode, Log, guest, make_transport, served, served_fake, until
+from tests.journal.rpc.harness import FakeNode, Log, guest, make_transport, served, served_fake
+from tests.support.waiting import eventually
 
 
 def server_on(listen: str, direct_listen: str = "") -> Server:
@@ -209,5 +210,5 @@ async def test_calls_that_wait_end_when_the_server_closes() -> None:
             assert failed.value.code() is grpc.StatusCode.UNAVAILABLE
 
         nursery.start_soon(ask)
-        await until(lambda: node.reads)
+        await eventually(lambda: node.reads)
         await bridge.host().run(here.server.aclose)

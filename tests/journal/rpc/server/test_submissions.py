@@ -31,16 +31,8 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.rpc.server.server import Server
 from journal.types import NodeId
-from tests.journal.rpc.harness import (
-    FakeNode,
-    Served,
-    batch,
-    guest,
-    make_transport,
-    served,
-    served_fake,
-    until,
-)
+from tests.journal.rpc.harness import FakeNode, Served, batch, guest, make_transport, served, served_fake
+from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 
@@ -163,7 +155,7 @@ async def test_replies_come_as_they_are_ready_not_in_order(direct: bool) -> None
             nursery.start_soon(submit, 2)
             await node.submissions(2)
             node.submitted[1][1]([2])
-            await until(lambda: found == [2])
+            await eventually(lambda: found == [2])
             node.submitted[0][1]([EXPIRED])
         assert found == [2, 1]
 
@@ -435,7 +427,7 @@ async def test_a_client_that_does_not_read_is_not_read_from() -> None:
                     answered = len(node.submitted)
         assert 20 <= len(node.submitted) < 1_000
         edge = here.server.edge
-        await until(lambda: not edge.streams)
+        await eventually(lambda: not edge.streams)
         assert edge.unsent_offers == 0
 
 
@@ -451,7 +443,7 @@ async def test_streams_that_hoard_are_ended_when_all_together_hold_too_much() ->
         nursery.start_soon(submit)
         await node.submissions(1)
         node.submitted[0][1]([1] * 101)
-        await until(lambda: not here.server.edge.streams)
+        await eventually(lambda: not here.server.edge.streams)
         assert here.server.edge.unsent_offers == 0
 
 
@@ -498,7 +490,7 @@ async def test_a_client_that_vanishes_leaves_nothing_behind(direct: bool) -> Non
                 nursery.cancel_scope.cancel()
         await stranger.aclose()
         edge = here.server.edge
-        await until(lambda: not edge.streams)
+        await eventually(lambda: not edge.streams)
         node.submitted[0][1]([1])  # comes too late, for nobody
         assert edge.unsent_offers == 0
 

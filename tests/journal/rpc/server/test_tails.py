@@ -22,7 +22,8 @@ from journal.rpc.http2.client import STREAM_WINDOW_BYTES
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import tails
 from journal.types import Revision
-from tests.journal.rpc.harness import Served, batch, guest, served, until, way
+from tests.journal.rpc.harness import Served, batch, guest, served, way
+from tests.support.waiting import eventually
 
 ZERO = Revision(0)
 
@@ -221,7 +222,7 @@ async def test_bad_prefixes_are_refused_and_tails_counted() -> None:
             with pytest.raises(Overloaded, match="tails_max=1"):
                 async with here.connection.tail(ZERO, []) as second:
                     await anext(second)
-        await until(lambda: here.node.status().tails == 0)
+        await eventually(lambda: here.node.status().tails == 0)
 
 
 @guest
@@ -421,7 +422,7 @@ async def test_a_tail_that_is_left_is_gone_from_the_node() -> None:
             async with here.connection.tail(ZERO, []) as tail:
                 while True:
                     await anext(tail)
-        await until(lambda: here.node.tails.open == 0)
+        await eventually(lambda: here.node.tails.open == 0)
         assert not here.node.tails.watches
 
 
