@@ -40,14 +40,12 @@ from journal.client import connect
 from synod.admin.exposure import nodes_beside
 from synod.local.state import free_ports
 from tests.agent import test_docker
-from tests.agent.test_process import DEADLINE_S, Machine, local_task, machine, started
 from tests.dockerd import Dockerd
-from tests.support.waiting import until
+from tests.support.agent.processes import DEADLINE_S, Machine, local_task, machine, started
+from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, Done, synod_alone
 
 __all__ = ["machine"]
-
-WAIT_S = 90.0
 
 
 class Shared:
@@ -78,10 +76,10 @@ class Shared:
     def stop(self, what: str) -> None:
         if process := self.processes.pop(what, None):
             process.terminate()
-            process.wait(WAIT_S)
+            process.wait(DEADLINE_S)
 
     def synod(self, command: str, *words: str) -> Done:
-        return synod_alone(command, *self.target, *words, timeout_s=WAIT_S)
+        return synod_alone(command, *self.target, *words, timeout_s=DEADLINE_S)
 
     def place(self, family: str, script: str, until: str, *volumes: Volume, **fields: Any) -> TaskView:
         """Place a task without asking placement, as a scheduler of an earlier release would."""
@@ -90,7 +88,7 @@ class Shared:
         definition = TaskDefinition(family=family, revision=1, container_definitions=(main,), volumes=volumes)
 
         async def place() -> TaskView:
-            with trio.fail_after(WAIT_S):
+            with trio.fail_after(DEADLINE_S):
                 async with connect([self.endpoint], identity=self.operator) as journal:
                     await journal.offer(offers.register_task_definition(definition))
                     async with follow(journal) as feed:
@@ -116,7 +114,7 @@ def shared() -> Iterator[Shared]:
         here = Shared(Path(folder))
         try:
             here.start("node 1", *FAST)
-            assert here.synod("status", "--wait", str(WAIT_S)).code == 0
+            assert here.synod("status", "--wait", str(DEADLINE_S)).code == 0
             here.start_agent()
             yield here
         finally:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import itertools
 import threading
-import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,12 +12,11 @@ from typing import Any
 import pytest
 import trio
 
-from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.model import Phase
 from agent.decide.volumes import Unfit
-from agent.docker import DockerRuntime, Pull, answers
+from agent.docker import Pull, answers
 from agent.docker import api as docker_api
 from agent.docker import spec as docker_spec
-from agent.docker.api import DockerApi, Output
 from agent.docker.spec import Image
 from agent.host.cgroups import Cgroups, remove_group
 from cluster.records import (
@@ -37,80 +33,10 @@ from cluster.records import (
     Ulimit,
     Volume,
 )
-from journal.program.logs import get_logger
-from tests.agent.test_process import local_task
-from tests.dockerd import IMAGE, Dockerd
+from tests.dockerd import Dockerd
 from tests.registry import Registry, registry
-
-DEADLINE_S = 60.0
-INIT = LinuxParameters(init_process_enabled=True)
-_ids = (f"d{number}" for number in itertools.count())
-
-
-class Host:
-    """One agent's folder and engine; ``agent()`` is a runtime that knows nothing but these."""
-
-    def __init__(self, folder: Path, api: DockerApi) -> None:
-        self.folder = folder
-        self.api = api
-        self.tasks: list[LocalTask] = []
-
-    def agent(self, pull: Pull = Pull.PREFER_CACHED, **options: Any) -> DockerRuntime:
-        return DockerRuntime(
-            self.api, self.folder, "i-docker", wall=time.time, log=get_logger(), pull=pull, **options
-        )
-
-    def task(self, *command: str, **fields: Any) -> LocalTask:
-        given = {"image": IMAGE, "linux_parameters": INIT, **fields}
-        self.tasks.append(local_task(*command, task=next(_ids), **given))
-        return self.tasks[-1]
-
-    async def logs(self, local: LocalTask) -> str:
-        outputs: list[Output] = []
-        await self.api.logs(docker_spec.container_name(local.id, "main"), outputs.append, follow=False)
-        return b"".join(output.data for output in outputs).decode()
-
-    async def found(self, local: LocalTask) -> dict[str, Any]:
-        found = await self.api.inspect(docker_spec.container_name(local.id, "main"))
-        assert found is not None
-        return found
-
-
-@asynccontextmanager
-async def host(docker: Dockerd, folder: Path) -> AsyncIterator[Host]:
-    api = DockerApi(docker.socket)
-    try:
-        with trio.fail_after(DEADLINE_S):
-            made = Host(folder, api)
-            yield made
-            for local in made.tasks:
-                for container in local.containers:
-                    await api.remove(docker_spec.container_name(local.id, container.name), force=True)
-                for volume in docker_spec.own_volumes(local):
-                    await api.remove_volume(volume)
-    finally:
-        await api.aclose()
-
-
-async def started(runtime: DockerRuntime, local: LocalTask) -> ContainerState:
-    await runtime.start(local, "main")
-    return await runtime.inspect(local.id, "main")
-
-
-async def ended(runtime: DockerRuntime, local: LocalTask) -> ContainerState:
-    """Wait for a container's end with nothing but the engine's events."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(runtime.run)
-        state = await runtime.inspect(local.id, "main")
-        while state.phase is Phase.RUNNING:
-            state = await runtime.changed(local.id, "main", state)
-        nursery.cancel_scope.cancel()
-    return state
-
-
-def of_task(local: LocalTask, **fields: Any) -> LocalTask:
-    return replace(local, definition=replace(local.definition, **fields))
-
+from tests.support.agent.docker import ended, host, of_task, started
+from tests.support.agent.processes import local_task
 
 # -- what reaches a container ---------------------------------------------------------------
 

@@ -19,8 +19,8 @@ from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind
 from agent.runtimes import open_runtime
 from journal.program.logs import get_logger
-from tests.agent.test_docker import of_task
-from tests.agent.test_process import local_task
+from tests.support.agent.docker import of_task
+from tests.support.agent.processes import local_task
 
 VERSION = {"Version": "28.5.0", "ApiVersion": "1.51", "MinAPIVersion": "1.24"}
 

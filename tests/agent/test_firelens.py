@@ -18,9 +18,9 @@ from agent.decide.volumes import Unfit
 from agent.docker.firelens import routed
 from agent.host.task_inputs import Giver
 from cluster.records import LogConfiguration
-from tests.agent.test_docker import host, of_task
-from tests.agent.test_process import local_task
 from tests.dockerd import Dockerd
+from tests.support.agent.docker import host, of_task
+from tests.support.agent.processes import local_task
 
 OPTIONS = {"Name": "http", "Host": "logs.example"}
 

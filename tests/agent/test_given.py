@@ -21,7 +21,7 @@ from agent.host.task_inputs import Giver, login_of, variables_of
 from agent.process.runtime import ProcessRuntime, beside_command
 from cluster.records import EnvironmentFile, KeyValue, LogConfiguration, Secret
 from journal.client import Journal
-from tests.agent.test_process import ended, local_task
+from tests.support.agent.processes import ended, local_task
 
 MARKER = "tulip-4711-marker"
 BUCKET = "arn:aws:s3:::settings"

@@ -9,8 +9,8 @@ import pytest
 from agent.decide.volumes import Unfit
 from agent.docker import gpus
 from cluster.records import ResourceRequirement
-from tests.agent.test_docker import host
 from tests.dockerd import Dockerd
+from tests.support.agent.docker import host
 
 
 def needs(value: str) -> dict[str, object]:

@@ -20,9 +20,9 @@ from agent.docker.images import NOTE_USE_S, UNUSED_S_MIN, ImageLimits, Images, P
 from cluster.records import MountPoint, Volume
 from journal.program.clock import Clock
 from journal.program.logs import get_logger
-from tests.agent.test_docker import Host, ended, host, started
 from tests.dockerd import IMAGE, Dockerd
 from tests.registry import Registry, registry
+from tests.support.agent.docker import Host, ended, host, started
 
 DAY_S = 86400.0
 BY_AGE = ImageLimits(keep_s=DAY_S, disk_percent=100)

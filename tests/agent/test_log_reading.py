@@ -27,11 +27,11 @@ from cluster.records import LastStatus, LogConfiguration
 from cluster.records.logs import LogGroupDeletion
 from journal.errors import Unavailable
 from synod.local import LocalCluster
-from tests.agent.test_docker import ended, host, started
-from tests.agent.test_inside import DEADLINE_S, cluster, console, container, start
-from tests.agent.test_log_collection import STOPPED, Machine, Spooled, awslogs, no_room, process
-from tests.agent.test_logs import LOG
 from tests.dockerd import Dockerd
+from tests.support.agent.cluster import DEADLINE_S, cluster, console, container, start
+from tests.support.agent.docker import ended, host, started
+from tests.support.agent.log_files import LOG
+from tests.support.agent.log_keeper import STOPPED, Machine, Spooled, awslogs, no_room, process
 
 __all__ = ["cluster"]
 

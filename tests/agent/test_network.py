@@ -12,9 +12,9 @@ from agent.decide.model import Phase
 from agent.docker import spec
 from agent.docker.api import Output
 from cluster.records import HostEntry, NetworkMode, PortMapping, SystemControl
-from tests.agent.test_docker import Host, host, of_task
-from tests.agent.test_process import local_task
 from tests.dockerd import Dockerd
+from tests.support.agent.docker import Host, host, of_task
+from tests.support.agent.processes import local_task
 
 SERVES = "mkdir /tmp/w; echo hello > /tmp/w/index.html; exec httpd -f -p 8080 -h /tmp/w"
 ASKS = (

@@ -15,8 +15,8 @@ from agent.docker import spec
 from agent.docker.pause import program
 from agent.docker.runtime import stop_all
 from cluster.records import LinuxParameters, SystemControl
-from tests.agent.test_docker import Host, host, of_task
 from tests.dockerd import Dockerd
+from tests.support.agent.docker import Host, host, of_task
 
 PLAIN = LinuxParameters(init_process_enabled=False)
 
@@ -86,7 +86,7 @@ async def test_a_pause_goes_last_when_everything_is_stopped(docker: Dockerd, tmp
 
 
 def test_what_is_shared_is_set_where_it_is_shared() -> None:
-    from tests.agent.test_process import local_task
+    from tests.support.agent.processes import local_task
 
     controls = (
         SystemControl(namespace="kernel.shmmax", value="1"),

@@ -19,9 +19,8 @@ from agent.decide.model import Phase
 from journal.program import pidfd
 from synod.local.processes import ProcessRef
 from synod.local.state import free_ports
-from tests.agent.test_confined import WAIT_S
-from tests.agent.test_process import Machine, ended, local_task, machine, started, until_logged
-from tests.support.waiting import until
+from tests.support.agent.processes import Machine, ended, local_task, machine, started, until_logged
+from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, synod_alone
 
 __all__ = ["machine"]
@@ -98,11 +97,11 @@ def test_an_agent_on_ipv6_serves_logs_and_names(tmp_path: Path) -> None:
                 processes.append(subprocess.Popen(words, stdout=log, stderr=log))
         until(lambda: "agent.connected" in (tmp_path / "agent.log").read_text())
         assert "logs.unavailable" not in (tmp_path / "agent.log").read_text()
-        assert synod_alone("run", "--endpoints", node, "--wait", "--", "true", timeout_s=WAIT_S).code == 0
+        assert synod_alone("run", "--endpoints", node, "--wait", "--", "true", timeout_s=DEADLINE_S).code == 0
         assert "[::1]:" in synod_alone("scan", "cluster/default/instance/", "--endpoints", node).out
         query = dns.message.make_query("a.test", "A", "CH")  # refused without asking anybody else
-        assert query.is_response(dns.query.udp(query, "::1", WAIT_S, dns_port))
+        assert query.is_response(dns.query.udp(query, "::1", DEADLINE_S, dns_port))
     finally:
         for process in reversed(processes):
             process.terminate()
-            process.wait(WAIT_S)
+            process.wait(DEADLINE_S)

@@ -40,7 +40,15 @@ from cluster.records import (
     Ulimit,
     Volume,
 )
-from tests.agent.test_process import DEADLINE_S, Machine, ended, local_task, machine, started, until_logged
+from tests.support.agent.processes import (
+    DEADLINE_S,
+    Machine,
+    ended,
+    local_task,
+    machine,
+    started,
+    until_logged,
+)
 from tests.support.waiting import eventually
 
 __all__ = ["machine"]

@@ -18,22 +18,14 @@ import trio.testing
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker import DockerRuntime, Pull
 from agent.docker.api import DockerApi
-from agent.process import ProcessRuntime
 from agent.runtime import MemoryRuntime, Runtime
-from cluster.records import LinuxParameters
 from journal.program.logs import get_logger
-from tests.agent.test_process import DEADLINE_S, local_task
-from tests.dockerd import IMAGE, Dockerd
+from tests.dockerd import Dockerd
+from tests.support.agent.processes import DEADLINE_S
+from tests.support.agent.runtimes import docker, local, processes
 
 Open = Callable[[Path, str], AbstractAsyncContextManager[Runtime]]
 """Opens a runtime on an agent's folder; the task's name is one that no other test has."""
-
-
-@asynccontextmanager
-async def processes(folder: Path, task: str) -> AsyncIterator[Runtime]:
-    runtime = ProcessRuntime(folder)
-    yield runtime
-    await runtime.signal(task, "main", kill=True)
 
 
 @asynccontextmanager
@@ -55,28 +47,6 @@ async def memory(_: Path, task: str) -> AsyncIterator[Runtime]:
     yield runtime
 
 
-class docker:
-    """Docker's needs the session's engine."""
-
-    def __init__(self, engine: Dockerd) -> None:
-        self._engine = engine
-
-    @asynccontextmanager
-    async def __call__(self, folder: Path, task: str) -> AsyncIterator[Runtime]:
-        api = DockerApi(self._engine.socket)
-        runtime = DockerRuntime(
-            api, folder, f"i-{task}", wall=time.time, log=get_logger(), pull=Pull.PREFER_CACHED
-        )
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(runtime.run)
-                yield runtime
-                await api.remove(f"synod-{task}-main", force=True)
-                nursery.cancel_scope.cancel()
-        finally:
-            await api.aclose()
-
-
 @pytest.fixture(params=["processes", "docker", "memory"])
 def open_runtime(request: pytest.FixtureRequest) -> Open:
     if request.param == "docker":
@@ -87,12 +57,6 @@ def open_runtime(request: pytest.FixtureRequest) -> Open:
 @pytest.fixture
 def task(request: pytest.FixtureRequest) -> str:
     return f"t{abs(hash(request.node.name)):x}"
-
-
-def local(task: str, *command: str) -> LocalTask:
-    # A container's first process ignores SIGTERM unless it says otherwise; Docker's own init does.
-    init = LinuxParameters(init_process_enabled=command[0] == "sleep")
-    return local_task(*command, task=task, image=IMAGE, linux_parameters=init)
 
 
 async def test_what_was_never_started_is_created(open_runtime: Open, task: str, tmp_path: Path) -> None:

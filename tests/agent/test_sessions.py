@@ -30,10 +30,10 @@ from journal.security.access import Access
 from journal.security.authority import Authority, new_serial
 from journal.security.credentials import Credentials, Tls
 from journal.security.records import REVOKED, pack_revoked, revoked_key
-from tests.agent.test_runtime_contract import docker, local, processes
 from tests.dockerd import Dockerd
 from tests.journal.rpc.harness import Log
 from tests.journal.security.identities import made
+from tests.support.agent.runtimes import docker, local, processes
 
 DEADLINE_S = 60.0
 

@@ -34,8 +34,8 @@ from cluster.records import (
 )
 from journal.offers import Delete, Offer, Put
 from synod.local.state import free_ports
-from tests.agent.test_process import local_task
 from tests.agent.world import CLUSTER, memory_runtime, world
+from tests.support.agent.processes import local_task
 
 
 def hold(port=80, **fields):

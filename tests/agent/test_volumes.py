@@ -21,10 +21,10 @@ from cluster.records import (
     Volume,
     VolumeFrom,
 )
-from tests.agent.test_docker import Host, ended, host, of_task, started
-from tests.agent.test_process import ended as process_ended
-from tests.agent.test_process import local_task
 from tests.dockerd import Dockerd
+from tests.support.agent.docker import Host, ended, host, of_task, started
+from tests.support.agent.processes import ended as process_ended
+from tests.support.agent.processes import local_task
 
 FS = "fs-0123456789abcdef0"
 DATA = (MountPoint(source_volume="data", container_path="/data"),)

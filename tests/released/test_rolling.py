@@ -2,24 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
 from journal import sync
 from journal.types import NodeId
-from synod.local import LocalCluster
 from tests.released.conftest import READY_S, Released, records
-
-
-class Mixed(LocalCluster):
-    """A local cluster, some of whose nodes are run by the release."""
-
-    source: Path
-    old: set[str]
-
-    def _command(self, name: str, command: Sequence[str]) -> list[str]:
-        words = super()._command(name, command)
-        return ["env", f"PYTHONPATH={self.source}", *words] if name in self.old else words
+from tests.support.mixed_cluster import Mixed
 
 
 def test_nodes_are_exchanged_one_after_the_other(released: Released, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from journal import sync
 from synod.local import LocalCluster
 from tests.journal.security.load import Load
 from tests.released.conftest import READY_S, Released, records
-from tests.released.test_rolling import Mixed
+from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 

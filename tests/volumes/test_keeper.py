@@ -22,7 +22,7 @@ from journal.client import Journal
 from journal.program.logs import get_logger
 from journal.types import Revision
 from tests.agent.world import CLUSTER, world
-from tests.volumes.test_placement import DATA, KEPT, definition
+from tests.support.volumes import DATA, KEPT, definition
 from tests.volumes.world import rows
 
 HOME = VolumeHome(name="kept", instance="here", family="shop-db", replaces=DATA, has_predecessor=True)

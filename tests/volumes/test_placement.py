@@ -13,13 +13,9 @@ from cluster.codec import RecordInvalid
 from cluster.feasible import need_of
 from cluster.records import (
     Attribute,
-    ContainerDefinition,
-    DockerVolume,
     HostVolume,
     InstanceSettings,
     InstanceStatus,
-    MountPoint,
-    PortMapping,
     QueuedRun,
     StopCode,
     TaskDefinition,
@@ -36,24 +32,7 @@ from schedulers.dry_run import dry_run
 from schedulers.placement import Request, place
 from schedulers.queue.reconcile import reconcile as reconcile_queue
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
-
-DATA = "shop_data"
-
-
-def definition(
-    label: str | None = "true", *, family: str = "shop-db", name: str = DATA, port: int = 0, **docker
-) -> TaskDefinition:
-    labels = {} if label is None else {"io.synod.pinned": label}
-    configuration = DockerVolume(**{"scope": "shared", "autoprovision": True, "labels": labels, **docker})
-    container = ContainerDefinition(
-        name="db",
-        command=("x",),
-        memory=100,
-        mount_points=(MountPoint(source_volume=name, container_path="/data"),),
-        port_mappings=(PortMapping(container_port=port, host_port=port),) if port else (),
-    )
-    volume = Volume(name=name, docker_volume_configuration=configuration)
-    return TaskDefinition(family=family, revision=1, container_definitions=(container,), volumes=(volume,))
+from tests.support.volumes import DATA, KEPT, definition
 
 
 class World(ServiceWorld):
@@ -393,9 +372,6 @@ def test_a_compose_volume_with_a_name_of_its_own_is_recognized_without_the_label
     assert [it.name for it in pinned_volumes(replace(defined, container_definitions=(container,)))] == [
         "pg.data"
     ]
-
-
-KEPT = {"io.synod.pinned": "exclusive", "io.synod.replaces": DATA}
 
 
 def with_own_volume(seed: int = 0, old: str = "") -> tuple[World, str]:

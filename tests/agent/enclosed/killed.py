@@ -12,7 +12,7 @@ from cluster.records import NetworkMode
 from journal.client import connect
 from synod.local import LocalCluster
 from tests.agent.enclosed.processes import traces
-from tests.agent.test_killed import CLUSTER, DEADLINE_S, Step, Story, define
+from tests.support.agent.kills import CLUSTER, DEADLINE_S, Step, Story, define
 
 STEPS: list[Step] = [
     ("join", "before", 1),

@@ -22,7 +22,7 @@ from agent.serve.task_credentials import _listen_in
 from cluster.records import NetworkMode, PortMapping
 from journal.program.logs import get_logger
 from tests.agent.enclosed.conftest import DEADLINE_S, MACHINE, get, run
-from tests.agent.test_process import local_task
+from tests.support.agent.processes import local_task
 
 SERVES = "mkdir w; echo $SYNOD_TASK $SYNOD_PORT_8080 >w/index.html; exec busybox httpd -f -p 8080 -h w"
 ASKS = "for url in http://127.0.0.1:8080/ {}; do until busybox wget -qO- $url; do sleep 0.05; done; done; {}"

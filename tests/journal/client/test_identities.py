@@ -21,7 +21,7 @@ from journal.security.credentials import CredentialsUnusable, Tls
 from journal.security.identity import owner_of
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
-from tests.journal.rpc.server.test_direct_port import listener_of
+from tests.support.journal.direct_port import listener_of
 
 
 def test_what_a_program_makes_is_its_identitys(tmp_path, monkeypatch):

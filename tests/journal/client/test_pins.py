@@ -22,7 +22,7 @@ from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from journal.witness import Pin
 from tests.journal.node.cluster import ByEndpoint, Cluster, running
-from tests.journal.node.test_identities import admit
+from tests.support.journal.identities import admit
 
 
 class Addresses(Mapping[str, Node]):

@@ -19,9 +19,9 @@ from journal.security.authority import Authority
 from journal.security.credentials import Tls, host_name_of
 from journal.security.identity import Role, identity
 from journal.security.policy import Caller
-from tests.journal.http.test_http import GOOD, said
 from tests.journal.rpc.harness import Log
 from tests.journal.security.identities import made
+from tests.support.journal.http import GOOD, said
 
 
 async def who(request: Request) -> Reply:

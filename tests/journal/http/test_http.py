@@ -13,8 +13,7 @@ import trio
 
 from journal.http import HttpServer, Limits, Reply, Request, Respond, by_path, listeners, text
 from tests.journal.rpc.harness import Log
-
-GOOD = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"
+from tests.support.journal.http import GOOD, ask, connected, request, said
 
 
 def _fail(_request: Request) -> Reply:
@@ -46,31 +45,6 @@ async def serving(
 
 async def fine(_request: Request) -> Reply:
     return text("fine")
-
-
-async def connected(port: int) -> trio.SocketStream:
-    return await trio.open_tcp_stream("127.0.0.1", port)
-
-
-async def said(stream: trio.SocketStream, data: bytes) -> bytes:
-    """Send, and return what comes first; nothing where the connection is closed."""
-    try:
-        if data:
-            await stream.send_all(data)
-        return bytes(await stream.receive_some(4096))
-    except trio.BrokenResourceError:
-        return b""
-
-
-async def ask(port: int, request: str) -> str:
-    """Send, and return everything until the server closes."""
-    async with await connected(port) as stream:
-        await stream.send_all(request.replace("\n", "\r\n").encode())
-        return b"".join([chunk async for chunk in stream]).decode()
-
-
-def request(path: str, method: str = "GET", more: str = "") -> str:
-    return f"{method} {path} HTTP/1.1\nhost: here\n{more}connection: close\n\n"
 
 
 # -- replies ------------------------------------------------------------------------------------

@@ -7,32 +7,17 @@ import trio
 from trio.testing import MockClock
 
 from journal.errors import Disowned, JournalError, Unavailable, WrongCluster
-from journal.node import Node
 from journal.paxos.changes import AddLearner, Remove
 from journal.status import LinkStatus, not_ready
 from journal.storage.peers import load_disowned, load_peers
 from journal.types import NodeId
+from tests.support.journal.identities import admit
 
 from .cluster import Cluster, barrier, endpoint_of, put, running, submit, submit_somewhere
 from .test_members import change
 from .test_node import call
 
 ONE, TWO = b"11111111", b"22222222"
-
-
-async def admit(node: Node, peer: int, incarnation: bytes) -> None:
-    """Admit a peer as a transport does."""
-    done = trio.Event()
-    result: list[NodeId | JournalError] = []
-
-    def reply(answer: NodeId | JournalError) -> None:
-        result.append(answer)
-        done.set()
-
-    node.admit_peer(NodeId(peer), incarnation, reply)
-    await done.wait()
-    if isinstance(result[0], JournalError):
-        raise result[0]
 
 
 async def test_the_first_incarnation_is_on_the_disk_before_the_peer_is_let_in(

@@ -12,7 +12,6 @@ from trio.testing import MockClock
 
 from journal.entries import pack_offers
 from journal.errors import (
-    JournalError,
     LeaseNotFound,
     NotLeader,
     OfferInvalid,
@@ -32,24 +31,9 @@ from journal.storage import Write
 from journal.storage.log import LogStore
 from journal.storage.memory import MemoryStorage
 from journal.types import Ballot, NodeId, Revision, Slot
+from tests.support.journal.node_calls import call
 
 from .cluster import barrier, endpoint_of, put, running, submit, submit_somewhere
-
-
-async def call(method: Any, *args: Any) -> Any:
-    """Call a method of the node that answers through a callback."""
-    result: list[Any] = []
-    done = trio.Event()
-
-    def reply(value: Any) -> None:
-        result.append(value)
-        done.set()
-
-    method(*args, reply)
-    await done.wait()
-    if isinstance(result[0], JournalError):
-        raise result[0]
-    return result[0]
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])

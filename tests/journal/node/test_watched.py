@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from journal.program import watched
 from journal.program.logs import get_logger
 from journal.program.watched import Watched
-from tests.journal.http.test_http import ask, request
+from tests.support.journal.http import ask, request
 
 
 async def test_a_port_that_is_taken_is_said_once_and_taken_when_it_is_free(

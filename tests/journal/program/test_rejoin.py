@@ -22,10 +22,10 @@ from journal.types import NodeId
 from synod.local import LocalCluster
 from synod.local.commands import start_words
 from synod.local.state import ADD, NodePlan, State
+from tests.support.members import synod as command
+from tests.support.members import voters
 from tests.support.waiting import until
 from tests.synod.chaos.conftest import Chaos
-from tests.synod.chaos.test_members import synod as command
-from tests.synod.chaos.test_members import voters
 from tests.synod.cli.conftest import FAST, Synod
 
 PATIENT = ClientConfig(timeout_s=40.0)

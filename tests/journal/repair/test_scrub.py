@@ -26,7 +26,7 @@ from journal.storage.records import (
 )
 from journal.types import Revision
 from tests.journal.node.cluster import Cluster, put, running, submit
-from tests.journal.node.test_node import call
+from tests.support.journal.node_calls import call
 
 LIMITS = Limits(
     log_slots_retained=8,

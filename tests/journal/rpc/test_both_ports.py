@@ -21,7 +21,7 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server import generic
 from journal.security.policy import Caller
 from tests.journal.rpc.harness import Served, batch, guest, served
-from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.journal.direct_port import is_idle
 from tests.support.waiting import eventually
 
 LOST = batch(Offer((Put(b"a", b""),), expect=((b"a", 9),)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from journal.types import NodeId
 from tests.journal.rpc.harness import guest
-from tests.journal.rpc.peers.test_transport import Known, Peer, learn, peer, send
+from tests.support.journal.peers import Known, Peer, learn, peer, send
 from tests.support.waiting import eventually
 
 TWO = NodeId(2)

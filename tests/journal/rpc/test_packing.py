@@ -16,8 +16,8 @@ from journal.rpc.http2.packing import NotUnpacked, Unpacker, unpacked
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from tests.journal.rpc.harness import Served, guest, served, served_fake
-from tests.journal.rpc.http2.test_called import Client, client_of
-from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.support.journal.direct_port import is_idle, listener_of
+from tests.support.journal.http2_client import Client, client_of
 from tests.support.waiting import eventually
 
 MESSAGE = bytes(range(256)) * 10

@@ -13,7 +13,7 @@ import trio
 from journal.snapshots import restore
 from journal.snapshots.file import SnapshotWriter
 from journal.snapshots.offline import save_folders
-from tests.journal.snapshots.test_offline import made, save
+from tests.support.journal.stopped_node import made, save
 
 
 @pytest.fixture(autouse=True)

@@ -10,55 +10,19 @@ import pytest
 import trio
 
 from journal.errors import DataFolderError, FolderDamaged, JournalError
-from journal.limits import Limits
-from journal.offers import Offer, Put
-from journal.paxos.effects import Effects
-from journal.paxos.membership import Membership
-from journal.paxos.messages import AcceptedValue, Reached
+from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
 from journal.repair.old_copies import Course
 from journal.snapshots.file import reading
-from journal.snapshots.offline import Salvage, save_folders
-from journal.space import Space
-from journal.storage.identity import open_folder
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.log import LogStore
 from journal.storage.records import CURRENT, family_end
-from journal.types import Ballot, NodeId, Slot
+from journal.types import NodeId
 from synod.cli.survivors import what_may_be_missing
-from tests.journal.paxos.harness import members
-from tests.journal.space.world import batch, entry
-
-THREE = Membership(members(1, 2, 3))
-
-
-def made(
-    path: Path, node: int, *, folded: int, accepted: int = 0, cluster: str = "c", round_: int = 1
-) -> Path:
-    """Make a node's folder that has folded so many slots, and accepted so many more, each of one put."""
-
-    async def make() -> None:
-        storage = await open_folder(path, cluster=cluster, node=NodeId(node), create=True, first=THREE)
-        space, log = Space(storage), LogStore(storage, Limits())
-        for slot in range(1, folded + accepted + 1):
-            value = entry(batch(Offer(mutations=(Put(b"k%d" % slot, b"%d" % round_),))))
-            record = AcceptedValue(Slot(slot), Ballot(round_, NodeId(1)), value)
-            writes = log.writes_for(Effects(promised=record.ballot, accepted=[record]))
-            if slot <= folded:
-                writes += space.fold(record.slot, value).writes
-            await storage.write(writes, sync=True)
-        storage.close()
-
-    trio.run(make)
-    return path
+from tests.support.journal.stopped_node import made, save
 
 
 def files(folder: Path) -> Mapping[str, bytes]:
     return {path.name: path.read_bytes() for path in sorted(folder.iterdir())}
-
-
-def save(file: Path, *folders: Path) -> Salvage:
-    return trio.run(save_folders, folders, file)
 
 
 def test_one_folder_is_saved_with_what_it_had_accepted_and_not_touched(tmp_path: Path) -> None:

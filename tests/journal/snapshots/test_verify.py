@@ -39,7 +39,7 @@ from journal.storage.records import (
     unseal,
 )
 from journal.types import Ballot, NodeId, Revision, Slot
-from tests.journal.snapshots.test_whole import save
+from tests.support.journal.snapshots import save
 
 BALLOT = Ballot(1, NodeId(1))
 FIRST = Membership((Member(NodeId(1), "127.0.0.1:1"),))

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from journal.errors import ProtocolViolation, RecordDamaged, SnapshotDamaged
 from journal.limits import Limits
 from journal.offers import Expired, Offer, Put
-from journal.paxos.membership import Member, Membership
 from journal.paxos.messages import SnapshotAsk, SnapshotChunk, SnapshotRefused
 from journal.snapshots.fetch import Check, Fetch
 from journal.snapshots.file import SnapshotWriter, reading
@@ -38,14 +37,11 @@ from journal.storage.records import (
     family_end,
     number_key,
 )
-from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
 from tests.journal.space.stories import DIRECTED, REACHES, Play, stories
 from tests.journal.space.world import World, entry
 from tests.journal.space.world import batch as packed_batch
-
-FIRST = Membership((Member(NodeId(1), "one:1"),))
-LIMITS = Limits(snapshot_chunk_bytes_max=200)
+from tests.support.journal.snapshots import FIRST, LIMITS, save
 
 
 def send(source: MemoryStorage, target: MemoryStorage) -> End:
@@ -70,32 +66,6 @@ def send(source: MemoryStorage, target: MemoryStorage) -> End:
         target.write_now(writes, sync=False)
     assert not list(target.iterate(STAGED, family_end(STAGED)))
     return end
-
-
-def save(source: MemoryStorage, path: Path) -> Header:
-    """Save all of ``source`` as a file."""
-    server = Server(source, LIMITS, FIRST, 32)
-    path.unlink(missing_ok=True)
-    with SnapshotWriter(path) as writer:
-        after, end = b"", b""
-        header: Header | None = None
-        while not end:
-            answer = server.answer(NodeId(2), SnapshotAsk(7, after), 0.0)
-            assert isinstance(answer, SnapshotChunk), answer
-            if header is None:
-                state = read_state(source)
-                assert state is not None
-                header = Header(
-                    FORMAT, "old", 1, state.applied, state.revision, state.chain, state.compacted, 32, 0
-                )
-                writer.header(header)
-            writer.records(answer.records)
-            end = answer.end
-            if not end:
-                after = unpack_records(answer.records)[-1][0]
-        writer.end(end)
-    assert header is not None
-    return header
 
 
 def move_by_messages(playing: Play) -> None:

@@ -37,6 +37,7 @@ from journal.offers import (
     prefix_range,
     unpack_verdicts,
 )
+from tests.support.journal.offers import anything
 
 LIMITS = Limits()
 SMALL = Limits(
@@ -266,22 +267,6 @@ def test_random_bytes_are_refused_and_nothing_else(data: bytes) -> None:
     except OfferInvalid:
         return
     assert offer_from_raw(raw.offers[0])
-
-
-anything = st.recursive(
-    st.one_of(
-        st.none(),
-        st.booleans(),
-        st.integers(-(2**63), 2**64 - 1),
-        st.floats(),
-        st.binary(max_size=3),
-        st.text(max_size=3),
-    ),
-    lambda inner: st.one_of(
-        st.lists(inner, max_size=4), st.dictionaries(st.text(max_size=2), inner, max_size=2)
-    ),
-    max_leaves=8,
-)
 
 
 @settings(max_examples=400, deadline=None)

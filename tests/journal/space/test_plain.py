@@ -20,7 +20,7 @@ from journal.space import plain
 from journal.space.older import Page
 from journal.space.record import ABSENT, HEAD, Stored, decode, succeed
 from journal.storage.records import CURRENT, seal
-from tests.journal.space.test_offers import anything
+from tests.support.journal.offers import anything
 
 SOURCE = Path(plain.__file__).with_name("plain.py")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -26,27 +25,12 @@ from journal.status import NodeStatus
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import ACCEPTED, CURRENT, family_end
 from journal.sync import SyncJournal, connect
+from tests.support.small_disk import VALUE, churn, free_mib, is_filled, is_taken, small_disk
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[3]
 DEADLINE_S = 60.0
 PATIENT = ClientConfig(timeout_s=DEADLINE_S)
-VALUE = os.urandom(256 * 1024)  # LevelDB would compress anything else away
-
-
-@contextmanager
-def small_disk(folder: Path, mib: int) -> Iterator[Callable[[int], None]]:
-    """Mount a file system of ``mib`` MiB; yields what makes it larger."""
-    folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mib}m", "tmpfs", str(folder)], check=True)
-
-    def grow(grown: int) -> None:
-        subprocess.run(["mount", "-o", f"remount,size={grown}m", str(folder)], check=True)
-
-    try:
-        yield grow
-    finally:
-        subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
 class Nodes:
@@ -107,15 +91,6 @@ def health(journal: SyncJournal, endpoint: str) -> str:
     return getattr(status, "health", str(status))
 
 
-def is_taken(journal: SyncJournal, key: bytes, value: bytes = b"1") -> bool:
-    """Put a key; whether it was taken, not refused for the sake of a full disk."""
-    try:
-        journal.put(key, value)
-    except SpaceFull:
-        return False
-    return True
-
-
 def fill(journal: SyncJournal, stop: Callable[[], bool], values: int = 400) -> int:
     for number in range(values):
         if stop():
@@ -154,33 +129,12 @@ def test_a_full_disk_of_one_node_refuses_offers_until_there_is_space(tmp: Path) 
             assert all(process.poll() is None for process in nodes.processes.values())
 
 
-def churn(journal: SyncJournal, values: int) -> None:
-    """Write history, and no data."""
-    for number in range(values):
-        journal.put(b"job/%d" % number, VALUE)
-        journal.delete(b"job/%d" % number)
-
-
-def free_mib(folder: Path) -> int:
-    return shutil.disk_usage(folder).free >> 20
-
-
 def use_up(folder: Path) -> None:
     """Be another program that writes until the disk has no byte left."""
     with (folder / "rubbish").open("ab", buffering=0) as rubbish, pytest.raises(OSError) as full:
         while True:
             rubbish.write(VALUE)
     assert full.value.errno == errno.ENOSPC
-
-
-def is_filled(journal: SyncJournal, folder: Path, left_mib: int) -> bool:
-    """Take all but ``left_mib``, as another program would; return whether the node has noticed.
-
-    Ask again until it has: the node may still be giving space back.
-    """
-    with (folder / "rubbish").open("ab") as rubbish:
-        rubbish.write(bytes(max(0, free_mib(folder) - left_mib) << 20))
-    return not is_taken(journal, b"probe")
 
 
 def test_compaction_gives_the_space_back_when_nothing_else_can_be_written(tmp: Path) -> None:

@@ -6,30 +6,9 @@
 from __future__ import annotations
 
 import ast
-import json
 from pathlib import Path
-from typing import Any
 
 from tests.synod.chaos import small_checker
-from tests.synod.chaos.small_checker import Judge, judge_keys
-
-Event = dict[str, Any]
-
-
-def the_page_is_enough(history: Path, folder: Path) -> None:
-    """Judge what ``make chaos`` recorded of real nodes, and the same with faults planted in it."""
-    judge = Judge([history])
-    assert not judge.wrong
-    assert judge.judged["reads"] > 100
-    assert judge.judged["terms"] > 5
-    assert {"rejected: read", "rejected: expect", "rejected: bounds", "rejected: set"} <= judge.judged.keys()
-    assert not judge_keys(judge.commits[revision] for revision in sorted(judge.commits))
-    for plant, words in PLANTED.items():
-        events = [json.loads(line) for line in history.read_text().splitlines()]
-        plant(events)
-        spoiled = folder / f"{plant.__name__}.jsonl"
-        spoiled.write_text("".join(json.dumps(event) + "\n" for event in events))
-        assert words in " ".join(Judge([spoiled]).wrong), plant.__name__
 
 
 def test_it_knows_nothing_of_the_project() -> None:
@@ -46,33 +25,3 @@ def test_it_knows_nothing_of_the_project() -> None:
         "typing",
         "msgpack",
     }
-
-
-def a_stale_read(events: list[Event]) -> None:
-    """The last linearizable get answers as the first one did."""
-    gets = [
-        event
-        for event in events
-        if event["event"] == "invoke" and event["kind"] == "get" and event["consistency"] == "linearizable"
-    ]
-    answers = {(event["client"], event["op"]): event for event in events if event["event"] == "complete"}
-    answers[gets[-1]["client"], gets[-1]["op"]]["revision"] = 1
-
-
-def a_lost_offer(events: list[Event]) -> None:
-    """An offer is acknowledged that is not where it should be."""
-    next(event for event in events if "accepted" in event)["accepted"] += 1
-
-
-def a_condition_that_did_not_hold(events: list[Event]) -> None:
-    """An accepted offer had expected another revision."""
-    accepted = {(event["client"], event["op"]) for event in events if "accepted" in event}
-    offers = (event for event in events if event.get("expect") and (event["client"], event["op"]) in accepted)
-    next(offers)["expect"][0][1] += 1
-
-
-PLANTED = {
-    a_stale_read: "read revision 1, after",
-    a_lost_offer: "was accepted at",
-    a_condition_that_did_not_hold: "was accepted in spite of ('expect'",
-}

@@ -2,34 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import json
 import shutil
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
-from synod.cli.app import run
 from synod.local.growth import grow
 from synod.local.state import free_ports
-from synod.local.view import NodeView
+from tests.support.members import Chaos, synod, view, voters
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Done, synod_alone
 
-Chaos = Any  # tests/synod/chaos/conftest.py
-
 WAIT_S = 30.0
-
-
-def synod(*arguments: str) -> Done:
-    """Run a command in this process: starting one for each takes longer than most of them do."""
-    out, err = (io.TextIOWrapper(io.BytesIO(), write_through=True) for _ in range(2))
-    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-        code = run(arguments)
-    said, complained = (stream.detach().getvalue().decode() for stream in (out, err))
-    return Done(code, said, complained)
 
 
 def member(c: Chaos, *arguments: str, alone: bool = False) -> Done:
@@ -39,22 +24,10 @@ def member(c: Chaos, *arguments: str, alone: bool = False) -> Done:
     return how("member", *arguments, "--dir", str(c.cluster.folder))
 
 
-def view(c: Chaos, node: int) -> NodeView:
-    [found] = [view for view in c.cluster.status() if view.node == node]
-    return found  # type: ignore[no-any-return]
-
-
 def says(c: Chaos, node: int, text: str) -> bool:
     """Whether a node's health has ``text`` in it."""
     said = view(c, node).said
     return said is not None and text in said.health
-
-
-def voters(c: Chaos) -> set[int]:
-    leader = view(c, c.leader()).said
-    if leader is None:  # it has not answered in time
-        return set()
-    return {int(each.node) for each in leader.members if each.voter}
 
 
 @pytest.mark.timeout(240)

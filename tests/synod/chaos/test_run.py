@@ -24,7 +24,7 @@ from synod.chaos.schedule import BY_NAME, KINDS, LEADER, MILD, rounds
 from synod.chaos.timeline import draw
 from synod.history import check, load
 from synod.history.report import Rule
-from tests.synod.chaos.test_history_format import the_page_is_enough
+from tests.support.history_page import the_page_is_enough
 
 ROOT = Path(__file__).resolve().parents[3]
 SHORT_MINUTES = 0.5

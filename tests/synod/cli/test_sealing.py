@@ -19,7 +19,7 @@ from journal.security.vault import SEALING, Vault, key_id_of
 from synod.admin import sealing
 from synod.local import LocalCluster
 from tests.released.conftest import Released, second  # noqa: F401
-from tests.released.test_rolling import Mixed
+from tests.support.mixed_cluster import Mixed
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod, synod_alone
 

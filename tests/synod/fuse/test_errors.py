@@ -18,8 +18,8 @@ from journal.errors import JournalError, SpaceFull
 from journal.storage.leveldb import LevelDBStorage
 from journal.sync import SyncJournal, connect
 from synod.chaos.fuse.disk import FuseDisk
+from tests.support.members import synod
 from tests.support.waiting import until
-from tests.synod.chaos.test_members import synod
 from tests.synod.fuse.cluster import DEADLINE_S, FuseCluster, plan
 
 STORAGE_FAILED = 3

@@ -19,6 +19,7 @@ from journal.rpc import bridge, channels
 from journal.rpc.client.connection import GrpcConnector, _TailStream
 from journal.types import Revision
 from tests.journal.rpc.harness import batch, guest, served, served_fake, silence
+from tests.support.journal.tcp import tcp_server
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
@@ -45,20 +46,6 @@ async def test_an_endpoint_must_be_host_and_port() -> None:
         with pytest.raises(InvalidRequest, match="host:port"):
             await connector.connect(endpoint)
     await connector.aclose()
-
-
-@asynccontextmanager
-async def tcp_server(handler: object) -> AsyncIterator[str]:
-    """Something that listens and is no node."""
-    async with trio.open_nursery() as nursery:
-        listeners = await nursery.start(
-            trio.serve_tcp,
-            handler,
-            0,
-        )
-        port = listeners[0].socket.getsockname()[1]
-        yield f"127.0.0.1:{port}"
-        nursery.cancel_scope.cancel()
 
 
 @guest

@@ -24,16 +24,12 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
-from tests.journal.rpc.harness import Served, batch, guest, served, served_fake
-from tests.journal.rpc.peers.test_direct_port import closed_port, pair, silent_port
-from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.journal.rpc.harness import batch, guest, served, served_fake
+from tests.support.journal.direct_peers import closed_port, pair, silent_port
+from tests.support.journal.direct_port import direct_of, is_idle, listener_of
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
-
-
-def direct_of(here: Served) -> Socket | None:
-    return here.connection._direct._socket
 
 
 @guest

@@ -17,9 +17,9 @@ from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import Access
 from journal.security.authority import Authority
 from journal.security.credentials import Tls
-from tests.journal.rpc.client.test_connection import tcp_server
 from tests.journal.rpc.harness import CLUSTER, batch, guest, served
 from tests.journal.rpc.secure import made
+from tests.support.journal.tcp import tcp_server
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 

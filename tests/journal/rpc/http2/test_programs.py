@@ -16,8 +16,8 @@ from journal.rpc.http2 import frames
 from journal.rpc.methods import Method
 from journal.rpc.pb import journal_pb2 as pb
 from tests.journal.rpc.harness import Served, guest, served
-from tests.journal.rpc.http2.test_called import GET_REQUEST
-from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.journal.direct_port import is_idle
+from tests.support.journal.http2_client import GET_REQUEST
 from tests.support.waiting import eventually
 
 HERE = Path(__file__).parent / "programs"

@@ -19,8 +19,8 @@ from journal.rpc.http2.frames import (
 )
 from journal.rpc.http2.table import UPDATES_BYTES_MAX, TableSize
 from tests.journal.rpc.harness import guest, served
-from tests.journal.rpc.http2.test_called import A_TAIL, BEGIN, VALUE, Client, call, client_of, head
-from tests.journal.rpc.http2.test_caller import SETTLED, Said, framed
+from tests.support.journal.http2_client import A_TAIL, BEGIN, VALUE, Client, call, client_of, head
+from tests.support.journal.http2_server import SETTLED, Said, framed
 
 NONE, HUNDRED, ALL = b"\x20", b"\x3f\x45", b"\x3f\xe1\x1f"
 """The updates to 0, 100 and 4,096 bytes."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -31,49 +31,14 @@ from journal.rpc.peers.outgoing import DirectStream
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import NodeId
 from tests.journal.rpc.harness import Served, guest, served_fake
-from tests.journal.rpc.http2.test_called import Client, client_of
-from tests.journal.rpc.peers.test_transport import Peer, learn, peer, send
-from tests.journal.rpc.server.test_direct_port import is_idle, listener_of
+from tests.support.journal.direct_peers import closed_port, pair, silent_port, status_of
+from tests.support.journal.direct_port import is_idle, listener_of
+from tests.support.journal.http2_client import client_of
+from tests.support.journal.peers import Peer, learn, peer, send
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
 BEGIN = frames.PREFACE + frames.settings({})
-
-
-@contextlib.contextmanager
-def closed_port() -> Any:
-    """Yield a port that nobody listens on."""
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        yield taken.getsockname()[1]
-
-
-@contextlib.asynccontextmanager
-async def silent_port(words: bytes = b"") -> AsyncIterator[int]:
-    """Yield a port where connections are taken, and nothing is said but ``words``."""
-
-    async def take(stream: trio.SocketStream) -> None:
-        with contextlib.suppress(trio.BrokenResourceError):
-            await stream.send_all(words)
-            await trio.sleep_forever()
-
-    async with trio.open_nursery() as nursery:
-        listeners = await nursery.start(
-            trio.serve_tcp,
-            take,
-            0,
-        )
-        yield listeners[0].socket.getsockname()[1]
-        nursery.cancel_scope.cancel()
-
-
-@contextlib.asynccontextmanager
-async def pair(**options: Any) -> AsyncIterator[tuple[Peer, Peer]]:
-    """Yield two nodes, the first of which has a stream to the other."""
-    async with peer(1, direct=True) as one, peer(2, direct=True, **options) as two:
-        one.transport.set_peers({NodeId(2): two.endpoint})
-        await eventually(lambda: one.log.named("peer.connected"))
-        yield one, two
 
 
 def ways(node: Peer) -> list[str]:
@@ -246,12 +211,6 @@ async def test_a_bug_in_what_takes_parcels_is_logged_and_ends_the_stream() -> No
 def exchange(invitation: str, stream: int = 1) -> bytes:
     metadata = [(methods.MD_INVITATION, invitation)]
     return frame(HEADERS, frames.END_HEADERS, stream, headers_of(methods.EXCHANGE.path, "h:1", metadata))
-
-
-async def status_of(client: Client) -> str:
-    kind, _flags, _stream, payload = await client.frame()
-    assert kind == HEADERS
-    return client.headers(payload).get("grpc-status", "none")
 
 
 @guest

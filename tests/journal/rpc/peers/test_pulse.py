@@ -9,7 +9,7 @@ from journal.rpc.peers import pulse
 from journal.rpc.peers.pulse import PING_INTERVAL_S, PONG_PATIENCE_S, Pulse
 from journal.types import NodeId
 from tests.journal.rpc.harness import guest
-from tests.journal.rpc.peers.test_transport import peer
+from tests.support.journal.peers import peer
 from tests.support.waiting import eventually
 
 

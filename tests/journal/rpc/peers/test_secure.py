@@ -20,9 +20,9 @@ from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from journal.types import NodeId
 from tests.journal.rpc.harness import CLUSTER, guest
-from tests.journal.rpc.peers.test_transport import Peer, learn, send
 from tests.journal.rpc.secure import made
-from tests.journal.rpc.server.test_direct_port import is_idle
+from tests.support.journal.direct_port import is_idle
+from tests.support.journal.peers import Peer, learn, send
 from tests.support.waiting import eventually
 
 

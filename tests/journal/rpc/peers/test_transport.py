@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Sequence
-from pathlib import Path
+from collections.abc import AsyncIterator
 from typing import Any, cast
 
 import grpc
@@ -13,28 +12,27 @@ import pytest
 import trio
 import trio.testing
 
-from journal.errors import Disowned, JournalError, WrongCluster
-from journal.node import Node
-from journal.paxos.messages import Accept, AcceptedValue, Envelope, Heartbeat, Learn, Promise, Reached
+from journal.errors import Disowned, WrongCluster
+from journal.paxos.messages import Accept, AcceptedValue, Envelope, Heartbeat, Promise, Reached
 from journal.rpc import bridge, methods
 from journal.rpc.channels import channel_options
 from journal.rpc.pb import paxos_pb2 as px
 from journal.rpc.peers import link, pulse
 from journal.rpc.peers.codec import pack_message
 from journal.rpc.peers.transport import MD_REACHED, GrpcTransport
-from journal.rpc.server.server import Server
-from journal.security.access import Access
-from journal.security.authority import Authority
-from journal.security.credentials import Credentials, Tls
 from journal.types import Ballot, NodeId, Slot
-from tests.journal.rpc.harness import CLUSTER, DIRECT, FakeNode, Log, guest, make_transport
-from tests.journal.rpc.secure import made
+from tests.journal.rpc.harness import CLUSTER, DIRECT, guest, make_transport
+from tests.support.journal.peers import (
+    Known,
+    Peer,
+    _identities,
+    learn,
+    peer,
+    send,
+)
 from tests.support.waiting import eventually
 
 BALLOT = Ballot(3, NodeId(1))
-
-_direct_listen = ""
-_identities: Path | None = None
 
 
 @pytest.fixture(params=["stream", "direct", "tls"], autouse=True)
@@ -43,71 +41,6 @@ def _way(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     global _direct_listen, _identities
     _direct_listen = DIRECT * (request.param == "direct")
     _identities = tmp_path_factory.getbasetemp() / "identities" if request.param == "tls" else None
-
-
-_authority = Authority.new(CLUSTER)
-
-
-def access_of(node: int) -> Access | None:
-    """Return the identity of a node where the test is run by TLS."""
-    if _identities is None:
-        return None
-    folder = _identities / str(node)
-    if not folder.exists():
-        made(folder, _authority, "node", str(node))
-    return Access(Credentials(folder), Tls.ALLOW)
-
-
-class Peer:
-    """A transport behind a server, and what it was sent."""
-
-    def __init__(
-        self, node: int, listen: str = "127.0.0.1:0", direct: bool | None = None, **options: Any
-    ) -> None:
-        """``direct``: whether it has a direct port. None: what the test is run with."""
-        self.log = Log()
-        access = options.pop("access", access_of(node))
-        self.transport = make_transport(node, log=self.log, access=access, **options)
-        self.server = Server(
-            cast(Node, FakeNode()),
-            self.transport,
-            listen=listen,
-            log=self.log.logger,
-            direct_listen=_direct_listen if direct is None else DIRECT * direct,
-            access=access,
-        )
-        self.got: list[Envelope] = []
-        self.hung_up: list[NodeId] = []
-        self.transport.start(self.got.append, self.hung_up.append)
-
-    @property
-    def endpoint(self) -> str:
-        return f"127.0.0.1:{self.server.port}"
-
-    async def start(self) -> Peer:
-        await bridge.host().run(self.server.start)
-        return self
-
-    async def stop(self) -> None:
-        with trio.CancelScope(shield=True):
-            await bridge.host().run(self.server.aclose)
-
-
-@contextlib.asynccontextmanager
-async def peer(node: int, **options: Any) -> AsyncIterator[Peer]:
-    found = await Peer(node, **options).start()
-    try:
-        yield found
-    finally:
-        await found.stop()
-
-
-def send(transport: GrpcTransport, to: int, *messages: Any) -> None:
-    transport.send([Envelope(NodeId(1), NodeId(to), message) for message in messages])
-
-
-def learn(number: int) -> Learn:
-    return Learn(Slot(number), Slot(number))
 
 
 @guest
@@ -483,44 +416,6 @@ async def test_stopping_is_quick_on_both_sides() -> None:
 
 
 # -- incarnations ---------------------------------------------------------------------------
-
-
-class Known:
-    """A registry that admits when the test lets it, and refuses whom the test names."""
-
-    def __init__(self, incarnation: bytes = b"11111111") -> None:
-        self.incarnation = incarnation
-        self.asked: list[tuple[int, bytes]] = []
-        self.replies: list[Callable[[NodeId | JournalError], None]] = []
-        self.disowned: set[int] = set()
-        self.refused: list[tuple[int, JournalError | None]] = []
-        self.at_once = True
-        self.member_endpoint = ""
-        self.known: dict[int, tuple[Reached, ...]] = {}
-        self.told: list[tuple[object, ...]] = []
-        self.is_old_copy = False
-
-    def admit_peer(
-        self, peer: NodeId, incarnation: bytes, reply: Callable[[NodeId | JournalError], None]
-    ) -> None:
-        self.asked.append((peer, incarnation))
-        if peer in self.disowned:
-            raise Disowned(f"node {peer} lost its folder")
-        if self.at_once:
-            reply(peer)
-        else:
-            self.replies.append(reply)
-
-    def peer_refused(self, peer: NodeId, error: JournalError | None) -> None:
-        self.refused.append((peer, error))
-
-    def known_of(self, peer: NodeId) -> tuple[Reached, ...]:
-        return self.known.get(peer, ())
-
-    def told_of_itself(self, by: NodeId, told: Sequence[Reached]) -> None:
-        self.told.append((by, *told))
-        if self.is_old_copy:
-            self.disowned = {1, 2}  # it lets nobody in any more
 
 
 @contextlib.asynccontextmanager

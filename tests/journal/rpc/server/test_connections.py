@@ -17,8 +17,8 @@ from journal.security.authority import Authority
 from journal.security.credentials import Tls
 from tests.journal.rpc.harness import CLUSTER, guest, served
 from tests.journal.rpc.secure import made
-from tests.journal.rpc.server.test_direct_port import SUBMIT, listener_of
-from tests.journal.rpc.server.test_door import call, channel, refused
+from tests.support.journal.direct_port import SUBMIT, listener_of
+from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
 
 ONE = EdgeLimits(direct_connections_max=1)

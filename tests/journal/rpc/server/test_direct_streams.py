@@ -19,11 +19,10 @@ from journal.rpc.http2.frames import DATA, HEADERS, RST_STREAM, Code, frame
 from journal.rpc.pb import journal_pb2 as pb
 from journal.rpc.server.edge import EdgeLimits
 from journal.types import Revision
-from tests.journal.rpc.client.test_direct_port import direct_of
 from tests.journal.rpc.harness import batch, guest, served, served_fake
-from tests.journal.rpc.http2.test_called import client_of
-from tests.journal.rpc.peers.test_direct_port import status_of
-from tests.journal.rpc.server.test_direct_port import is_idle, listener_of, others_of
+from tests.support.journal.direct_peers import status_of
+from tests.support.journal.direct_port import direct_of, is_idle, listener_of, others_of
+from tests.support.journal.http2_client import client_of
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))

@@ -14,7 +14,6 @@ import trio.lowlevel
 from journal.connection import NotSent
 from journal.offers import Offer, Put
 from journal.rpc import bridge, methods
-from journal.rpc.channels import channel_options
 from journal.rpc.client.secure import SecureConnector
 from journal.rpc.http2.seal import Seal
 from journal.rpc.pb import journal_pb2 as pb
@@ -27,7 +26,8 @@ from journal.security.policy import Caller
 from journal.security.records import pack_revoked, revoked_key
 from tests.journal.rpc.harness import CLUSTER, batch, guest, served
 from tests.journal.rpc.secure import made
-from tests.journal.rpc.server.test_direct_port import listener_of
+from tests.support.journal.direct_port import listener_of
+from tests.support.journal.secure_calls import call, channel, refused
 from tests.support.waiting import eventually
 
 A_PUT = Offer(mutations=(Put(b"key", b"value"),))
@@ -47,36 +47,6 @@ def node(tmp_path, authority):
 @pytest.fixture
 def agent(tmp_path, authority):
     return made(tmp_path / "agent", authority)
-
-
-def channel(endpoint, who, trusted=b""):
-    """Return a channel of a program that knows nothing of this project."""
-    key = chain = None
-    if who is not None:
-        own = (who.folder / "identity.pem").read_bytes()
-        at = own.index(b"-----BEGIN CERT")
-        key, chain, trusted = own[:at], own[at:], trusted or (who.folder / "trusted.pem").read_bytes()
-    name = ("grpc.ssl_target_name_override", host_name_of(Role.NODE))
-    secret = grpc.ssl_channel_credentials(trusted, key, chain)
-    return grpc.aio.secure_channel(endpoint, secret, options=[*channel_options(), name])
-
-
-async def call(where, method, request):
-    """Make a unary call, from trio."""
-
-    async def ask():
-        made = where.unary_unary(
-            method.path, request_serializer=methods.encode, response_deserializer=method.decode_reply
-        )
-        return await made(request, timeout=10)
-
-    return await bridge.host().run(ask)
-
-
-async def refused(where, method, request):
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call(where, method, request)
-    return caught.value
 
 
 def callers(here):

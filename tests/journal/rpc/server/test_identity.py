@@ -38,8 +38,8 @@ from synod.admin.enrolment import found, issue, new_token
 from synod.admin.identities import revoke
 from tests.journal.rpc.harness import CLUSTER, Log, guest, served
 from tests.journal.rpc.secure import made
-from tests.journal.rpc.server.test_direct_port import listener_of
-from tests.journal.rpc.server.test_door import call, channel
+from tests.support.journal.direct_port import listener_of
+from tests.support.journal.secure_calls import call, channel
 from tests.support.waiting import eventually
 
 

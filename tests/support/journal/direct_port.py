@@ -1,0 +1,37 @@
+"""Looks into a server's direct port, and a client's connection to it."""
+
+from __future__ import annotations
+
+from journal.offers import Offer, Put
+from journal.rpc.http2.on_trio import Socket
+from journal.rpc.http2.server import Connection
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server.direct_port import Listener
+from journal.rpc.server.server import Server
+from tests.journal.rpc.harness import Served, batch
+
+A_PUT = Offer(mutations=(Put(b"key", b"value"),))
+SUBMIT = pb.SubmitRequest(packed=batch(A_PUT))
+
+
+def listener_of(server: Server) -> Listener:
+    assert server._direct is not None
+    return server._direct
+
+
+def is_idle(server: Server) -> bool:
+    """Whether nothing is left of any call."""
+    listener = listener_of(server)
+    held = listener._held_bytes or listener._stream_bytes
+    return not (listener._calls or listener._waiting or held or listener._answers)
+
+
+def others_of(here: Served) -> set[Connection]:
+    """Return the connections to the direct port, but for the one by which ``here.connection`` submits."""
+    own = here.connection._direct._socket
+    name = own._socket.getsockname() if own is not None else None
+    return {one for one in listener_of(here.server)._connections if one.peer_name != name}
+
+
+def direct_of(here: Served) -> Socket | None:
+    return here.connection._direct._socket

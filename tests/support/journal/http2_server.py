@@ -1,0 +1,71 @@
+"""The server's side of HTTP/2, frame by frame."""
+
+from __future__ import annotations
+
+from journal.rpc.http2 import frames
+from journal.rpc.http2.client import Caller, Failure, headers_of
+from journal.rpc.http2.frames import (
+    DATA,
+    END_STREAM,
+)
+
+BLOCK = headers_of("/a.Service/Method", "host:1", [("synod-cluster", "c")])
+SETTLED = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 20}) + frames.window_update(0, 1 << 20)
+
+
+class Said:
+    """A caller, what it has written, and what became of its calls."""
+
+    def __init__(self, *first: bytes) -> None:
+        self.out = b""
+        self.closing: list[str] = []
+        self.got: dict[int, list[bytes]] = {}
+        self.ended: dict[int, Failure | None] = {}
+        self.accepted: list[int] = []
+        self.caller = Caller(self._write, self.closing.append)
+        self.caller.begin()
+        self.out = b""
+        self.hear(*first)
+        self.out = b""
+
+    def _write(self, data: bytes) -> None:
+        self.out += data
+
+    def hear(self, *parts: bytes) -> None:
+        self.caller.data_received(b"".join(parts))
+
+    def call(self, message: bytes | None) -> int:
+        number = self.caller._next_stream
+        got: list[bytes] = []
+        self.got[number] = got
+        made = self.caller.call(
+            BLOCK,
+            message,
+            got.append,
+            lambda failure: self.ended.__setitem__(number, failure),
+            lambda _head: self.accepted.append(number),
+        )
+        assert made is not None
+        return number
+
+    def frames(self) -> list[tuple[int, int, int, bytes]]:
+        """Return what was written, and forget it."""
+        found, at, data = [], 0, self.out
+        while at < len(data):
+            upper, lower, kind, flags, stream = frames.HEADER.unpack_from(data, at)
+            end = at + frames.HEADER_BYTES + (upper << 8 | lower)
+            found.append((kind, flags, stream, data[at + frames.HEADER_BYTES : end]))
+            at = end
+        self.out = b""
+        return found
+
+    def data(self) -> tuple[bytes, bool]:
+        """Return what the DATA frames that were written hold, and whether the last one ends its stream."""
+        found = [one for one in self.frames() if one[0] == DATA]
+        assert all(len(payload) <= frames.FRAME_BYTES_MAX for *_rest, payload in found)
+        assert not any(flags & END_STREAM for _kind, flags, *_rest in found[:-1])
+        return b"".join(payload for *_rest, payload in found), bool(found and found[-1][1] & END_STREAM)
+
+
+def framed(message: bytes) -> bytes:
+    return frames.message_prefix(len(message)) + message

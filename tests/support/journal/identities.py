@@ -1,0 +1,24 @@
+"""Admits an identity to a simulated cluster."""
+
+from __future__ import annotations
+
+import trio
+
+from journal.errors import JournalError
+from journal.node import Node
+from journal.types import NodeId
+
+
+async def admit(node: Node, peer: int, incarnation: bytes) -> None:
+    """Admit a peer as a transport does."""
+    done = trio.Event()
+    result: list[NodeId | JournalError] = []
+
+    def reply(answer: NodeId | JournalError) -> None:
+        result.append(answer)
+        done.set()
+
+    node.admit_peer(NodeId(peer), incarnation, reply)
+    await done.wait()
+    if isinstance(result[0], JournalError):
+        raise result[0]

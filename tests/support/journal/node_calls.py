@@ -1,0 +1,27 @@
+"""Calls a node's function from a test."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from journal.errors import (
+    JournalError,
+)
+
+
+async def call(method: Any, *args: Any) -> Any:
+    """Call a method of the node that answers through a callback."""
+    result: list[Any] = []
+    done = trio.Event()
+
+    def reply(value: Any) -> None:
+        result.append(value)
+        done.set()
+
+    method(*args, reply)
+    await done.wait()
+    if isinstance(result[0], JournalError):
+        raise result[0]
+    return result[0]
