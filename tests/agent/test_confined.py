@@ -39,9 +39,9 @@ from cluster.state import TaskView
 from journal.client import connect
 from synod.admin.exposure import nodes_beside
 from synod.local.state import free_ports
-from tests.agent import test_docker
 from tests.dockerd import Dockerd
-from tests.support.agent.processes import DEADLINE_S, Machine, local_task, machine, started
+from tests.support.agent import docker as in_docker
+from tests.support.agent.processes import Machine, local_task, machine, started
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, Done, synod_alone
 
@@ -287,24 +287,24 @@ def test_a_link_swapped_into_a_bucket_is_not_followed(
 
 
 async def test_a_confined_container_gains_no_privileges(docker: Dockerd, tmp_path: Path) -> None:
-    async with test_docker.host(docker, tmp_path) as here:
+    async with in_docker.host(docker, tmp_path) as here:
         runtime = here.agent(is_confined=True)
         script = "grep NoNewPrivs /proc/self/status; mknod /tmp/null c 1 3 2>/dev/null || echo no devices"
         local = here.task("sh", "-c", script)
-        await test_docker.started(runtime, local)
-        await test_docker.ended(runtime, local)
+        await in_docker.started(runtime, local)
+        await in_docker.ended(runtime, local)
         assert await here.logs(local) == "NoNewPrivs:\t1\nno devices\n"
 
 
 async def test_an_existing_volume_that_binds_a_host_path_is_refused(docker: Dockerd, tmp_path: Path) -> None:
-    async with test_docker.host(docker, tmp_path) as here:
+    async with in_docker.host(docker, tmp_path) as here:
         binds = {"type": "none", "o": "bind", "device": str(tmp_path)}
         for name, options, is_refused in (("confined-plain", {}, False), ("confined-bound", binds, True)):
             await here.api.create_volume({"Name": name, "DriverOpts": options})
             local = here.task("true", mount_points=(MountPoint(source_volume=name, container_path="/v"),))
             volume = Volume(name=name, docker_volume_configuration=DockerVolume(scope="shared"))
             local = replace(local, definition=replace(local.definition, volumes=(volume,)))
-            state = await test_docker.started(here.agent(is_confined=True), local)
+            state = await in_docker.started(here.agent(is_confined=True), local)
             assert state.failed_to_start == is_refused == (f"refuses volume {name}" in str(state.reason)), (
                 state
             )
