@@ -62,7 +62,20 @@ class _NotRefused(Demand):
 
 def demands_of(definition: TaskDefinition) -> tuple[Demand, ...]:
     """Return what a definition demands of each instance."""
-    return (*_file_systems(definition), *_platform(definition), *_privileges(definition))
+    return (
+        *_file_systems(definition),
+        *_platform(definition),
+        *_privileges(definition),
+        *_sandbox(definition),
+    )
+
+
+def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:
+    """No agent registers this attribute: a task that asks for a sandbox must not run without one."""
+    given = definition.extra.get("trustedExecutionConfiguration")
+    mode = given.get("isolationMode") if isinstance(given, Mapping) else None
+    if mode not in (None, "SHARED"):
+        yield Demand(f"isolation-mode.{mode}", None, reason=f"does not support the isolationMode {mode}")
 
 
 def _privileges(definition: TaskDefinition) -> Iterator[Demand]:

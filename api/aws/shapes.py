@@ -43,7 +43,7 @@ def problems(shape: Any, value: object, where: str, budget: Budget, depth: int =
         return
     wanted, fits = _KINDS[kind]
     if not fits(value):
-        yield invalid(f"{where or 'The request'}: {wanted} is wanted, not {_said(value)}.")
+        yield invalid(f"{where or 'The request'}: expected {wanted}, got {_said(value)}.")
     elif isinstance(value, dict) and kind == "structure":
         yield from _structure(shape, value, where, budget, depth)
     elif isinstance(value, dict):
@@ -83,7 +83,7 @@ def _text(shape: Any, value: str, where: str, budget: Budget) -> Iterator[ApiErr
     yield from _bounds(shape, len(value), where, "character")
     allowed = shape.metadata.get("enum")
     if allowed and value not in allowed:
-        yield invalid(f"{where}: {_short(value)!r} is none of {', '.join(allowed)}.")
+        yield invalid(f"{where}: {_short(value)!r} is not one of {', '.join(allowed)}.")
     pattern = shape.metadata.get("pattern")
     try:
         if pattern and not _matches(pattern, value, budget):
@@ -95,7 +95,7 @@ def _text(shape: Any, value: str, where: str, budget: Budget) -> Iterator[ApiErr
 def _number(shape: Any, value: float, where: str) -> Iterator[ApiError]:
     bits = INTEGERS.get(shape.type_name)
     if bits and not -(2**bits) <= value < 2**bits:
-        yield invalid(f"{where}: {_short(str(value))} is not a number of {bits + 1} bits.")
+        yield invalid(f"{where}: {_short(str(value))} does not fit in {bits + 1} bits.")
         return
     least, most = shape.metadata.get("min"), shape.metadata.get("max")
     if (least is not None and value < least) or (most is not None and value > most):
@@ -105,7 +105,7 @@ def _number(shape: Any, value: float, where: str) -> Iterator[ApiError]:
 def _bounds(shape: Any, count: int, where: str, what: str) -> Iterator[ApiError]:
     least, most = shape.metadata.get("min", 0), shape.metadata.get("max")
     if count < least:
-        yield invalid(f"{where}: at least {least} {what}s are wanted, not {count}.")
+        yield invalid(f"{where}: expected at least {least} {what}s, got {count}.")
     if most is not None and count > most:
         yield invalid(f"{where}: at most {most} {what}s are allowed, not {count}.")
 
@@ -237,7 +237,7 @@ def _short(text: str) -> str:
 
 
 def _list(names: Mapping[str, Any]) -> str:
-    return ", ".join(names) or "none at all"
+    return ", ".join(names) or "none"
 
 
 def _said(value: object) -> str:

@@ -66,7 +66,7 @@ def _filters(call: Call[Arns]) -> list[tuple[str, Program | None]]:
         raise invalid(f"Filters can have {FILTER_VALUES_MAX} values of {FILTER_VALUE_CHARS_MAX} characters.")
     for name, _ in given:
         if name not in _FACTS and name != "tag-key" and not name.startswith("tag:"):
-            raise invalid(f"The filter {name[:60]!r} is none of {', '.join(_FACTS)}, tag-key and tag:KEY.")
+            raise invalid(f"The filter {name[:60]!r} is not one of {', '.join(_FACTS)}, tag-key and tag:KEY.")
     return [
         (name, Program(wildcards(values), FILTER_STEPS_MAX) if values else None) for name, values in given
     ]

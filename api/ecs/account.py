@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import invalid
 from cluster import offers
@@ -35,14 +35,17 @@ ALLOWED = {
 PRINCIPAL_CHARACTERS_MAX = 2_048
 
 
+@acts_on("name value principalArn")
 async def put_account_setting(call: Call) -> Mapping[str, Any]:
     return await _put(call, _principal(call))
 
 
+@acts_on("name value")
 async def put_account_setting_default(call: Call) -> Mapping[str, Any]:
     return await _put(call, "")
 
 
+@acts_on("name principalArn")
 async def delete_account_setting(call: Call) -> Mapping[str, Any]:
     """Go back to the default."""
     name, principal = call.get("name", ""), _principal(call)
@@ -53,11 +56,9 @@ async def delete_account_setting(call: Call) -> Mapping[str, Any]:
     return {"setting": _shown(call, name, known if known is not None else DEFAULTS[name], principal)}
 
 
+@acts_on("name value principalArn effectiveSettings maxResults nextToken")
 async def list_account_settings(call: Call) -> Mapping[str, Any]:
     """List what was set; with ``effectiveSettings``, what holds for a principal, set or not."""
-    if call.get("maxResults") == 0:
-        raise invalid(f"maxResults must be between 1 and {PAGE_MAX}.")
-    wanted = page("ListAccountSettings", call.params, most=PAGE_MAX)
     principal = _principal(call)
     if call.get("effectiveSettings", False):
         settings = [(name, effective(call, name, principal), principal) for name in sorted(DEFAULTS)]
@@ -66,22 +67,16 @@ async def list_account_settings(call: Call) -> Mapping[str, Any]:
         if call.get("principalArn") is not None:
             settings = [one for one in settings if one[2] == principal]
     name, value = call.get("name"), call.get("value")
-    fitting = (
-        one
-        for one in sorted(settings, key=_key)
-        if (name is None or one[0] == name)
-        and (value is None or one[1] == value)
-        and _key(one) > wanted.after
-    )
-    found, token = wanted.cut(fitting, _key)
-    return {"settings": [_shown(call, *one) for one in found], "nextToken": token}
+    fitting = (one for one in settings if name in (None, one[0]) and value in (None, one[1]))
+    found, more = call.paginate(fitting, lambda one: f"{one[0]} {one[2]}", most=PAGE_MAX)
+    return {"settings": [_shown(call, *one) for one in found], **more}
 
 
 async def _put(call: Call, principal: str) -> Mapping[str, Any]:
     name, value = call.get("name", ""), call.get("value", "")
     allowed = ALLOWED.get(name, ("enabled", "disabled"))
     if value not in allowed:
-        raise invalid(f"Invalid value for {name}: {value[:40]!r} is none of {', '.join(allowed)}.")
+        raise invalid(f"Invalid value for {name}: {value[:40]!r} is not one of {', '.join(allowed)}.")
     setting = AccountSetting(name=name, value=value, principal_arn=principal)
     same = _own(call, name, principal) == value
     await call.change(lambda state: (None if same else offers.put_account_setting(setting), None))
@@ -92,7 +87,7 @@ def _principal(call: Call) -> str:
     """Return whose setting it is, by default the caller's; "" for the root, which stands for everybody."""
     given: str = call.get("principalArn", call.principal)
     if len(given) > PRINCIPAL_CHARACTERS_MAX or (given and not given.startswith("arn:")):
-        raise invalid("principalArn is no ARN.")
+        raise invalid("principalArn is not an ARN.")
     return "" if given in ("", call.arns.principal()) else given
 
 
@@ -105,10 +100,6 @@ def effective(call: Call, name: str, principal: str = "") -> str:
     """Return what holds for a principal; "" for the account's root."""
     found = call.state.account_setting(name, principal)
     return found.value if found else DEFAULTS[name]
-
-
-def _key(one: tuple[str, str, str]) -> str:
-    return f"{one[0]} {one[2]}"
 
 
 def _shown(call: Call, name: str, value: str, principal: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import invalid
 from api.ecs.find import cluster_of, require_task
@@ -32,8 +33,14 @@ from journal.types import Revision
 ORDER = list(LastStatus)
 CONTAINERS_MAX = 20
 ACKNOWLEDGED = {"acknowledgment": "ACK"}
+_CONTAINER = (
+    "containerName runtimeId status exitCode reason"
+    " networkBindings(bindIP containerPort hostPort protocol containerPortRange hostPortRange)"
+)
+_NO_ATTACHMENTS = {"attachments": "a third-party agent's tasks have no attachments"}
 
 
+@acts_on("cluster containerInstance")
 async def discover_poll_endpoint(call: Call) -> Mapping[str, Any]:
     """Say where an agent finds the API: here. It counts as a sign of life of the instance it names."""
     if call.get("containerInstance"):
@@ -45,6 +52,11 @@ async def discover_poll_endpoint(call: Call) -> Mapping[str, Any]:
     return {"endpoint": here, "telemetryEndpoint": here}
 
 
+@acts_on(
+    "cluster task status reason pullStartedAt pullStoppedAt executionStoppedAt"
+    f" containers({_CONTAINER} imageDigest)",
+    ignored={**_NO_ATTACHMENTS, "managedAgents": "there are no managed agents"},
+)
 async def submit_task_state_change(call: Call) -> Mapping[str, Any]:
     """Take note of what became of a task. What is no news, or comes too late, changes nothing."""
     cluster, view = await _reported(call)
@@ -67,6 +79,7 @@ async def submit_task_state_change(call: Call) -> Mapping[str, Any]:
     return await _report(call, cluster, view.id, changed)
 
 
+@acts_on(f"cluster task {_CONTAINER}")
 async def submit_container_state_change(call: Call) -> Mapping[str, Any]:
     """Take note of what became of a container. The task is as far as the container that is least far."""
     cluster, view = await _reported(call)
@@ -79,6 +92,7 @@ async def submit_container_state_change(call: Call) -> Mapping[str, Any]:
     return await _report(call, cluster, view.id, changed)
 
 
+@acts_on("cluster", ignored=_NO_ATTACHMENTS)
 async def submit_attachment_state_changes(call: Call) -> Mapping[str, Any]:
     """There are no attachments here: there is nothing to take note of."""
     cluster_of(call)
@@ -198,7 +212,7 @@ def _status(text: str | None) -> LastStatus | None:
     try:
         return LastStatus(text)
     except ValueError:
-        raise invalid(f"status {text[:40]!r} is none of {', '.join(LastStatus)}.") from None
+        raise invalid(f"status {text[:40]!r} is not one of {', '.join(LastStatus)}.") from None
 
 
 HANDLERS: Mapping[str, Handler] = {

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from api.aws.arns import Arns
 from api.ecs.errors import invalid
+from cluster.arn import Arn
 
 DEFAULT_CLUSTER = "default"
 
@@ -87,21 +88,19 @@ class EcsArns(Arns):
         """Return ``family`` or ``family:revision``. Raises ``ApiError``."""
         rest = self._resource(given, "task-definition") if given.startswith("arn:") else given
         if not _DEFINITION.fullmatch(rest):
-            raise invalid(f"Invalid task definition {_short(given)}: family or family:revision is wanted.")
+            raise invalid(f"Invalid task definition {_short(given)}: expected family or family:revision.")
         return rest
 
     def read_any(self, given: str) -> Named:
         """Return the resource behind any ARN, as TagResource takes it. Raises ``ApiError``."""
-        kind, slash, _ = self._resource_part(given).partition("/")
+        kind, slash, _ = self.resource_of(given).partition("/")
         if not slash or kind not in _KINDS:
-            raise invalid(f"Invalid resource ARN {_short(given)}: it is none of {', '.join(sorted(_KINDS))}.")
+            raise invalid(
+                f"Invalid resource ARN {_short(given)}: expected one of {', '.join(sorted(_KINDS))}."
+            )
         if kind == "task-definition":
             return Named(kind, "", self.read_definition(given))
         return self._read(given, kind)
-
-    def resource_of(self, given: str) -> str:
-        """Return what an ARN has after the account, such as ``task/default/1``. Raises ``ApiError``."""
-        return self._resource_part(given)
 
     def _within(self, given: str, kind: str, cluster: str) -> str | None:
         named = self._read(given, kind)
@@ -113,24 +112,25 @@ class EcsArns(Arns):
         if not all(_NAME.fullmatch(part) for part in parts) or len(parts) > (1 if kind == "cluster" else 2):
             raise invalid(f"Invalid {kind} identifier {_short(given)}.")
         if len(parts) == 2 and not given.startswith("arn:"):
-            raise invalid(f"Invalid {kind} identifier {_short(given)}: a name or an ARN is wanted.")
+            raise invalid(f"Invalid {kind} identifier {_short(given)}: expected a name or an ARN.")
         return Named(kind, parts[0] if len(parts) == 2 else "", parts[-1])
 
     def _resource(self, given: str, kind: str) -> str:
-        found, _, rest = self._resource_part(given).partition("/")
+        found, _, rest = self.resource_of(given).partition("/")
         if found != kind:
-            raise invalid(f"Invalid identifier {_short(given)}: the ARN of a {kind} is wanted.")
+            raise invalid(f"Invalid identifier {_short(given)}: expected the ARN of a {kind}.")
         return rest
 
-    def _resource_part(self, given: str) -> str:
-        parts = given.split(":", 5)
-        if len(parts) != 6 or parts[0] != "arn" or parts[2] != "ecs":
-            raise invalid(f"Invalid identifier {_short(given)}: it is no ARN of ECS.")
-        if parts[4] != self.account:
+    def resource_of(self, given: str) -> str:
+        """Return what an ARN has after the account, such as ``task/default/1``. Raises ``ApiError``."""
+        arn = Arn.parse(given)
+        if arn is None or arn.service != "ecs":
+            raise invalid(f"Invalid identifier {_short(given)}: expected an ECS ARN.")
+        if arn.account != self.account:
             raise invalid(
-                f"Identifier is for {_short(parts[4]) or 'no account'}. Your accountId is {self.account}."
+                f"Identifier is for {_short(arn.account) or 'no account'}. Your accountId is {self.account}."
             )
-        return parts[5]
+        return arn.resource
 
 
 _KINDS = {

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import ApiError, invalid, target_not_found
 from api.ecs.find import cluster_of
@@ -33,6 +33,7 @@ class Given(NamedTuple):
     value: str | None
 
 
+@acts_on("cluster attributes(name value targetType targetId)")
 async def put_attributes(call: Call) -> Mapping[str, Any]:
     """Set attributes; all of one instance in one offer."""
     cluster = cluster_of(call)
@@ -55,6 +56,7 @@ async def put_attributes(call: Call) -> Mapping[str, Any]:
     return {"attributes": [_shown(call, cluster, one.instance, one.name, one.value) for one in given]}
 
 
+@acts_on("cluster attributes(name value targetType targetId)")
 async def delete_attributes(call: Call) -> Mapping[str, Any]:
     cluster = cluster_of(call)
     given = [_given(call, cluster, item) for item in call.limited("attributes", CHANGED_MAX)]
@@ -71,10 +73,11 @@ async def delete_attributes(call: Call) -> Mapping[str, Any]:
     return {"attributes": [_shown(call, cluster, one.instance, one.name, one.value) for one in given]}
 
 
+@acts_on("cluster targetType attributeName attributeValue maxResults nextToken")
 async def list_attributes(call: Call) -> Mapping[str, Any]:
     """List attributes of all instances, registered and custom, by instance and name."""
     cluster = cluster_of(call)
-    wanted = page("ListAttributes", call.params)
+    wanted = call.page()
     name, value = call.get("attributeName"), call.get("attributeValue")
     if value is not None and name is None:
         raise invalid("attributeValue needs attributeName.")
@@ -104,7 +107,7 @@ def _key(one: Given) -> str:
 def _given(call: Call, cluster: str, item: Mapping[str, Any]) -> Given:
     name = item.get("name") or ""
     if not _NAME.fullmatch(name):
-        raise invalid(f"attributes: {name[:40]!r} is no name of an attribute.")
+        raise invalid(f"attributes: {name[:40]!r} is not a valid attribute name.")
     if item.get("targetType") not in (None, "container-instance"):
         raise invalid("attributes: targetType must be container-instance.")
     target = item.get("targetId") or ""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.account import DEFAULTS, effective
 from api.ecs.calls import Call, Handler
@@ -24,6 +24,10 @@ INSIGHTS = "containerInsights"
 SETTINGS = {INSIGHTS: ("enabled", "disabled", "enhanced")}
 
 
+@acts_on(
+    "clusterName tags(key value) serviceConnectDefaults.namespace",
+    stored="settings configuration capacityProviders defaultCapacityProviderStrategy",
+)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
     """Create a cluster; where there is an ACTIVE one of that name, return it as it is."""
     name = call.get("clusterName", "default")
@@ -48,17 +52,20 @@ async def create_cluster(call: Call) -> Mapping[str, Any]:
     return _shown(call, name)
 
 
+@acts_on("cluster serviceConnectDefaults.namespace", stored="settings configuration")
 async def update_cluster(call: Call) -> Mapping[str, Any]:
     """Change settings, configuration and defaults; what is not given stays."""
     name = cluster_of(call)
     return await _change(call, name, lambda record: _record(call, record))
 
 
+@acts_on("cluster", stored="capacityProviders defaultCapacityProviderStrategy")
 async def put_cluster_capacity_providers(call: Call) -> Mapping[str, Any]:
     """Keep which capacity providers a cluster names. None of them does anything here."""
     return await _change(call, cluster_of(call), lambda record: _record(call, record))
 
 
+@acts_on("clusters include")
 async def describe_clusters(call: Call) -> Mapping[str, Any]:
     named = call.get("clusters") or ["default"]
     if len(named) > DESCRIBED_MAX:
@@ -74,17 +81,14 @@ async def describe_clusters(call: Call) -> Mapping[str, Any]:
     return {"clusters": found, "failures": failures}
 
 
+@acts_on("maxResults nextToken")
 async def list_clusters(call: Call) -> Mapping[str, Any]:
-    wanted = page("ListClusters", call.params)
-    active = (
-        name
-        for name, record in call.state.clusters.items()
-        if record.status is ClusterStatus.ACTIVE and name > wanted.after
-    )
-    names, token = wanted.cut(active, str)
-    return {"clusterArns": [call.arns.cluster(name) for name in names], "nextToken": token}
+    active = (name for name, record in call.state.clusters.items() if record.status is ClusterStatus.ACTIVE)
+    names, more = call.paginate(active)
+    return {"clusterArns": [call.arns.cluster(name) for name in names], **more}
 
 
+@acts_on("cluster")
 async def delete_cluster(call: Call) -> Mapping[str, Any]:
     """Make a cluster INACTIVE that has no instances, tasks and services. It stays describable."""
     name = call.arns.read_cluster(call.get("cluster"))
@@ -152,8 +156,7 @@ def _record(call: Call, before: Cluster) -> Cluster:
         record = Cluster.from_map(fields)
     except RecordInvalid as error:
         raise invalid(str(error)) from None
-    tags = call.get("tags")
-    return record if tags is None else replace(record, tags=tags_of(tags))
+    return replace(record, tags=tags_of(call, record.tags))
 
 
 def _shown(call: Call, name: str) -> Mapping[str, Any]:

@@ -8,12 +8,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.pages import foreign_token
+from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.asked import difference
 from api.ecs.awslogs import check_log_options
 from api.ecs.calls import Call, Handler
-from api.ecs.errors import ApiError, client, invalid
+from api.ecs.errors import ApiError, client
 from api.ecs.expressions import DEFINITION_CHARACTERS_MAX, check_constraint
 from api.ecs.find import tags_of, valid_revision
 from api.ecs.network import check_definition
@@ -32,7 +33,52 @@ AMOUNT_CHARACTERS_MAX = 31
 _CPU = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?|\.[0-9]+)\s*(vcpu)?\s*", re.IGNORECASE)
 _MEMORY = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?|\.[0-9]+)\s*(gb|mb)?\s*", re.IGNORECASE)
 
+OVERRIDABLE = """
+    name command cpu memory memoryReservation environment(name value) environmentFiles(value type)
+    resourceRequirements(value type)
+"""
+"""The parameters of a container that a task can override."""
+_CONTAINER = f"""
+    {OVERRIDABLE} image repositoryCredentials.credentialsParameter versionConsistency entryPoint essential
+    secrets(name valueFrom) user workingDirectory interactive pseudoTerminal dockerLabels
+    dependsOn(containerName condition) startTimeout stopTimeout
+    restartPolicy(enabled ignoredExitCodes restartAttemptPeriod)
+    healthCheck(command interval timeout retries startPeriod)
+    portMappings(containerPort hostPort protocol name containerPortRange) links hostname disableNetworking
+    dnsServers dnsSearchDomains extraHosts(hostname ipAddress)
+    mountPoints(sourceVolume containerPath readOnly) volumesFrom(sourceContainer readOnly)
+    privileged readonlyRootFilesystem dockerSecurityOptions ulimits(name softLimit hardLimit)
+    systemControls(namespace value)
+    linuxParameters(capabilities(add drop) devices(hostPath containerPath permissions) initProcessEnabled
+        sharedMemorySize tmpfs(containerPath size mountOptions) maxSwap swappiness)
+    logConfiguration(logDriver options secretOptions(name valueFrom)) firelensConfiguration(type options)
+"""
+_VOLUME = """
+    name host.sourcePath configuredAtLaunch
+    dockerVolumeConfiguration(scope autoprovision driver driverOpts labels)
+    efsVolumeConfiguration(fileSystemId rootDirectory authorizationConfig.accessPointId)
+    s3filesVolumeConfiguration(fileSystemArn rootDirectory accessPointArn)
+    fsxWindowsFileServerVolumeConfiguration(fileSystemId rootDirectory)
+"""
+_MOUNT_OPTIONS = """volumes(
+    efsVolumeConfiguration(transitEncryption transitEncryptionPort authorizationConfig.iam)
+    s3filesVolumeConfiguration.transitEncryptionPort
+    fsxWindowsFileServerVolumeConfiguration.authorizationConfig
+)"""
 
+
+@acts_on(
+    f"""family containerDefinitions({_CONTAINER}) volumes({_VOLUME}) cpu memory networkMode pidMode ipcMode
+    taskRoleArn executionRoleArn placementConstraints(type expression) requiresCompatibilities tags(key value)
+    runtimePlatform(cpuArchitecture operatingSystemFamily) inferenceAccelerators(deviceName deviceType)
+    trustedExecutionConfiguration.isolationMode""",
+    stored="""proxyConfiguration ephemeralStorage enableFaultInjection
+    containerDefinitions(credentialSpecs portMappings.appProtocol resourceRequirements.sharingStrategy)""",
+    ignored={
+        _MOUNT_OPTIONS: "the operator mounts file systems on the machine, with the options they need",
+        "trustedExecutionConfiguration.attestationPolicy": "a task that asks for a sandbox is never placed",
+    },
+)
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""
     family = call.get("family", "")
@@ -40,7 +86,7 @@ async def register_task_definition(call: Call) -> Mapping[str, Any]:
         check_name(family, "family")
     except NameInvalid as error:
         raise client(f"Invalid family: {error}") from None
-    fields, tags = _fields(call), tags_of(call.get("tags", []))
+    fields, tags = _fields(call), tags_of(call)
     first = _record({**fields, "revision": 1}, tags)
     check_definition(first)
     check_log_options(first)
@@ -113,7 +159,7 @@ def cpu_units(text: str) -> int:
     number = float(found[1]) if found else -1.0
     units = number * 1024 if found and found[2] else number
     if units < 0 or units != int(units):
-        raise client("Invalid 'cpu' setting for task: a number of CPU units, or such as '1 vCPU', is wanted.")
+        raise client("Invalid 'cpu' setting for task: expected CPU units, or a value such as '1 vCPU'.")
     return int(units)
 
 
@@ -123,13 +169,14 @@ def memory_mib(text: str) -> int:
     number = float(found[1]) if found else -1.0
     mib = number * 1024 if found and (found[2] or "").lower() == "gb" else number
     if mib < 0 or mib != int(mib):
-        raise client("Invalid 'memory' setting for task: a number of MiB, or such as '1 GB', is wanted.")
+        raise client("Invalid 'memory' setting for task: expected MiB, or a value such as '1 GB'.")
     return int(mib)
 
 
 # -- looking --------------------------------------------------------------------------
 
 
+@acts_on("taskDefinition include")
 async def describe_task_definition(call: Call) -> Mapping[str, Any]:
     """Describe any revision, ACTIVE or not; of a bare family, the latest ACTIVE one."""
     at = find(call, call.state, call.get("taskDefinition", ""))
@@ -146,12 +193,13 @@ def find(call: Call, state: ClusterState, given: str) -> At[TaskDefinition] | No
     return state.definition(name) if valid_revision(name) else None
 
 
+@acts_on("familyPrefix status sort maxResults nextToken")
 async def list_task_definitions(call: Call) -> Mapping[str, Any]:
     """List revisions by family and number. ``familyPrefix`` is, despite its name, a whole family's name."""
     status = call.get("status", "ACTIVE")
     family = call.get("familyPrefix")
     newest_first = call.get("sort", "ASC") == "DESC"
-    wanted = page("ListTaskDefinitions", call.params)
+    wanted = call.page()
     found = call.state.list_definitions(
         family=family,
         status=DefinitionStatus(status),
@@ -170,15 +218,15 @@ def _place(after: str) -> tuple[str, int] | None:
     if not colon:
         return None
     if not revision.isdecimal() or len(revision) > REVISION_DIGITS:
-        raise invalid("Invalid token.")
+        raise foreign_token()
     return family, int(revision)
 
 
+@acts_on("familyPrefix status maxResults nextToken")
 async def list_task_definition_families(call: Call) -> Mapping[str, Any]:
     """List families: ACTIVE ones have an ACTIVE revision, INACTIVE ones none."""
     status, prefix = call.get("status", "ALL"), call.get("familyPrefix", "")
-    wanted = page("ListTaskDefinitionFamilies", call.params)
-
+    wanted = call.page()
     found = call.state.list_families(
         prefix=prefix,
         status=None if status == "ALL" else DefinitionStatus(status),
@@ -194,6 +242,7 @@ async def list_task_definition_families(call: Call) -> Mapping[str, Any]:
 # -- their end ------------------------------------------------------------------------
 
 
+@acts_on("taskDefinition")
 async def deregister_task_definition(call: Call) -> Mapping[str, Any]:
     """Make a revision INACTIVE: what runs goes on, and nothing new is made of it."""
     given = call.get("taskDefinition", "")
@@ -212,6 +261,7 @@ async def deregister_task_definition(call: Call) -> Mapping[str, Any]:
     return {"taskDefinition": present.definition(call, await call.change(decide))}
 
 
+@acts_on("taskDefinitions")
 async def delete_task_definitions(call: Call) -> Mapping[str, Any]:
     """Ask for INACTIVE revisions to be deleted. Their numbers are never used again."""
     found, failures = [], []

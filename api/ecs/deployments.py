@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import invalid
 from api.ecs.find import cluster_of, missing, require_service
@@ -33,11 +33,12 @@ class Found(NamedTuple):
         return self.record.id.rpartition("/")[2]
 
 
+@acts_on("cluster service status createdAt(before after) maxResults nextToken")
 async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     """List a service's deployments, the newest first."""
     cluster = cluster_of(call)
     view = require_service(call, cluster, call.get("service", ""))
-    wanted = page("ListServiceDeployments", call.params, usual=LISTED)
+    wanted = call.page(usual=LISTED)
     statuses, when = call.get("status", []), call.get("createdAt", {})
     before, after = when.get("before"), when.get("after")
 
@@ -56,6 +57,7 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     return {"serviceDeployments": found, "nextToken": token}
 
 
+@acts_on("serviceDeploymentArns")
 async def describe_service_deployments(call: Call) -> Mapping[str, Any]:
     found, failures = [], []
     for arn in call.limited("serviceDeploymentArns", DESCRIBED_MAX):
@@ -67,6 +69,7 @@ async def describe_service_deployments(call: Call) -> Mapping[str, Any]:
     return {"serviceDeployments": found, "failures": failures}
 
 
+@acts_on("serviceRevisionArns")
 async def describe_service_revisions(call: Call) -> Mapping[str, Any]:
     found, failures = [], []
     for arn in call.limited("serviceRevisionArns", DESCRIBED_MAX):
@@ -82,7 +85,7 @@ def _find(call: Call, arn: str, kind: str) -> Found | None:
     """Return the deployment behind an ARN; None if there is none. Raises ``ApiError``."""
     parts = call.arns.resource_of(arn).split("/")
     if len(parts) != 4 or parts[0] != kind:
-        raise invalid(f"Invalid identifier: the ARN of a {kind} is wanted.")
+        raise invalid(f"Invalid identifier: expected the ARN of a {kind}.")
     view = call.state.service(parts[1], parts[2])
     if view is None:
         return None

@@ -6,16 +6,12 @@ What is named by id or ARN and is not there is no error of the call where ECS an
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
+from api.aws import tags
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import client, cluster_not_found, invalid, service_not_found
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
-
-TAGS_MAX = 50
 
 
 def cluster_of(call: Call) -> str:
@@ -93,23 +89,6 @@ def missing(arn: str) -> dict[str, str]:
     return {"arn": arn, "reason": "MISSING"}
 
 
-def is_reserved(key: str) -> bool:
-    """Say whether only ECS itself sets and removes a tag."""
-    return key.lower().startswith("aws:")
-
-
-def tags_of(given: list[Mapping[str, Any]], what: str = "tags") -> tuple[Tag, ...]:
-    """Return tags as records, in the order given. Raises ``ApiError``."""
-    found: dict[str, Tag] = {}
-    for tag in given:
-        key = tag.get("key") or ""
-        if not key:
-            raise invalid(f"{what}: a tag needs a key.")
-        if is_reserved(key):
-            raise invalid(f"{what}: {key} begins with aws:, which is reserved.")
-        if key in found:
-            raise invalid(f"{what}: Duplicate tag key {key}.")
-        found[key] = Tag(key=key, value=tag.get("value") or "")
-    if len(found) > TAGS_MAX:
-        raise invalid(f"{what}: at most {TAGS_MAX} tags are allowed.")
-    return tuple(found.values())
+def tags_of(call: Call, before: tuple[Tag, ...] = ()) -> tuple[Tag, ...]:
+    """Return ``before`` with the call's ``tags`` added and its ``tagKeys`` removed. Raises ``ApiError``."""
+    return tags.merge(before, call.get("tags", ()), call.get("tagKeys", ()), allow_duplicates=False)

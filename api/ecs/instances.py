@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import ApiError, client, invalid
@@ -48,6 +48,16 @@ NO_AGENT = "api"
 # -- registering ----------------------------------------------------------------------
 
 
+@acts_on(
+    """cluster containerInstanceArn instanceIdentityDocument attributes(name value) tags(key value)
+    totalResources(name type doubleValue longValue integerValue stringSetValue)""",
+    stored="versionInfo",
+    ignored={
+        "instanceIdentityDocumentSignature": "the caller's access key authenticates the request",
+        "attributes(targetType targetId)": "the target is the instance itself",
+        "platformDevices": "placement counts the devices in totalResources",
+    },
+)
 async def register_container_instance(call: Call) -> Mapping[str, Any]:
     """Register an instance, or bring the one that ``containerInstanceArn`` names up to date.
 
@@ -109,7 +119,7 @@ def _first(call: Call, cluster: str, instance_id: str, wanted: ContainerInstance
     registered = offers.register_instance(cluster, instance_id, wanted)
     if not call.get("tags"):
         return registered
-    settings = InstanceSettings(tags=tags_of(call.get("tags")))
+    settings = InstanceSettings(tags=tags_of(call))
     put = offers.change_settings(cluster, instance_id, settings, Revision(0), registration=Revision(0))
     return offers.together(registered, put)
 
@@ -224,6 +234,7 @@ def _connect(call: Call, state: ClusterState, cluster: str, instance_id: str, le
 # -- looking --------------------------------------------------------------------------
 
 
+@acts_on("cluster containerInstances include")
 async def describe_container_instances(call: Call) -> Mapping[str, Any]:
     cluster = cluster_of(call)
     found, failures = [], []
@@ -236,10 +247,11 @@ async def describe_container_instances(call: Call) -> Mapping[str, Any]:
     return {"containerInstances": found, "failures": failures}
 
 
+@acts_on("cluster filter status maxResults nextToken")
 async def list_container_instances(call: Call) -> Mapping[str, Any]:
     """List the instances that fit ``filter`` and ``status`` (without it: all but INACTIVE ones)."""
     cluster = cluster_of(call)
-    wanted = page("ListContainerInstances", call.params)
+    wanted = call.page()
     status = call.get("status")
     if status not in (None, "ACTIVE", "DRAINING"):
         return {"containerInstanceArns": []}  # nothing is ever in the other states here
@@ -260,6 +272,7 @@ async def list_container_instances(call: Call) -> Mapping[str, Any]:
 # -- changing -------------------------------------------------------------------------
 
 
+@acts_on("cluster containerInstances status")
 async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
     """Drain instances, or make them ACTIVE again."""
     cluster = cluster_of(call)
@@ -283,6 +296,7 @@ async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
     return {"containerInstances": found, "failures": failures}
 
 
+@acts_on("cluster containerInstance force")
 async def deregister_container_instance(call: Call) -> Mapping[str, Any]:
     """Make an instance INACTIVE for good. It must have no tasks; with ``force`` they are to stop."""
     cluster = cluster_of(call)
@@ -386,6 +400,7 @@ async def _disconnect(call: Call, cluster: str, instance_id: str) -> None:
     await call.api.live.reached(revision)
 
 
+@acts_on("cluster containerInstance")
 async def update_container_agent(call: Call) -> Mapping[str, Any]:
     """There is no other version of the agent to be had from here: that is what ECS says then."""
     cluster = cluster_of(call)

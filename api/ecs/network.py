@@ -94,7 +94,7 @@ def launch_of(params: Mapping[str, Any]) -> tuple[str, str]:
     for item in strategy:
         if item.get("capacityProvider") not in PROVIDERS:
             raise unsupported(
-                f"capacityProvider {item.get('capacityProvider')}: only {' and '.join(PROVIDERS)} are there."
+                f"capacityProvider {item.get('capacityProvider')}: expected {' or '.join(PROVIDERS)}."
             )
     largest = max(strategy, key=lambda item: (item.get("weight") or 0, item.get("base") or 0))
     return FARGATE, str(largest["capacityProvider"])

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from functools import wraps
 from typing import Any
 
 from api.auth.policy.needs import ANY_SUFFIX, Need
@@ -114,6 +115,7 @@ def passing(needs: Needs) -> Needs:
 def checking_logs(handler: calls.Handler[EcsArns]) -> calls.Handler[EcsArns]:
     """Refuse tasks that would write to another team's log group; also to root, who needs no permissions."""
 
+    @wraps(handler)
     async def checked(call: Call) -> Mapping[str, Any]:
         teams = call.api.teams.names()
         if teams and call.get("taskDefinition") and (at := _definition(call, call.get("taskDefinition"))):

@@ -15,9 +15,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call, Handler
-from api.ecs.definitions import cpu_units, memory_mib
+from api.ecs.definitions import OVERRIDABLE, cpu_units, memory_mib
 from api.ecs.errors import ApiError, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
 from api.ecs.find import cluster_of, definition_of, instance_of, require_cluster, tags_of
@@ -44,6 +45,21 @@ TOKEN_CHARACTERS_MAX = 64
 TEXT_CHARACTERS_MAX = 255
 LAUNCH_TYPES = ("EC2", "EXTERNAL", FARGATE)
 
+PLACEMENT = """
+    launchType capacityProviderStrategy(capacityProvider weight base)
+    placementConstraints(type expression) placementStrategy(type field)
+"""
+_TASK = f"""
+    cluster taskDefinition group startedBy tags(key value) propagateTags enableECSManagedTags
+    overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
+        inferenceAcceleratorOverrides(deviceName deviceType))
+"""
+_STORED = """
+    referenceId enableExecuteCommand
+    overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)
+"""
+NO_VPC = {"networkConfiguration": "there is no VPC, so subnets and security groups restrict nothing"}
+
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
@@ -56,6 +72,12 @@ class Outcome:
 # -- RunTask --------------------------------------------------------------------------
 
 
+@acts_on(
+    f"{_TASK} {PLACEMENT} count clientToken",
+    stored=f"{_STORED} platformVersion",
+    ignored=NO_VPC,
+    refused="volumeConfigurations",
+)
 async def run_task(call: Call) -> Mapping[str, Any]:
     """Place ``count`` tasks, as far as there is room; say of the rest why not."""
     cluster = cluster_of(call)
@@ -142,6 +164,7 @@ def _ids(call: Call, cluster: str, count: int, token: str | None) -> list[str]:
 # -- StartTask ------------------------------------------------------------------------
 
 
+@acts_on(f"{_TASK} containerInstances", stored=_STORED, ignored=NO_VPC, refused="volumeConfigurations")
 async def start_task(call: Call) -> Mapping[str, Any]:
     """Place a task on each of the instances named, where it has room. Constraints are not asked for."""
     cluster = cluster_of(call)
@@ -194,7 +217,7 @@ def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
     if propagate == "SERVICE":
         raise invalid("propagateTags: only tasks of a service can have its tags.")
     tags = {tag.key: tag for tag in definition.tags} if propagate == "TASK_DEFINITION" else {}
-    tags.update({tag.key: tag for tag in tags_of(call.get("tags", []))})
+    tags.update({tag.key: tag for tag in tags_of(call)})
     group = call.get("group", "")
     if group.startswith("service:"):
         raise invalid("Invalid namespace for group: service: is for the tasks of services.")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.calls import Call, Handler
@@ -24,7 +24,7 @@ from api.ecs.find import (
 from api.ecs.names import check_names
 from api.ecs.network import check_launch, launch_of
 from api.ecs.present import ZONE
-from api.ecs.run_task import LAUNCH_TYPES, strategy_of
+from api.ecs.run_task import LAUNCH_TYPES, NO_VPC, PLACEMENT, strategy_of
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
@@ -67,7 +67,33 @@ BROUGHT = (
 DEPLOYED = (*BROUGHT, "loadBalancers", "serviceRegistries")
 """Of these, what a change of makes a new deployment."""
 
+_service_parameters = acts_on(
+    f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
+    forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
+    deploymentController.type
+    deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
+        deploymentCircuitBreaker(enable rollback resetOnHealthyTask thresholdConfiguration(type value)))
+    loadBalancers(targetGroupArn containerName containerPort)
+    serviceRegistries(registryArn port containerName containerPort)
+    serviceConnectConfiguration(enabled namespace
+        services(portName discoveryName clientAliases(port dnsName)))""",
+    stored="""availabilityZoneRebalancing platformVersion role enableExecuteCommand
+    deploymentConfiguration.bakeTimeInMinutes loadBalancers.advancedConfiguration
+    serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
+        services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
+    ignored={
+        **NO_VPC,
+        "gatewayConnectors": "there are no gateways",
+        "monitoring": "there are no CloudWatch metrics",
+    },
+    refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
+    serviceConnectConfiguration.services.tls
+    deploymentConfiguration(alarms lifecycleHooks linearConfiguration canaryConfiguration
+        earlySuccessCriteria)""",
+)
 
+
+@_service_parameters
 async def create_service(call: Call) -> Mapping[str, Any]:
     """Create a service, or find that it was created by the same call before."""
     cluster = cluster_of(call)
@@ -144,7 +170,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         load_balancers=record.load_balancers,
         extra=_brought(fields),
     )
-    return replace(record, deployments=(first,), tags=tags_of(call.get("tags", [])))
+    return replace(record, deployments=(first,), tags=tags_of(call))
 
 
 def _record(fields: Mapping[str, Any]) -> Service:
@@ -166,6 +192,7 @@ def _is_same(before: Service, wanted: Service) -> bool:
 # -- changing -------------------------------------------------------------------------
 
 
+@_service_parameters
 async def update_service(call: Call, *, image_digests: Mapping[str, str] | None = None) -> Mapping[str, Any]:
     """Change what is wanted of a service; another definition, or force, makes a new deployment.
 
@@ -296,6 +323,7 @@ def _rebalancing(call: Call, strategy: SchedulingStrategy) -> str:
     return "ENABLED" if can else "DISABLED"
 
 
+@acts_on("cluster service force")
 async def delete_service(call: Call) -> Mapping[str, Any]:
     """Let a service end: its tasks are stopped, and then it is INACTIVE. It stays describable."""
     cluster = cluster_of(call)
@@ -326,6 +354,7 @@ async def delete_service(call: Call) -> Mapping[str, Any]:
 # -- looking --------------------------------------------------------------------------
 
 
+@acts_on("cluster services include")
 async def describe_services(call: Call) -> Mapping[str, Any]:
     cluster = cluster_of(call)
     found, failures = [], []
@@ -338,10 +367,13 @@ async def describe_services(call: Call) -> Mapping[str, Any]:
     return {"services": found, "failures": failures}
 
 
+@acts_on("cluster launchType schedulingStrategy resourceManagementType maxResults nextToken")
 async def list_services(call: Call) -> Mapping[str, Any]:
     """List the services that are ACTIVE, by name: one that is DRAINING is deleted already."""
     cluster = cluster_of(call)
-    wanted = page("ListServices", call.params, usual=LISTED)
+    wanted = call.page(usual=LISTED)
+    if call.get("resourceManagementType") == "ECS":
+        return {"serviceArns": []}  # those are Express services, and there are none here
     strategy = call.get("schedulingStrategy")
     found = call.state.list_services(
         cluster,
@@ -389,7 +421,7 @@ def _configuration(call: Call) -> dict[str, Any]:
     if most is not None and not 0 < most <= 20_000:
         raise invalid("maximumPercent must be between 1 and 20000.")
     if (most if most is not None else 200) == 100 and least == 100:
-        raise invalid("maximumPercent 100 and minimumHealthyPercent 100 would let no deployment go on.")
+        raise invalid("maximumPercent 100 and minimumHealthyPercent 100 would block every deployment.")
     if given.get("strategy", "ROLLING") != "ROLLING":
         raise unsupported("deploymentConfiguration.strategy: only ROLLING is supported here.")
     for name in ("lifecycleHooks", "linearConfiguration", "canaryConfiguration"):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from api.aws.parameters import acts_on
+from api.aws.tags import is_reserved
 from api.ecs import present
 from api.ecs.arns import Named
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import ApiError, invalid
-from api.ecs.find import TAGS_MAX, is_reserved, tags_of, valid_revision
+from api.ecs.find import tags_of, valid_revision
 from cluster import offers
 from cluster.records import InstanceSettings, InstanceStatus, ServiceStatus, Tag
 from cluster.state import ClusterState
@@ -21,34 +24,16 @@ Tags = tuple[Tag, ...]
 Changed = Callable[[Tags], Tags]
 
 
-async def tag_resource(call: Call) -> Mapping[str, Any]:
+@acts_on("resourceArn tags(key value) tagKeys")
+async def change_tags(call: Call) -> Mapping[str, Any]:
     named = named_by(call)
-    wanted = tags_of(call.get("tags", []))
-
-    def changed(before: Tags) -> Tags:
-        by_key = {tag.key: tag for tag in (*before, *wanted)}
-        if sum(not is_reserved(key) for key in by_key) > TAGS_MAX:
-            raise invalid(f"A resource can have at most {TAGS_MAX} tags.")
-        return tuple(by_key.values())
-
-    await call.change(lambda state: (_change(state, named, changed), None))
-    return {}
-
-
-async def untag_resource(call: Call) -> Mapping[str, Any]:
-    named = named_by(call)
-    unwanted = set(call.get("tagKeys", []))
-    reserved = sorted(key for key in unwanted if is_reserved(key))
-    if reserved:
+    if reserved := sorted(filter(is_reserved, call.get("tagKeys", []))):
         raise invalid(f"tagKeys: {reserved[0]} begins with aws:, which is reserved.")
-
-    def changed(before: Tags) -> Tags:
-        return tuple(tag for tag in before if tag.key not in unwanted)
-
-    await call.change(lambda state: (_change(state, named, changed), None))
+    await call.change(lambda state: (_change(state, named, partial(tags_of, call)), None))
     return {}
 
 
+@acts_on("resourceArn")
 async def list_tags_for_resource(call: Call) -> Mapping[str, Any]:
     found: list[Tags] = []
 
@@ -157,7 +142,7 @@ def _not_found(named: Named) -> ApiError:
 
 
 HANDLERS: Mapping[str, Handler] = {
-    "TagResource": tag_resource,
-    "UntagResource": untag_resource,
+    "TagResource": change_tags,
+    "UntagResource": change_tags,
     "ListTagsForResource": list_tags_for_resource,
 }

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call, Handler
 from api.ecs.errors import client, invalid
@@ -23,6 +23,7 @@ PROTECTION_MINUTES_DEFAULT = 120
 PROTECTION_MINUTES_MAX = 2_880
 
 
+@acts_on("cluster tasks include")
 async def describe_tasks(call: Call) -> Mapping[str, Any]:
     cluster = cluster_of(call)
     found, failures = [], []
@@ -35,10 +36,14 @@ async def describe_tasks(call: Call) -> Mapping[str, Any]:
     return {"tasks": found, "failures": failures}
 
 
+@acts_on(
+    "cluster containerInstance family serviceName daemonName startedBy desiredStatus launchType"
+    " maxResults nextToken"
+)
 async def list_tasks(call: Call) -> Mapping[str, Any]:
     """List tasks by id. Without ``desiredStatus``: those that should run."""
     cluster = cluster_of(call)
-    wanted = page("ListTasks", call.params)
+    wanted = call.page()
     instance = service = None
     if call.get("containerInstance") is not None:
         view = instance_of(call, cluster, call.get("containerInstance"))
@@ -67,6 +72,7 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
     }
 
 
+@acts_on("cluster task reason")
 async def stop_task(call: Call) -> Mapping[str, Any]:
     """Ask for a task to stop. One that was asked already, or has stopped, is returned as it is."""
     cluster = cluster_of(call)
@@ -100,6 +106,7 @@ async def stop_task(call: Call) -> Mapping[str, Any]:
 # -- protection -----------------------------------------------------------------------
 
 
+@acts_on("cluster tasks")
 async def get_task_protection(call: Call) -> Mapping[str, Any]:
     cluster = cluster_of(call)
     protected, failures = [], []
@@ -112,6 +119,7 @@ async def get_task_protection(call: Call) -> Mapping[str, Any]:
     return {"protectedTasks": protected, "failures": failures}
 
 
+@acts_on("cluster tasks protectionEnabled expiresInMinutes")
 async def update_task_protection(call: Call) -> Mapping[str, Any]:
     """Say until when a service must not stop a task of its own accord."""
     cluster = cluster_of(call)
@@ -126,7 +134,9 @@ async def update_task_protection(call: Call) -> Mapping[str, Any]:
         if view is None:
             failures.append(missing(arn))
         elif not view.task.service:
-            failures.append({"arn": arn, "reason": "TASK_NOT_VALID", "detail": "It is no service's task."})
+            failures.append(
+                {"arn": arn, "reason": "TASK_NOT_VALID", "detail": "The task does not belong to a service."}
+            )
         else:
             await _protect(call, cluster, view.id, until)
             protected.append(_protection(call, call.state.task(cluster, view.id) or view))

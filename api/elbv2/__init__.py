@@ -1,7 +1,7 @@
 """Elastic Load Balancing (ELBv2): what is wanted is written here, and served by every ``synod balancer``.
 
 ==============  ================================================================
-``found``       ARNs and what they name, pages, and the one way to change things
+``lookup``      ARNs and what they name, pages, and the one way to change things
 ``balancers``   load balancers
 ``listeners``   their ports and certificates
 ``rules``       what a listener does with which request
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Handler, Service
 from api.elbv2 import attributes, balancers, groups, listeners, rights, rules, tags, targets
@@ -37,4 +38,5 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     rights=dict.fromkeys(HANDLERS, rights.needs),
+    errors={errors.DUPLICATE_TAG: "DuplicateTagKeys", errors.TOO_MANY_TAGS: "TooManyTags"},
 )

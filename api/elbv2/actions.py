@@ -23,6 +23,16 @@ VALUES_MAX = 5
 """In all conditions of a rule."""
 WEIGHT_MAX = 999
 
+ACTION = """
+    Type Order TargetGroupArn ForwardConfig.TargetGroups(TargetGroupArn Weight)
+    RedirectConfig(Protocol Port Host Path Query StatusCode)
+    FixedResponseConfig(MessageBody StatusCode ContentType)
+"""
+REFUSED_ACTION = """
+    AuthenticateOidcConfig AuthenticateCognitoConfig JwtValidationConfig
+    ForwardConfig.TargetGroupStickinessConfig
+"""
+
 _CONDITIONS = {
     "host-header": ("HostHeaderConfig", r"[A-Za-z0-9_.*?-]{1,128}"),
     "path-pattern": ("PathPatternConfig", r"[!-~]{1,128}"),

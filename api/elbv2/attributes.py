@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.elbv2.actions import check_form
 from api.elbv2.lookup import Answer, Call, balancer_of, change, group_of, listener_of, put
@@ -122,10 +123,12 @@ def _shown(record: Balancer | Listener | TargetGroup, table: Table) -> Answer:
     return {"Attributes": [{"Key": key, "Value": record.attributes.get(key, table[key][0])} for key in table]}
 
 
+@acts_on("LoadBalancerArn ListenerArn TargetGroupArn")
 async def describe_attributes(call: Call) -> Answer:
     return _shown(*_named(call))
 
 
+@acts_on("LoadBalancerArn ListenerArn TargetGroupArn Attributes(Key Value)")
 async def modify_attributes(call: Call) -> Answer:
     given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
 

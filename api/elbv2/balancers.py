@@ -9,6 +9,7 @@ from string import ascii_lowercase
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.core.quotas import share_refusal
 from api.elbv2.lookup import (
@@ -35,8 +36,15 @@ from journal.offers import Delete, Put
 BALANCERS_MAX = 200
 HOSTED_ZONE_ID = "Z00000000SYNOD"
 """There is no Route 53 here, but Terraform and CloudFormation templates pass the id on."""
+_NO_VPC = "there is no VPC, so this restricts nothing; use `synod balancer --bind` or a firewall"
+_NETWORK = "Subnets SubnetMappings SecurityGroups EnablePrefixForIpv6SourceNat"
 
 
+@acts_on(
+    "Name Type Tags(Key Value)",
+    stored="IpAddressType",
+    ignored={f"{_NETWORK} Scheme CustomerOwnedIpv4Pool IpamPools": _NO_VPC},
+)
 async def create_load_balancer(call: Call) -> Answer:
     if call.get("Type") == "gateway":
         raise not_served("A gateway load balancer")
@@ -84,6 +92,11 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
     )
 
 
+@acts_on(
+    "LoadBalancerArn",
+    stored="IpAddressType",
+    ignored={f"{_NETWORK} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_VPC},
+)
 async def set_network(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         new = _with_network(call, balancer_of(call, call.get("LoadBalancerArn")))
@@ -92,6 +105,7 @@ async def set_network(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("LoadBalancerArn")
 async def delete_load_balancer(call: Call) -> Answer:
     def decide() -> tuple[list[Delete], Answer]:
         try:
@@ -110,6 +124,7 @@ async def delete_load_balancer(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("LoadBalancerArns Names Marker PageSize")
 async def describe_load_balancers(call: Call) -> Answer:
     every, names = call.state.balancers, call.get("Names", [])
     if names and call.get("LoadBalancerArns"):
@@ -122,6 +137,7 @@ async def describe_load_balancers(call: Call) -> Answer:
     )
 
 
+@acts_on("LoadBalancerArn")
 async def describe_capacity_reservation(call: Call) -> Answer:
     """Say that nothing is reserved: Terraform asks at every read."""
     balancer_of(call, call.get("LoadBalancerArn"))

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.core.quotas import share_refusal
 from api.elbv2.actions import check_form
@@ -46,6 +47,7 @@ _CHECK = {
     "HealthyThresholdCount": "healthy_threshold_count",
     "UnhealthyThresholdCount": "unhealthy_threshold_count",
 }
+_CHECK_PARAMETERS = f"{' '.join(_CHECK)} Matcher(HttpCode GrpcCode)"
 _STATUSES = {"HttpCode": r"[2-5][0-9]{2}(-[2-5][0-9]{2})?", "GrpcCode": r"[0-9]{1,2}(-[0-9]{1,2})?"}
 GRPC_CHECK_PATH, GRPC_UNIMPLEMENTED = "/AWS.ALB/healthcheck", "12"
 """ELBv2's default check calls a method that no server has, and expects to be told so."""
@@ -84,6 +86,11 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
     return new
 
 
+@acts_on(
+    f"Name Protocol ProtocolVersion Port TargetType Tags(Key Value) {_CHECK_PARAMETERS}",
+    stored="VpcId IpAddressType",
+    refused="TargetControlPort",
+)
 async def create_target_group(call: Call) -> Answer:
     served = {
         "TargetType": tuple(TargetType),
@@ -137,6 +144,7 @@ async def create_target_group(call: Call) -> Answer:
     return {"TargetGroups": [_shown(call, await change(call, decide), _balancers(call))]}
 
 
+@acts_on(f"TargetGroupArn {_CHECK_PARAMETERS}")
 async def modify_target_group(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         new = _with_check(call, group_of(call, call.get("TargetGroupArn")))
@@ -145,6 +153,7 @@ async def modify_target_group(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("TargetGroupArn")
 async def delete_target_group(call: Call) -> Answer:
     arn = call.get("TargetGroupArn")
 
@@ -165,6 +174,7 @@ async def delete_target_group(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("LoadBalancerArn TargetGroupArns Names Marker PageSize")
 async def describe_target_groups(call: Call) -> Answer:
     every, names, balancers = call.state.target_groups, call.get("Names", []), _balancers(call)
     if sum(bool(call.get(name)) for name in ("Names", "TargetGroupArns", "LoadBalancerArn")) > 1:

@@ -7,8 +7,9 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
-from api.elbv2.actions import actions_of, shown_action
+from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, shown_action
 from api.elbv2.balancers import listeners_of
 from api.elbv2.lookup import (
     Answer,
@@ -43,6 +44,14 @@ RULES_MAX = 100
 CERTIFICATES_MAX = 25
 SSL_POLICY = "ELBSecurityPolicy-2016-08"
 _PROTOCOLS = {"application": ("HTTP", "HTTPS"), "network": TCP_PROTOCOLS}
+
+_IS_DEFAULT = {"Certificates.IsDefault": "the default is the one given to CreateListener or ModifyListener"}
+_listener_parameters = acts_on(
+    "LoadBalancerArn ListenerArn Protocol Port SslPolicy AlpnPolicy Certificates.CertificateArn"
+    f" Tags(Key Value) DefaultActions({ACTION})",
+    ignored=_IS_DEFAULT,
+    refused=f"MutualAuthentication DefaultActions({REFUSED_ACTION})",
+)
 
 
 def checked(state: ClusterState, listener: Listener) -> Put:
@@ -136,6 +145,7 @@ def _changed(call: Call, old: Listener) -> Listener:
     )
 
 
+@_listener_parameters
 async def create_listener(call: Call) -> Answer:
     if not call.get("Protocol") or not call.get("Port"):
         raise invalid("A listener needs a Protocol and a Port")
@@ -164,17 +174,20 @@ async def edit(call: Call, how: Callable[[Listener], Listener]) -> Listener:
     return await change(call, decide)
 
 
+@_listener_parameters
 async def modify_listener(call: Call) -> Answer:
     await check_certificates(call)
     return {"Listeners": [_shown(call, await edit(call, lambda old: _changed(call, old)))]}
 
 
+@acts_on("ListenerArn")
 async def delete_listener(call: Call) -> Answer:
     return await change(
         call, lambda: ([Delete(keys.listener(listener_of(call, call.get("ListenerArn")).id))], {})
     )
 
 
+@acts_on("LoadBalancerArn ListenerArns Marker PageSize")
 async def describe_listeners(call: Call) -> Answer:
     if bool(call.get("LoadBalancerArn")) == bool(call.get("ListenerArns")):
         raise invalid("You must specify either listener ARNs or a load balancer ARN")
@@ -183,6 +196,7 @@ async def describe_listeners(call: Call) -> Answer:
     return paged(call, "Listeners", {f"{one.port:05}": one for one in found}, lambda one: _shown(call, one))
 
 
+@acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
 async def add_listener_certificates(call: Call) -> Answer:
     await check_certificates(call)
     await edit(
@@ -191,6 +205,7 @@ async def add_listener_certificates(call: Call) -> Answer:
     return {"Certificates": [{"CertificateArn": name, "IsDefault": False} for name in _named(call)]}
 
 
+@acts_on("ListenerArn Certificates.CertificateArn", ignored=_IS_DEFAULT)
 async def remove_listener_certificates(call: Call) -> Answer:
     def without(old: Listener) -> Listener:
         if set(old.certificates[:1]) & set(_named(call)):
@@ -201,6 +216,7 @@ async def remove_listener_certificates(call: Call) -> Answer:
     return {}
 
 
+@acts_on("ListenerArn Marker PageSize")
 async def describe_listener_certificates(call: Call) -> Answer:
     names = listener_of(call, call.get("ListenerArn")).certificates
     return paged(

@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import page
 from api.core import calls
 from cluster import keys
+from cluster.arn import Arn
 from cluster.records import (
     Balancer,
     Listener,
@@ -31,7 +31,8 @@ _WANTED = tuple(prefix_range(keys.BALANCERS + kind) for kind in (b"lb/", b"liste
 
 def resource_of(arn: str) -> str:
     """Return an ARN without partition, region and account: nothing in the journal has them."""
-    return arn.split(":", 5)[-1]
+    parts = Arn.parse(arn)
+    return parts.resource if parts else ""
 
 
 def arn_of(call: Call, record: Balancer | Listener | TargetGroup) -> str:
@@ -57,7 +58,7 @@ def _path(balancer: Balancer) -> str:
 
 def _parts(arn: str, kind: str, count: int, what: str) -> list[str]:
     parts = resource_of(arn).split("/")
-    if not arn.startswith("arn:") or parts[0] != kind or len(parts) != count:
+    if parts[0] != kind or len(parts) != count:
         raise invalid(f"'{arn[:300]}' is not a valid {what} ARN")
     return parts
 
@@ -147,9 +148,6 @@ async def change(call: Call, decide: Callable[[], tuple[Sequence[Mutation], T]])
 
 
 def paged(call: Call, member: str, items: Mapping[str, T], show: Callable[[T], Answer]) -> Answer:
-    """Return the page that ``Marker`` and ``PageSize`` ask for, in the order of the items' keys."""
-    names = {"Marker": "nextToken", "PageSize": "maxResults"}
-    params = {names.get(name, name): value for name, value in call.params.items()}
-    wanted = page(call.operation, params, most=PAGE_MAX, usual=PAGE_MAX)
-    found, marker = wanted.cut((key for key in sorted(items) if key > wanted.after), str)
-    return {member: [show(items[key]) for key in found], "NextMarker": marker}
+    """Return a page of ``items``, in the order of their keys."""
+    found, more = call.paginate(items, most=PAGE_MAX)
+    return {member: [show(items[key]) for key in found], **more}

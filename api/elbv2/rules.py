@@ -7,8 +7,9 @@ from dataclasses import replace
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
-from api.elbv2.actions import actions_of, conditions_of, shown_action, shown_condition
+from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, conditions_of, shown_action, shown_condition
 from api.elbv2.listeners import RULES_MAX, checked
 from api.elbv2.lookup import (
     Answer,
@@ -31,6 +32,19 @@ from cluster.records import (
 )
 from journal.offers import Put
 
+_rule_parameters = acts_on(
+    f"""ListenerArn RuleArn Priority Tags(Key Value) Actions({ACTION})
+    Conditions(Field Values HostHeaderConfig.Values PathPatternConfig.Values SourceIpConfig.Values
+        HttpHeaderConfig(HttpHeaderName Values) QueryStringConfig.Values(Key Value)
+        HttpRequestMethodConfig.Values)""",
+    ignored={
+        "ResetTransforms": "rules have no transforms",
+        "Conditions.SourceIpConfig.IpAddressType": "it is for network load balancers, which have no rules",
+    },
+    refused=f"""Transforms Actions({REFUSED_ACTION}) Conditions(RegexValues
+        HostHeaderConfig.RegexValues PathPatternConfig.RegexValues HttpHeaderConfig.RegexValues)""",
+)
+
 
 def _write(call: Call, listener: Listener, rule: Rule) -> tuple[list[Put], Answer]:
     if call.get("Transforms"):
@@ -44,11 +58,13 @@ def _write(call: Call, listener: Listener, rule: Rule) -> tuple[list[Put], Answe
     }
 
 
+@_rule_parameters
 async def create_rule(call: Call) -> Answer:
     rule = Rule(id=new_id(call), priority=call.get("Priority"), tags=tags_of(call))
     return await change(call, lambda: _write(call, listener_of(call, call.get("ListenerArn")), rule))
 
 
+@_rule_parameters
 async def modify_rule(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         listener, rule = rule_of(call, call.get("RuleArn"))
@@ -57,6 +73,7 @@ async def modify_rule(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("RuleArn")
 async def delete_rule(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         listener, rule = rule_of(call, call.get("RuleArn"))
@@ -65,6 +82,7 @@ async def delete_rule(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("RulePriorities(RuleArn Priority)")
 async def set_rule_priorities(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         changed: dict[str, Listener] = {}
@@ -79,6 +97,7 @@ async def set_rule_priorities(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("ListenerArn RuleArns Marker PageSize")
 async def describe_rules(call: Call) -> Answer:
     if bool(call.get("ListenerArn")) == bool(call.get("RuleArns")):
         raise invalid("You must specify either listener rule ARNs or a listener ARN")

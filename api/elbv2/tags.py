@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
+from api.aws import tags
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.elbv2.lookup import (
     Answer,
@@ -29,22 +30,12 @@ from cluster.records import (
 )
 from journal.offers import Put
 
-TAGS_MAX = 50
 RESOURCES_MAX = 20
 
 
-def tags_of(call: Call, before: Sequence[Tag] = ()) -> tuple[Tag, ...]:
+def tags_of(call: Call, before: tuple[Tag, ...] = ()) -> tuple[Tag, ...]:
     """Return tags with the call's ``Tags`` added and its ``TagKeys`` removed."""
-    given = {tag["Key"]: tag.get("Value", "") for tag in call.get("Tags", [])}
-    if len(given) < len(call.get("Tags", [])):
-        raise ApiError("DuplicateTagKeys", "A tag key was specified more than once")
-    if any(key.lower().startswith("aws:") for key in given):
-        raise invalid("Tag keys that begin with aws: are reserved")
-    removed = set(call.get("TagKeys", []))
-    tags = {tag.key: tag.value for tag in before if tag.key not in removed} | given
-    if len(tags) > TAGS_MAX:
-        raise ApiError("TooManyTags", f"A resource can have at most {TAGS_MAX} tags")
-    return tuple(Tag(key=key, value=value) for key, value in tags.items())
+    return tags.merge(before, call.get("Tags", ()), call.get("TagKeys", ()), allow_duplicates=False)
 
 
 def _tagged(call: Call, arn: str) -> tuple[Balancer | Listener | TargetGroup, Rule | None]:
@@ -58,6 +49,7 @@ def _tagged(call: Call, arn: str) -> tuple[Balancer | Listener | TargetGroup, Ru
     return balancer_of(call, arn), None
 
 
+@acts_on("ResourceArns Tags(Key Value) TagKeys")
 async def change_tags(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         changed: dict[str, Balancer | Listener | TargetGroup] = {}
@@ -73,16 +65,12 @@ async def change_tags(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("ResourceArns")
 async def describe_tags(call: Call) -> Answer:
     found = []
     for arn in call.limited("ResourceArns", RESOURCES_MAX):
         record, rule = _tagged(call, arn)
-        found.append(
-            {
-                "ResourceArn": arn,
-                "Tags": [{"Key": tag.key, "Value": tag.value} for tag in (rule or record).tags],
-            }
-        )
+        found.append({"ResourceArn": arn, "Tags": tags.as_list((rule or record).tags)})
     return {"TagDescriptions": found}
 
 

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.elbv2.lookup import Answer, Call, change, group_of
 from cluster import keys
@@ -24,6 +25,7 @@ from journal.offers import Delete, Put
 
 REGISTERED_MAX = 500
 """By hand, in one group. The tasks of services do not count."""
+_IGNORED = {"Targets(AvailabilityZone QuicServerId)": "balancers have no zones and do not serve QUIC"}
 
 Named = tuple[str, int]
 """A target's id and port."""
@@ -64,6 +66,7 @@ def _check(state: ClusterState, group: TargetGroup, name: str) -> None:
         raise ApiError("InvalidTarget", f"{name[:60]!r} is link-local, multicast, unspecified or IPv4-mapped")
 
 
+@acts_on("TargetGroupArn Targets(Id Port)", ignored=_IGNORED)
 async def register_targets(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:
         group = group_of(call, call.get("TargetGroupArn"))
@@ -84,6 +87,7 @@ async def register_targets(call: Call) -> Answer:
     return await change(call, decide)
 
 
+@acts_on("TargetGroupArn Targets(Id Port)", ignored=_IGNORED)
 async def deregister_targets(call: Call) -> Answer:
     def decide() -> tuple[list[Delete], Answer]:
         group = group_of(call, call.get("TargetGroupArn"))
@@ -122,6 +126,7 @@ def health_in(state: ClusterState, group: str) -> dict[Named, Answer]:
     return found
 
 
+@acts_on("TargetGroupArn Targets(Id Port)", ignored={**_IGNORED, "Include": "there is no anomaly detection"})
 async def describe_target_health(call: Call) -> Answer:
     group = group_of(call, call.get("TargetGroupArn"))
     found = health_in(call.state, group.name)

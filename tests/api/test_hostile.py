@@ -347,12 +347,12 @@ async def test_a_planted_fault_is_found(tmp_path, monkeypatch, autojump_clock):
         (
             "ListServiceDeployments",
             f'{{"service":"s","createdAt":{{"before":{"9" * 400}}}}}',
-            "a time is wanted",
+            "expected a time",
         ),
         (
             "RegisterContainerInstance",
             f'{{"totalResources":[{{"doubleValue":{"9" * 400}}}]}}',
-            "a number is wanted",
+            "expected a number",
         ),
     ],
     ids=["time", "double"],

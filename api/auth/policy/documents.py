@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from api.auth.policy.needs import Need
+from cluster.arn import Arn
 
 VERSIONS = ("2012-10-17", "2008-10-17")
 CONDITIONS = ("ArnEquals", "ArnLike")
@@ -26,7 +27,6 @@ ITEMS_MAX = 100
 PATTERN_CHARACTERS_MAX = 2_048
 
 _ACTION = re.compile(r"\*|[a-z0-9*?-]+:[A-Za-z0-9*?]+")
-_ARN_PARTS = 6
 
 
 class DocumentInvalid(ValueError):
@@ -64,9 +64,8 @@ class Statement(NamedTuple):
 
     def _covers(self, pattern: str, arn: str) -> bool:
         """A Deny holds in every partition, region and account: here all of them name the same things."""
-        if not self.allows and pattern != "*":
-            _, _, service, _, _, resource = pattern.split(":", _ARN_PARTS - 1)
-            pattern = f"arn:*:{service}:*:*:{resource}"
+        if not self.allows and (parts := Arn.parse(pattern)):
+            pattern = str(parts._replace(partition="*", region="*", account="*"))
         return _arn_fits(pattern, arn)
 
 
@@ -90,10 +89,10 @@ def _arn_fits(pattern: str, arn: str) -> bool:
     """Whether an ARN fits a pattern: part by part, so that no ``*`` reaches into another account's."""
     if "*" in (pattern, arn):
         return pattern == "*"
-    patterns, parts = pattern.split(":", _ARN_PARTS - 1), arn.split(":", _ARN_PARTS - 1)
-    return len(patterns) == len(parts) and all(
-        _matcher(wanted).fullmatch(part) for wanted, part in zip(patterns, parts, strict=True)
-    )
+    patterns, parts = Arn.parse(pattern), Arn.parse(arn)
+    if patterns is None or parts is None:
+        return False
+    return all(_matcher(wanted).fullmatch(part) for wanted, part in zip(patterns, parts, strict=True))
 
 
 @lru_cache(maxsize=10_000)
@@ -108,27 +107,27 @@ def _matcher(pattern: str) -> re.Pattern[str]:
 def read(document: object) -> tuple[Statement, ...]:
     """Return the statements of a document. Raises ``DocumentInvalid``, which names the place."""
     if not isinstance(document, Mapping):
-        raise DocumentInvalid("the document: an object with a Statement is wanted")
+        raise DocumentInvalid("the document: expected an object with a Statement")
     _refuse_others(document, ("Version", "Id", "Statement"), "")
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
-        raise DocumentInvalid(f"Version: {VERSIONS[0]} is wanted")
+        raise DocumentInvalid(f"Version: expected {VERSIONS[0]}")
     given = document.get("Statement")
     statements = [given] if isinstance(given, Mapping) else given
     if not isinstance(statements, list) or not 1 <= len(statements) <= STATEMENTS_MAX:
-        raise DocumentInvalid(f"Statement: a list of 1 to {STATEMENTS_MAX} statements is wanted")
+        raise DocumentInvalid(f"Statement: expected a list of 1 to {STATEMENTS_MAX} statements")
     return tuple(_statement(one, f"Statement[{number}]") for number, one in enumerate(statements))
 
 
 def _statement(given: object, where: str) -> Statement:
     if not isinstance(given, Mapping):
-        raise DocumentInvalid(f"{where}: an object is wanted")
+        raise DocumentInvalid(f"{where}: expected an object")
     _refuse_others(given, ("Sid", "Effect", "Action", "Resource", "Condition"), f"{where}.")
     if given.get("Effect") not in ("Allow", "Deny"):
-        raise DocumentInvalid(f"{where}.Effect: Allow or Deny is wanted")
+        raise DocumentInvalid(f"{where}.Effect: expected Allow or Deny")
     actions = _texts(given.get("Action"), f"{where}.Action")
     for place, action in actions:
         if not _ACTION.fullmatch(action):
-            raise DocumentInvalid(f"{place}: {action[:80]!r} is no action such as ecs:Describe*")
+            raise DocumentInvalid(f"{place}: {action[:80]!r} is not a valid action; example: ecs:Describe*")
     resources = _arns(given.get("Resource"), f"{where}.Resource")
     conditions = given.get("Condition", {})
     return Statement(
@@ -141,12 +140,12 @@ def _statement(given: object, where: str) -> Statement:
 
 def _conditions(given: object, where: str) -> Iterable[tuple[str, tuple[str, ...]]]:
     if not isinstance(given, Mapping):
-        raise DocumentInvalid(f"{where}: an object is wanted")
+        raise DocumentInvalid(f"{where}: expected an object")
     for kind, tests in given.items():
         if kind not in CONDITIONS:
             raise DocumentInvalid(f"{where}.{_shown(kind)}: only {' and '.join(CONDITIONS)} are known here")
         if not isinstance(tests, Mapping):
-            raise DocumentInvalid(f"{where}.{kind}: an object is wanted")
+            raise DocumentInvalid(f"{where}.{kind}: expected an object")
         for key, patterns in tests.items():
             if str(key).lower() not in KEYS:
                 raise DocumentInvalid(f"{where}.{kind}.{_shown(key)}: only {', '.join(KEYS)} is known here")
@@ -156,11 +155,10 @@ def _conditions(given: object, where: str) -> Iterable[tuple[str, tuple[str, ...
 def _arns(given: object, where: str) -> tuple[str, ...]:
     found = _texts(given, where)
     for place, pattern in found:
-        parts = pattern.split(":", _ARN_PARTS - 1)
-        if pattern != "*" and (len(parts) != _ARN_PARTS or parts[0] != "arn"):
+        if pattern != "*" and Arn.parse(pattern) is None:
             raise DocumentInvalid(f'{place}: {pattern[:80]!r} is neither "*" nor an ARN of six parts')
         if "${" in pattern:
-            raise DocumentInvalid(f"{place}: policy variables are not known here")
+            raise DocumentInvalid(f"{place}: policy variables are not supported")
     return tuple(pattern for _, pattern in found)
 
 
@@ -168,18 +166,18 @@ def _texts(given: object, where: str) -> Sequence[tuple[str, str]]:
     """Return (place, text) of a text, or of a list of some."""
     items: list[Any] = given if isinstance(given, list) else [given]
     if given is None or not 1 <= len(items) <= ITEMS_MAX:
-        raise DocumentInvalid(f"{where}: a text is wanted, or a list of 1 to {ITEMS_MAX}")
+        raise DocumentInvalid(f"{where}: expected a string, or a list of 1 to {ITEMS_MAX}")
     places = [f"{where}[{number}]" for number in range(len(items))] if isinstance(given, list) else [where]
     for place, item in zip(places, items, strict=True):
         if not isinstance(item, str) or not 1 <= len(item) <= PATTERN_CHARACTERS_MAX:
-            raise DocumentInvalid(f"{place}: a text of 1 to {PATTERN_CHARACTERS_MAX} characters is wanted")
+            raise DocumentInvalid(f"{place}: expected a string of 1 to {PATTERN_CHARACTERS_MAX} characters")
     return list(zip(places, items, strict=True))
 
 
 def _refuse_others(given: Mapping[Any, Any], known: Sequence[str], where: str) -> None:
     for name in given:
         if name not in known:
-            raise DocumentInvalid(f"{where}{_shown(name)}: not known here; there is {', '.join(known)}")
+            raise DocumentInvalid(f"{where}{_shown(name)}: not supported; expected one of {', '.join(known)}")
 
 
 def _shown(name: object) -> str:

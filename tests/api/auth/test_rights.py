@@ -153,15 +153,18 @@ def test_many_stars_come_to_an_end() -> None:
 @pytest.mark.parametrize(
     ("document", "why"),
     [
-        ([], "the document: an object"),
-        ({}, "Statement: a list of 1 to"),
-        ({"Version": "2020-01-01", "Statement": []}, "Version: 2012-10-17"),
-        ({"Statement": [1]}, r"Statement\[0\]: an object"),
-        (statement(Effect="allow"), r"Statement\[0\].Effect: Allow or Deny"),
-        (statement(NotAction="*"), r"Statement\[0\].NotAction: not known here"),
-        (statement(Action=["ecs:*", "RunTask"]), r"Statement\[0\].Action\[1\]: 'RunTask' is no action"),
-        (statement(Action=[]), r"Statement\[0\].Action: a text is wanted"),
-        (statement(Resource=5), r"Statement\[0\].Resource: a text of"),
+        ([], "the document: expected an object"),
+        ({}, "Statement: expected a list of 1 to"),
+        ({"Version": "2020-01-01", "Statement": []}, "Version: expected 2012-10-17"),
+        ({"Statement": [1]}, r"Statement\[0\]: expected an object"),
+        (statement(Effect="allow"), r"Statement\[0\].Effect: expected Allow or Deny"),
+        (statement(NotAction="*"), r"Statement\[0\].NotAction: not supported"),
+        (
+            statement(Action=["ecs:*", "RunTask"]),
+            r"Statement\[0\].Action\[1\]: 'RunTask' is not a valid action",
+        ),
+        (statement(Action=[]), r"Statement\[0\].Action: expected a string"),
+        (statement(Resource=5), r"Statement\[0\].Resource: expected a string of"),
         (statement(Resource="web"), r"Statement\[0\].Resource: 'web' is neither"),
         (statement(Condition={"StringLike": {}}), r"Condition.StringLike: only ArnEquals and ArnLike"),
         (

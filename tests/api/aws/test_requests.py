@@ -128,10 +128,10 @@ def test_the_region_is_that_of_the_credential_scope() -> None:
     [
         ("Filters.member.x.Name=a", "numbered 1, 2 and so on, not 'x'"),
         ("Filters.1.Name=a", "member.1, member.2 and so on, not '1'"),
-        ("MaxRecords=many", "MaxRecords: an integer is wanted, not 'many'"),
-        ("MaxRecords.x=1", "MaxRecords: an integer is wanted, not an object"),
-        ("IncludeInstances=perhaps", "IncludeInstances: true or false is wanted"),
-        ("AutoScalingGroupNames=a", "AutoScalingGroupNames: a list is wanted, not 'a'"),
+        ("MaxRecords=many", "MaxRecords: expected an integer, got 'many'"),
+        ("MaxRecords.x=1", "MaxRecords: expected an integer, got an object"),
+        ("IncludeInstances=perhaps", "IncludeInstances: expected true or false"),
+        ("AutoScalingGroupNames=a", "AutoScalingGroupNames: expected a list, got 'a'"),
         ("Nonsense=1", "Nonsense: no such parameter"),
         (".".join("a" * 100) + "=1", "too many parts"),
     ],
@@ -153,7 +153,7 @@ def test_a_fault_in_a_form_is_refused_at_its_place(body: str, said: str) -> None
         (b'<!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>', "document type"),
         (b'<?xml version="1.0" encoding="none"?><a/>', "not XML"),
         (b"<a><Name>1</Name><Name>2</Name></a>", "Name is there twice"),
-        (b"<a><CallerReference>1</CallerReference><Name><b/></Name></a>", "Name: a string is wanted"),
+        (b"<a><CallerReference>1</CallerReference><Name><b/></Name></a>", "Name: expected a string"),
         (
             b"<a><CallerReference>1</CallerReference><Name>a</Name><Nonsense/></a>",
             "Nonsense: no such parameter",
