@@ -27,6 +27,8 @@ T = TypeVar("T")
 R = TypeVar("R", bound=Record)
 S_co = TypeVar("S_co", covariant=True)
 
+Decide = Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]]
+
 ATTEMPTS_MAX = 50
 
 FINAL = frozenset({Reason.TYPE, Reason.LIMIT})
@@ -48,7 +50,7 @@ class Replicated(Protocol[S_co]):
 async def change(
     journal: Journal,
     feed: Replicated[S_co],
-    decide: Callable[[S_co], tuple[Offer | None, T] | Awaitable[tuple[Offer | None, T]]],
+    decide: Decide[S_co, T],
     *,
     final: Collection[Reason] = FINAL,
 ) -> T:

@@ -23,9 +23,12 @@ UNSIGNED = "MissingAuthenticationTokenException"
 UNSUPPORTED = "UnsupportedOperationException"
 
 # Kinds of INVALID for which some services have a code of their own.
+BAD_TAG = "bad tag"
 BAD_TOKEN = "bad token"
 DUPLICATE_TAG = "duplicate tag"
 TOO_MANY_TAGS = "too many tags"
+# And a kind of SERVER.
+CONTENDED = "contended"
 
 REFUSALS = {DENIED, EXPIRED, INCOMPLETE, SIGNATURE, UNKNOWN_KEY, UNSIGNED}
 """What is said to those who are not known, or may not do what they ask for."""
@@ -69,6 +72,10 @@ def malformed(message: str) -> ApiError:
 def server(message: str) -> ApiError:
     """Return the error of a call that may well work if it is repeated."""
     return ApiError(SERVER, message, status=500)
+
+
+def contended() -> ApiError:
+    return ApiError(SERVER, "Too many conflicting updates; try again.", status=500, kind=CONTENDED)
 
 
 def throttled() -> ApiError:

@@ -1,6 +1,7 @@
 """Tags: one merge and one validation for all services. PURE.
 
-A service names the errors in ``Service.errors``: ``TOO_MANY_TAGS`` and ``DUPLICATE_TAG``, else ``INVALID``.
+A service names the errors in ``Service.errors``: ``BAD_TAG``, ``DUPLICATE_TAG`` and ``TOO_MANY_TAGS``, else
+``INVALID``.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, TypeVar
 
-from api.aws.errors import DUPLICATE_TAG, TOO_MANY_TAGS, invalid
+from api.aws.errors import BAD_TAG, DUPLICATE_TAG, TOO_MANY_TAGS, invalid
 from cluster.records import Tag
 
 TAGS_MAX = 50
@@ -40,10 +41,11 @@ def merge(
         if not 0 < len(key) <= KEY_CHARS_MAX or len(value) > VALUE_CHARS_MAX:
             raise invalid(
                 f"Tag {key[:KEY_CHARS_MAX]!r}: a tag needs a key of 1 to {KEY_CHARS_MAX} characters"
-                f" and a value of at most {VALUE_CHARS_MAX}."
+                f" and a value of at most {VALUE_CHARS_MAX}.",
+                BAD_TAG,
             )
         if is_reserved(key) and not allow_reserved:
-            raise invalid(f"Tag key {key} begins with aws:, which is reserved.")
+            raise invalid(f"Tag key {key} begins with aws:, which is reserved.", BAD_TAG)
         if key in given and not allow_duplicates:
             raise invalid(f"Duplicate tag key {key}.", DUPLICATE_TAG)
         given[key] = value

@@ -28,6 +28,7 @@ from api.aws.errors import (
     REFUSALS,
     THROTTLED,
     ApiError,
+    contended,
     malformed,
     server,
     throttled,
@@ -43,6 +44,7 @@ from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
 from api.secretsmanager.lookup import exactly
+from cluster.update import Contended
 from journal.errors import JournalError, SpaceFull
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock
@@ -183,6 +185,8 @@ class App:
             raise server(f"The request took longer than {settings.request_timeout_s:g} s.") from None
         except ApiError:
             raise
+        except Contended:
+            raise contended() from None
         except SpaceFull as error:
             raise server(f"The journal has no room: {error}") from None
         except JournalError as error:

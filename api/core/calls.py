@@ -19,26 +19,22 @@ from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws import pages
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid, server
+from api.aws.errors import ApiError, contended, invalid, server
 from api.core.live import LiveState
 from api.core.queues import Queues
 from api.core.settings import ApiSettings
+from cluster import update
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
-from journal.offers import Offer, Reason
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Arns)
 """What makes and reads the ARNs of a service."""
 
-CHANGES_MAX = 50
-"""How often a change is decided anew before the call gives up on conflicts."""
+CHANGES_MAX = update.ATTEMPTS_MAX
 
-AGAIN = frozenset(Reason) - {Reason.TYPE, Reason.LIMIT}
-"""Rejections that deciding again, from a newer state, may cure."""
-
-Decide = Callable[[ClusterState], tuple[Offer | None, T]]
+Decide = update.Decide[ClusterState, T]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,24 +99,16 @@ class Call(Generic[A]):
         ``decide(state)`` returns (offer, value); None for an offer says that nothing is to be
         changed. Raises ``ApiError``.
         """
-        for _ in range(CHANGES_MAX):
-            offer, value = decide(self.state)
-            if offer is None:
-                return value
-            try:
-                revision = await self.api.journal.offer(offer)
-            except OfferRejected as rejected:
-                if rejected.receipt.reason not in AGAIN:
-                    raise invalid(f"The change is not possible: {rejected.receipt}") from None
-                await self.api.live.latest()
-                continue
-            except OfferInvalid as error:
-                raise invalid(f"The request is too large, or not fit to be kept: {error}") from None
-            except JournalError as error:
-                raise server(f"The journal did not take the change: {error}") from None
-            await self.api.live.reached(revision)
-            return value
-        raise server(f"Gave up after {CHANGES_MAX} attempts that met others' changes.")
+        try:
+            return await update.change(self.api.journal, self.api.live, decide)
+        except OfferRejected as rejected:
+            raise invalid(f"The change is not possible: {rejected.receipt}") from None
+        except OfferInvalid as error:
+            raise invalid(f"The request is too large, or cannot be stored: {error}") from None
+        except update.Contended:
+            raise contended() from None
+        except JournalError as error:
+            raise server(f"The journal did not accept the change: {error}") from None
 
     def paginate(
         self,

@@ -69,6 +69,11 @@ class Queues:
         self._replica: Replica | None = None
         self._loaded = trio.Event()
 
+    @property
+    def state(self) -> Queues:
+        """Itself, for ``cluster.update.change``."""
+        return self
+
     def store(self, name: str) -> Store:
         if name not in self._stores:
             self._stores[name] = Store()
