@@ -1,18 +1,29 @@
-"""What the cluster is, written on the journal: the vocabulary that schedulers and agents share.
+"""The cluster's data model on the journal: the vocabulary that schedulers, agents and the API share.
 
-* ``keys``: where each record lives, and who writes it. PURE.
-* ``codec``, ``records``: the records, msgpack maps with ECS's field names. PURE.
-* ``transitions``: which changes of status are legal, as tables. PURE.
-* ``offers``: every change of the cluster as one offer. PURE.
-* ``state``: ``ClusterState``, folded from commits: what a scheduler looks at. PURE.
-* ``query``: the cluster query language. PURE.
-* ``fallback``: which deployment a service falls back on when a release fails. PURE.
-* ``confinement``: which definitions a confined agent refuses. PURE.
-* ``feasible``, ``demands``, ``volumes``: which instances can take a task, and why not the others. PURE.
-* ``feed``: keeps a ``ClusterState`` up to date from a tail.
-* ``sql``: the state as a database that only reads.
-* ``ops``: what people do: stop a task, drain an instance, look something up.
-* ``metrics``: what a process with this state tells of it.
+Records:
+
+* ``kinds``: one declaration per kind of record. ``keys``: builds and parses their keys.
+* ``codec``, ``records``: the records, msgpack maps with ECS's field names.
+* ``transitions``: the legal changes of status. ``offers``: every change of the cluster as one offer.
+* ``roles``, ``policy``: what each role may do, and the check that nodes run.
+* ``messages``: message queues. ``secrets``: secrets and parameters. ``task_keys``: access keys of tasks.
+* ``arn``: parses ARNs.
+
+Reading and writing:
+
+* ``state``: ``ClusterState``, folded from commits. ``feed``: keeps one up to date from a tail.
+* ``update``: the two ways to read, modify and write a record.
+* ``ops``: look something up, stop a task, drain an instance. ``rollback``: find a service's earlier release.
+* ``sql``: the state as a read-only database. ``metrics``: the state as metrics.
+
+Derived from the state:
+
+* ``query``: the cluster query language.
+* ``feasible``, ``demands``, ``volumes``: which instances can take a task, and why the others cannot.
+* ``confinement``: which task definitions a confined agent refuses.
+* ``health``: the health of tasks and services. ``fallback``: the deployment to return to after a failure.
+* ``targets``: where load balancers send requests. ``names``, ``aliases``: service discovery.
+* ``processes``: which processes are missing. ``workload``: what nodes need to know of these records.
 
 Nothing here decides where a task goes (``schedulers``) or runs one (``agent``).
 """

@@ -1,4 +1,4 @@
-"""What each role may do with the cluster's records, as tables. PURE.
+"""What each role may do. Its permissions on keys follow from ``cluster.kinds``. PURE.
 
 ``docs/security.md`` has the same tables for people; a test compares them. In keys ``*`` is one name, ``**``
 all that follows, ``{self}`` the caller's own name, and ``{cluster}`` a cluster that it may work in: any,
@@ -8,9 +8,10 @@ unless the record ``identity/clusters/ROLE/NAME`` names some, with blanks betwee
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from cluster.kinds import PLACEHOLDER, Kind
 from journal.offers import prefix_range
 from journal.security.identity import Role
 
@@ -29,90 +30,32 @@ class Write(NamedTuple):
 
 EVERYTHING: Final = (Write("**", "put change delete"),)
 
+
+def _writes(role: Role, **meanings: str) -> Iterator[Write]:
+    """Yield what is declared for a role. ``meanings``: the placeholders that restrict it."""
+    for kind in Kind:
+        keys = PLACEHOLDER.sub(lambda found: meanings.get(found[1], "*"), kind.declared.pattern)
+        for rule in filter(None, getattr(kind.declared, role).split("; ")):
+            yield Write(keys, *rule.split(", "))
+
+
+_API_AREAS: Final = dict.fromkeys(kind.area.decode() for kind in Kind if kind.declared.api)
+
 WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
     Role.NODE: EVERYTHING,
     Role.OPERATOR: EVERYTHING,
-    Role.API: (
-        Write("cluster/**", "put change delete"),
-        Write("taskdef/**", "put change delete"),
-        Write("account/**", "put change delete"),
-        Write("loggroup/**", "put change delete"),
-        Write("names/**", "put change delete"),
-        Write("schedulegroup/**", "put change delete"),
-        Write("events/**", "put change delete"),
-        Write("signature/**", "put change delete"),
-        Write("blox/**", "put change delete"),
-        Write("sqs/**", "put change delete"),
-        Write("secret/**", "put change delete"),
-        Write("balancer/**", "put change delete"),
-    ),
-    Role.SCHEDULER: (
-        Write("cluster/{cluster}/capacity/*", "change"),
-        Write("cluster/{cluster}/task/*/*", "put"),
-        Write("cluster/{cluster}/service/*/task/*", "put delete"),
-        Write("cluster/{cluster}/service/*/rollout", "put"),
-        Write("cluster/{cluster}/service/*", "put"),
-        Write("cluster/{cluster}/queue/*", "put delete"),
-        Write("cluster/{cluster}/slot/*/*", "put delete"),
-        Write("cluster/{cluster}/away/*", "put delete"),
-        Write("cluster/{cluster}/volume/*", "create"),
-        Write("names/task/{cluster}/*/*", "put delete"),
-        Write("names/aliases/{cluster}", "put delete"),
-        Write("cluster/{cluster}/schedule/*", "delete"),
-        Write("cluster/{cluster}/schedule/*/progress", "put delete"),
-        Write("cluster/{cluster}/schedule/*/run/*", "put delete"),
-        Write("sqs/size/*", "change"),
-        Write("sqs/envelope/*/*", "create"),
-        Write("sqs/body/*/*", "create"),
-    ),
-    Role.AGENT: (
-        Write("cluster/{cluster}/status/{self}/*", "put delete"),
-        Write("cluster/{cluster}/capacity/{self}", "put change"),
-        Write("cluster/{cluster}/alive/{self}", "put"),
-        Write("cluster/{cluster}/instance/{self}", "put"),
-        Write("cluster/{cluster}/inventory/{self}", "put"),
-        Write("cluster/{cluster}/task/{self}/*", "delete"),
-        Write("cluster/{cluster}/task/{self}/*", "create", "as taken in"),
-        Write("cluster/{cluster}/service/*/task/*", "delete", "of its own tasks"),
-        Write("cluster/{cluster}", "create", "as a bare name"),
-        Write("taskdef/*/*", "create", "as INACTIVE"),
-    ),
-    Role.BALANCER: (
-        Write("cluster/*/target/*/*/{self}", "put delete"),
-        Write("balancer/group/*/seen/{self}", "put delete"),
-        Write("balancer/process/{self}", "put delete"),
-    ),
+    Role.API: tuple(Write(f"{area}**", "put change delete") for area in _API_AREAS),
+    Role.SCHEDULER: tuple(_writes(Role.SCHEDULER, cluster="{cluster}")),
+    Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
+    Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),
     Role.READER: (),
 }
 
 ALL_KEYS: Final = ("**",)
 
 READS: Final[Mapping[Role, tuple[str, ...]]] = {
-    Role.NODE: ALL_KEYS,
-    Role.OPERATOR: ALL_KEYS,
-    Role.API: ALL_KEYS,
-    Role.SCHEDULER: ALL_KEYS,
-    Role.AGENT: (
-        "cluster/*",
-        "cluster/*/instance/**",
-        "cluster/*/settings/{self}",
-        "cluster/*/capacity/{self}",
-        "cluster/*/alive/{self}",
-        "cluster/*/inventory/{self}",
-        "cluster/*/volume/**",
-        "cluster/*/task/{self}/**",
-        "cluster/*/status/{self}/**",
-        "cluster/*/target/{self}/**",
-        "taskdef/**",
-        "succession/*",
-        "identity/user/*/role",
-        "loggroup/*",
-        "secret/**",
-        "identity/revoked/**",
-        "names/**",
-    ),
-    Role.BALANCER: ALL_KEYS,
-    Role.READER: ALL_KEYS,
+    **dict.fromkeys(Role, ALL_KEYS),
+    Role.AGENT: tuple(dict.fromkeys(filter(None, (kind.declared.agent_reads for kind in Kind)))),
 }
 
 LEASES_OF_OTHERS: Final = frozenset({Role.NODE, Role.OPERATOR, Role.API})

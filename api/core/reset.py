@@ -8,10 +8,7 @@ between runs that start new ones.
 from __future__ import annotations
 
 from api.core.calls import Api
-from cluster.keys import LOG_GROUPS, PREFIXES, SCHEDULE_GROUPS, SECRETS
-from cluster.messages.records import SQS
-from cluster.records.environments import ENVIRONMENTS
-from cluster.records.events import DEAD, FIRED, OUTBOX, RULES
+from cluster.kinds import Kind, reset_prefixes
 from journal.limits import FOLD_DELETE_RANGE_KEYS_MAX
 from journal.offers import DeleteRange, Offer, prefix_range
 
@@ -21,18 +18,8 @@ PIECE_KEYS = FOLD_DELETE_RANGE_KEYS_MAX // 2
 async def reset(api: Api) -> None:
     """Delete everything of every cluster. Raises ``JournalError``."""
     revision = 0
-    for prefix in (
-        RULES,
-        FIRED,
-        OUTBOX,
-        DEAD,
-        *PREFIXES,
-        LOG_GROUPS,
-        SCHEDULE_GROUPS,
-        SECRETS,
-        ENVIRONMENTS,
-        SQS,
-    ):
+    # Rules go first, so that the other deletions trigger none.
+    for prefix in sorted(reset_prefixes(), key=lambda prefix: not prefix.startswith(Kind.RULE.area)):
         start, end = prefix_range(prefix)
         while True:  # in pieces: one offer may delete so many keys only
             found = await api.journal.scan_page(start, end, limit_keys=PIECE_KEYS)

@@ -1,14 +1,5 @@
 """The records of message queues, and their keys. PURE.
 
-================================  ==========================================================
-``sqs/queue/<name>``              a queue's settings, and the name of its store
-``sqs/size/<store>``              how many messages and bytes a store holds; only adjusted
-``sqs/size/all``                  the same of all stores; written with the first queue
-``sqs/envelope/<store>/<id>``     when a message is visible, how often it was received
-``sqs/body/<store>/<id>``         what it says
-``sqs/sent/<store>/<digest>``     a deduplication id of a FIFO queue
-================================  ==========================================================
-
 Purging gives a queue a new store, so it takes one small offer however many messages there are. What is left
 in a store of no queue is deleted later.
 """

@@ -1,19 +1,5 @@
 """Rules, their deliveries and webhooks, with the keys that hold them. PURE.
 
-==========================================  ===================================  ==============
-key                                         holds                                written by
-==========================================  ===================================  ==============
-``events/rule/<r>``                         a rule with its targets              the API
-``events/published``                        the latest published events; the     the API
-                                            history has all others
-``events/routed``                           up to where rules were applied       the dispatcher
-``events/fired/<r>``                        when its schedule was last due       the dispatcher
-``events/outbox/<r>/<target>/<position>``   an event on its way to a target      the dispatcher
-``events/dead/<position>/<r>/<target>``     one that was given up                the dispatcher
-``events/dispatcher/…``                     which API process dispatches         each of them
-``webhook/<name>``                          an address that events may go to     operators
-==========================================  ===================================  ==============
-
 None of them is part of ``ClusterState``: schedulers and agents do not pay for them.
 """
 

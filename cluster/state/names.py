@@ -5,18 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cluster.codec import Record
 from cluster.keys import Kind, Parsed
 from cluster.records.names import Aliases, Endpoint, Namespace, Registry, endpoint_label
 from cluster.state.views import At
-
-NAME_RECORDS: Mapping[Kind, type[Record]] = {
-    Kind.NAMESPACE: Namespace,
-    Kind.REGISTRY: Registry,
-    Kind.ENDPOINT: Endpoint,
-    Kind.TASK_ENDPOINT: Endpoint,
-    Kind.ALIASES: Aliases,
-}
 
 
 class NameTable:

@@ -11,9 +11,10 @@ A listing costs what its page holds, a lookup does not grow with the cluster (``
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 from cluster import keys
+from cluster.kinds import Kind
 from cluster.records import (
     AccountSetting,
     Balancer,
@@ -133,6 +134,14 @@ class ClusterState:
     def invalid(self) -> Mapping[bytes, str]:
         """Return the keys whose record breaks its form (and counts as absent), with the reason."""
         return self._tables.invalid
+
+    def records(self, kind: Kind, *outer: str) -> Mapping[str, At[Any]]:
+        """Return the records of a kind that has no index of its own, in order, by the last name in their key.
+
+        ``outer``: the names before that one, such as the cluster. The result changes with the state.
+        """
+        found: Mapping[str, At[Any]] = self._tables.unindexed.get((kind, *outer), {})
+        return found
 
     def _of(self, cluster: str) -> ClusterTables:
         found: ClusterTables = self._tables.clusters.get(cluster, _NO_TABLES)
@@ -448,15 +457,15 @@ class ClusterState:
     # -- pinned volumes (``cluster.volumes``) -----------------------------------------
 
     def volume(self, cluster: str, name: str) -> At[VolumeHome] | None:
-        return self._of(cluster).volumes.get(keys.volume(cluster, name))
+        return self.records(Kind.VOLUME, cluster).get(keys.volume(cluster, name).rpartition(b"/")[2].decode())
 
     def volumes(self, cluster: str) -> list[At[VolumeHome]]:
         """Return the records of all pinned volumes, in the order of names."""
-        return sorted(self._of(cluster).volumes.values(), key=lambda at: at.record.name)
+        return sorted(self.records(Kind.VOLUME, cluster).values(), key=lambda at: at.record.name)
 
     def inventories(self, cluster: str) -> Mapping[str, At[VolumeInventory]]:
         """Return which volumes each agent reported, by instance. It goes with the state."""
-        return self._of(cluster).inventories
+        return self.records(Kind.INVENTORY, cluster)
 
     # -- the rest ---------------------------------------------------------------------
 
@@ -494,59 +503,51 @@ class ClusterState:
     @property
     def balancers(self) -> Mapping[str, At[Balancer]]:
         """Return the load balancers by name, in order. This and what follows goes with the state."""
-        found: Mapping[str, At[Balancer]] = self._tables.balancing.balancers
-        return found
+        return self.records(Kind.BALANCER)
 
     @property
     def listeners(self) -> Mapping[str, At[Listener]]:
         """Return the listeners of all of them, by id."""
-        found: Mapping[str, At[Listener]] = self._tables.balancing.listeners
-        return found
+        return self.records(Kind.LISTENER)
 
     @property
     def target_groups(self) -> Mapping[str, At[TargetGroup]]:
-        found: Mapping[str, At[TargetGroup]] = self._tables.balancing.groups
-        return found
+        return self.records(Kind.TARGET_GROUP)
 
     def registered_targets(self, group: str) -> Mapping[str, At[RegisteredTarget]]:
         """Return what was registered with a target group by hand."""
-        found: Mapping[str, At[RegisteredTarget]] = self._tables.balancing.registered.get(group, {})
-        return found
+        return self.records(Kind.REGISTERED_TARGET, group)
 
     @property
     def balancer_processes(self) -> Mapping[str, At[BalancerProcess]]:
         """Return the balancers that are alive, by id."""
-        found: Mapping[str, At[BalancerProcess]] = self._tables.balancing.processes
-        return found
+        return self.records(Kind.BALANCER_PROCESS)
 
     @property
     def holds(self) -> Mapping[str, Mapping[bytes, At[SeenTargets]]]:
         """Return where each balancer, alive or not, may send requests: by its name, and by key."""
-        return self._tables.balancing.holds
+        return self._tables.holds
 
     # -- the queue, and other places ------------------------------------------------
 
     def queue(self, cluster: str) -> Mapping[str, At[QueuedRun]]:
         """Return the runs that wait, by name, in the order of priority and age."""
-        waiting: Mapping[str, At[QueuedRun]] = self._of(cluster).queue
-        return waiting
+        return self.records(Kind.QUEUE, cluster)
 
     def slots(self, cluster: str, owner: str) -> Mapping[str, At[Slot]]:
         """Return the slots that a scheduler has filled or freed, by name, in order."""
-        found: Mapping[str, At[Slot]] = self._of(cluster).slots.get(owner, {})
-        return found
+        return self.records(Kind.SLOT, cluster, owner)
 
     def account_setting(self, name: str, principal_arn: str = "") -> AccountSetting | None:
         """Return a principal's setting, or everybody's where it has none of its own."""
-        accounts = self._tables.accounts
-        at = accounts.get(keys.account_setting(name, principal_arn)) or accounts.get(
-            keys.account_setting(name)
-        )
+        accounts = self.records(Kind.ACCOUNT)
+        own = keys.account_setting(name, principal_arn).removeprefix(keys.ACCOUNTS).decode()
+        at = accounts.get(own) or accounts.get(name)
         return at.record if at else None
 
     def account_settings(self) -> list[AccountSetting]:
         """Return all settings, in the order of names and principals; "" is everybody's."""
-        settings = (at.record for at in self._tables.accounts.values())
+        settings = (at.record for at in self.records(Kind.ACCOUNT).values())
         return sorted(settings, key=lambda setting: (setting.name, setting.principal_arn))
 
 

@@ -17,41 +17,18 @@ from cluster import keys
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind, Parsed
 from cluster.records import (
-    AccountSetting,
-    Alive,
-    Away,
-    Balancer,
-    BalancerProcess,
-    Capacity,
     Cluster,
-    ContainerInstance,
     DefinitionStatus,
-    InstanceSettings,
     InstanceStatus,
-    Listener,
-    QueuedRun,
-    RegisteredTarget,
-    Rollout,
-    Schedule,
-    ScheduledRun,
-    ScheduleProgress,
     SeenTargets,
-    Service,
     ServiceStatus,
-    ServiceTask,
-    Slot,
-    TargetGroup,
-    Task,
     TaskDefinition,
-    TaskStatus,
     Token,
-    VolumeHome,
-    VolumeInventory,
 )
 from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
 from cluster.state.indexes import Index, Label
-from cluster.state.names import NAME_RECORDS, NameTable
+from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
 
@@ -95,16 +72,12 @@ class ClusterTables:
     service_tasks: dict[str, SortedDict] = field(default_factory=dict)
     """By service: {task: At[ServiceTask]}."""
     tokens: dict[bytes, At[Token]] = field(default_factory=dict)
-    queue: SortedDict = field(default_factory=SortedDict)
     schedules: SortedDict = field(default_factory=SortedDict)
     """{schedule: ScheduleView}"""
     seen: dict[str, dict[str, At[SeenTargets]]] = field(default_factory=dict)
     """By task: what each balancer process sees of it."""
-    slots: dict[str, SortedDict] = field(default_factory=dict)
-    """By scheduler: {slot: At[Slot]}."""
-    volumes: dict[bytes, At[VolumeHome]] = field(default_factory=dict)
-    inventories: dict[str, At[VolumeInventory]] = field(default_factory=dict)
-    """By instance."""
+    unindexed: int = 0
+    """How many of its records are in ``Tables.unindexed``."""
 
     @property
     def is_empty(self) -> bool:
@@ -163,10 +136,7 @@ class ClusterTables:
             self.where.pop(parsed.task, None)
 
     def put_seen(self, parsed: Parsed, record: At[Any] | None) -> None:
-        of_task = self.seen.setdefault(parsed.task, {})
-        _set(of_task, parsed.name, record)
-        if not of_task:
-            del self.seen[parsed.task]
+        _set_within(self.seen, parsed.task, parsed.name, record)
         if where := self.where.get(parsed.task):
             for member in self.namesakes.get(parsed.task, (where,)):
                 self._regroup(self.tasks[member])
@@ -193,14 +163,6 @@ class ClusterTables:
             view = replace(view, progress=record)
         _set(self.services, parsed.service, view if view.desired or view.progress else None)
         self.service_index.change(parsed.service, _service_labels(old), _service_labels(view))
-
-    def put_service_task(self, parsed: Parsed, record: At[Any] | None) -> None:
-        lines = self.service_tasks.get(parsed.service)
-        if lines is None:
-            lines = self.service_tasks[parsed.service] = SortedDict()
-        _set(lines, parsed.task, record)
-        if not lines:
-            del self.service_tasks[parsed.service]
 
     def put_schedule(self, parsed: Parsed, record: At[Any] | None) -> None:
         view: ScheduleView | None = self.schedules.get(parsed.schedule)
@@ -238,42 +200,6 @@ class ClusterTables:
             _tally(self.wanted, view.instance, task.group, by)
 
 
-class Balancing:
-    """What people want of load balancers, which belong to no cluster."""
-
-    def __init__(self) -> None:
-        self.balancers: SortedDict = SortedDict()
-        self.listeners: SortedDict = SortedDict()
-        self.groups: SortedDict = SortedDict()
-        self.processes: SortedDict = SortedDict()
-        self.registered: dict[str, SortedDict] = {}
-        """By group: {key's last part: At[RegisteredTarget]}."""
-        self.holds: dict[str, dict[bytes, At[SeenTargets]]] = {}
-        """By balancer process and key."""
-
-    def put_hold(self, key: bytes, process: str, record: At[Any] | None) -> None:
-        of_process = self.holds.setdefault(process, {})
-        _set(of_process, key, record)
-        if not of_process:
-            del self.holds[process]
-
-    def put(self, parsed: Parsed, record: At[Any] | None) -> None:
-        match parsed.kind:
-            case Kind.BALANCER:
-                _set(self.balancers, parsed.name, record)
-            case Kind.LISTENER:
-                _set(self.listeners, parsed.name, record)
-            case Kind.TARGET_GROUP:
-                _set(self.groups, parsed.name, record)
-            case Kind.BALANCER_PROCESS:
-                _set(self.processes, parsed.name, record)
-            case Kind.REGISTERED_TARGET:
-                of_group = self.registered.setdefault(parsed.owner, SortedDict())
-                _set(of_group, parsed.name, record)
-                if not of_group:
-                    del self.registered[parsed.owner]
-
-
 class Tables:
     """Every cluster, task definition and account setting of a journal."""
 
@@ -286,8 +212,10 @@ class Tables:
         """By family: {revision: At[TaskDefinition]}."""
         self.definition_index: Index[tuple[str, int]] = Index()
         self.family_index: Index[str] = Index()
-        self.accounts: dict[bytes, At[AccountSetting]] = {}
-        self.balancing = Balancing()
+        self.holds: dict[str, dict[bytes, At[SeenTargets]]] = {}
+        """By balancer process and key."""
+        self.unindexed: dict[tuple[str, ...], SortedDict] = {}
+        """Every kind without a table of its own. By kind and all names in the key but the last, then that."""
         self.names = NameTable()
 
     def put(self, key: bytes, value: bytes | None, revision: Revision) -> None:
@@ -303,18 +231,26 @@ class Tables:
             except RecordInvalid as error:
                 self.invalid[key] = str(error)
         match parsed.kind:
+            case Kind.TASK | Kind.STATUS | Kind.CAPACITY:  # the most frequent
+                self._put_in_cluster(key, parsed, record)
             case Kind.TASK_DEFINITION:
                 self._put_definition(parsed, record)
-            case Kind.ACCOUNT:
-                _set(self.accounts, key, record)
-            case kind if kind in NAME_RECORDS:
+            case Kind.NAMESPACE | Kind.REGISTRY | Kind.ENDPOINT | Kind.TASK_ENDPOINT | Kind.ALIASES:
                 self.names.put(parsed, record)
             case _ if parsed.cluster:
                 self._put_in_cluster(key, parsed, record)
             case Kind.SEEN_REGISTERED:
-                self.balancing.put_hold(key, parsed.name, record)
+                _set_within(self.holds, parsed.name, key, record)
             case _:
-                self.balancing.put(parsed, record)
+                self._put_unindexed(parsed, record)
+
+    def _put_unindexed(self, parsed: Parsed, record: At[Any] | None) -> int:
+        """Return by how much the number of records has changed."""
+        *outer, name = (getattr(parsed, each) for each in keys.FIELDS[parsed.kind])
+        scope = (parsed.kind, *outer)
+        existed = name in self.unindexed.get(scope, ())
+        _set_within(self.unindexed, scope, name, record, SortedDict)
+        return (record is not None) - existed
 
     def _put_in_cluster(self, key: bytes, parsed: Parsed, record: At[Any] | None) -> None:
         cluster: ClusterTables | None = self.clusters.get(parsed.cluster)
@@ -325,30 +261,21 @@ class Tables:
                 cluster.record = record
             case Kind.TASK | Kind.STATUS:
                 cluster.put_task(parsed, record)
+            case Kind.INSTANCE | Kind.SETTINGS | Kind.CAPACITY | Kind.ALIVE | Kind.AWAY:
+                cluster.put_instance(parsed, record)
             case Kind.SERVICE | Kind.ROLLOUT:
                 cluster.put_service(parsed, record)
             case Kind.SERVICE_TASK:
-                cluster.put_service_task(parsed, record)
+                _set_within(cluster.service_tasks, parsed.service, parsed.task, record, SortedDict)
             case Kind.TOKEN:
                 _set(cluster.tokens, key, record)
-            case Kind.VOLUME:
-                _set(cluster.volumes, key, record)
-            case Kind.INVENTORY:
-                _set(cluster.inventories, parsed.instance, record)
-            case Kind.QUEUE:
-                _set(cluster.queue, parsed.name, record)
             case Kind.SCHEDULE | Kind.SCHEDULE_PROGRESS | Kind.SCHEDULED_RUN:
                 cluster.put_schedule(parsed, record)
             case Kind.SEEN_TARGETS:
-                self.balancing.put_hold(key, parsed.name, record)
+                _set_within(self.holds, parsed.name, key, record)
                 cluster.put_seen(parsed, record)
-            case Kind.SLOT:
-                of_owner = cluster.slots.setdefault(parsed.owner, SortedDict())
-                _set(of_owner, parsed.name, record)
-                if not of_owner:
-                    del cluster.slots[parsed.owner]
             case _:
-                cluster.put_instance(parsed, record)
+                cluster.unindexed += self._put_unindexed(parsed, record)
         if record is None and cluster.record is None and cluster.is_empty:
             del self.clusters[parsed.cluster]
 
@@ -462,6 +389,16 @@ def _set(into: dict[K, V], key: K, value: V | None) -> None:
         into[key] = value
 
 
+def _set_within(into: dict[K, Any], outer: K, key: object, value: object, new: type = dict) -> None:
+    """Set or delete in a table of tables, and leave no empty one."""
+    inner = into.get(outer)
+    if inner is None:
+        inner = into[outer] = new()
+    _set(inner, key, value)
+    if not inner:
+        del into[outer]
+
+
 _shared: WeakValueDictionary[tuple[Kind, bytes], Record] = WeakValueDictionary()
 
 
@@ -473,42 +410,10 @@ def _record(kind: Kind, value: bytes) -> Record:
     """
     record = _shared.get((kind, value))
     if record is None:
-        record = _RECORDS[kind].unpack(value)
+        assert kind.record is not None
+        record = kind.record.unpack(value)
         if len(value) <= SHARED_RECORD_BYTES_MAX and kind is not Kind.TASK_DEFINITION:  # no two are alike
             if len(_shared) >= RECORDS_SHARED_MAX:
                 _shared.clear()
             _shared[kind, value] = record
     return record
-
-
-_RECORDS: Mapping[Kind, type[Record]] = {
-    Kind.CLUSTER: Cluster,
-    Kind.INSTANCE: ContainerInstance,
-    Kind.SETTINGS: InstanceSettings,
-    Kind.CAPACITY: Capacity,
-    Kind.ALIVE: Alive,
-    Kind.AWAY: Away,
-    Kind.INVENTORY: VolumeInventory,
-    Kind.VOLUME: VolumeHome,
-    Kind.TASK: Task,
-    Kind.STATUS: TaskStatus,
-    Kind.SERVICE: Service,
-    Kind.ROLLOUT: Rollout,
-    Kind.SERVICE_TASK: ServiceTask,
-    Kind.TOKEN: Token,
-    Kind.QUEUE: QueuedRun,
-    Kind.SLOT: Slot,
-    Kind.SEEN_TARGETS: SeenTargets,
-    Kind.SEEN_REGISTERED: SeenTargets,
-    Kind.BALANCER: Balancer,
-    Kind.LISTENER: Listener,
-    Kind.TARGET_GROUP: TargetGroup,
-    Kind.REGISTERED_TARGET: RegisteredTarget,
-    Kind.BALANCER_PROCESS: BalancerProcess,
-    Kind.SCHEDULE: Schedule,
-    Kind.SCHEDULE_PROGRESS: ScheduleProgress,
-    Kind.SCHEDULED_RUN: ScheduledRun,
-    Kind.TASK_DEFINITION: TaskDefinition,
-    Kind.ACCOUNT: AccountSetting,
-    **NAME_RECORDS,
-}

@@ -1,4 +1,4 @@
-"""Make ``docs/reference.md``: the options of all commands, the metrics, and the limits, as the code has them.
+"""Make ``docs/reference.md``: all options, metrics, limits and keys, as the code has them.
 
 Commands are asked for their options. Metrics and limits are read from the source, without running it: a
 metric is whatever is made with a name that begins with ``synod_``. Tests compare the metrics with what
@@ -16,11 +16,12 @@ from typing import Any
 
 import click
 
+from cluster.kinds import Kind
 from synod.cli.app import SECTIONS, app
 
 ROOT = Path(__file__).resolve().parents[2]
 
-INTRODUCTION = """# Reference: options, metrics, limits
+INTRODUCTION = """# Reference: options, metrics, limits, keys
 
 `make reference` writes this page from the code. What to do about what you see:
 [troubleshooting.md](troubleshooting.md).
@@ -55,8 +56,28 @@ LIMITS = (
 
 def reference() -> str:
     """Return the whole page."""
-    parts = (_options(), _metrics(), _limits())
+    parts = (_options(), _metrics(), _limits(), _keys())
     return "\n".join([INTRODUCTION, *(line for part in parts for line in part)]).rstrip() + "\n"
+
+
+# -- keys ---------------------------------------------------------------------------------
+
+
+def _keys() -> Iterator[str]:
+    def row(kind: Kind) -> tuple[str, ...]:
+        declared = kind.declared
+        record = f"`{kind.record.__name__}`: " if kind.record else ""
+        writers = [role for role in ("api", "scheduler", "agent", "balancer") if getattr(declared, role)]
+        reset = "deletes" if declared.reset else "keeps"
+        return f"`{declared.pattern}`", record + declared.holds, ", ".join(writers), reset
+
+    yield "## Keys\n"
+    yield "Operators may write every key; [security.md](security.md) says what the other roles may do."
+    yield "The last column is about the API's `POST /_synod/reset`.\n"
+    for title, replicated in (("Replicated in `ClusterState`", True), ("Read on demand", False)):
+        yield f"### {title}\n"
+        rows = [row(kind) for kind in Kind if kind.declared.replicated is replicated]
+        yield from _table(("key", "record", "other writers", "reset"), rows)
 
 
 # -- options ------------------------------------------------------------------------------

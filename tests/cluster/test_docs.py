@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from cluster import records, sql
-from cluster.keys import Kind
+from cluster import sql
 from cluster.query import QueryInvalid, parse
 from cluster.sql import query
 from cluster.state import ClusterState
@@ -29,14 +28,6 @@ def rows(text: str) -> list[list[str]]:
     """The cells of a table's rows, without its head."""
     lines = [line for line in text.splitlines() if line.startswith("|")]
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[2:]]
-
-
-def test_every_kind_of_key_has_its_row_and_its_record() -> None:
-    table = rows(section("Keys"))
-    assert len(table) == len(Kind)
-    for _, record, _ in table:
-        name = re.match(r"`(\w+)`", record)
-        assert name and hasattr(records, name[1]), record
 
 
 def test_the_tables_of_status_are_those_of_the_code() -> None:

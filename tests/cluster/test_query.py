@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import math
 import re
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -29,6 +29,7 @@ from cluster.query import (
     show,
 )
 from cluster.query.ast import WORDS, Operator
+from cluster.query.automaton import Budget
 from cluster.query.meaning import check_of
 from cluster.query.pattern import Pattern, PatternInvalid
 
@@ -383,9 +384,9 @@ def test_ignoring_case_changes_neither_classes_nor_ranges(text: str) -> None:
 )
 def test_no_pattern_takes_long(text: str) -> None:
     """Each of these keeps a backtracking matcher busy for longer than anybody waits."""
-    begun = time.process_time()
-    assert not Pattern(text).matches("a" * 100)
-    assert time.process_time() - begun < 5
+    budget = Budget(math.inf)
+    assert not Pattern(text).matches("a" * 100, budget)
+    assert budget.spent < 10_000
 
 
 @pytest.mark.parametrize(

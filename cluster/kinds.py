@@ -1,0 +1,291 @@
+"""Every kind of record, declared once. PURE.
+
+From these follow ``cluster.keys.parse``, the tables of ``ClusterState``, the permissions in
+``cluster.roles``, what the API's reset deletes, and the tables in ``docs/reference.md``.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cached_property
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Self
+
+if TYPE_CHECKING:
+    from cluster.codec import Record
+
+NAME = re.compile(r"[A-Za-z0-9_-]{1,255}")
+"""Names never hold a slash, so a key splits in one way only."""
+PLACEHOLDER = re.compile(r"<([^>]+)>")
+
+
+class NameInvalid(ValueError):
+    """A name that ECS would refuse, and that could not be a part of a key."""
+
+
+def check_name(name: str, what: str) -> str:
+    """Return ``name``. Raises ``NameInvalid`` unless it is 1 to 255 letters, digits, ``-`` and ``_``."""
+    if not NAME.fullmatch(name):
+        raise NameInvalid(f"{what} {name!r} is not 1 to 255 letters, digits, hyphens and underscores")
+    return name
+
+
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """One kind of record. Nodes and operators may write every kind, and all roles but agents may read it."""
+
+    pattern: str
+    """Of its keys. ``<digest>`` stands for the hash of any text, every other placeholder for a name."""
+    record: str
+    """Its class, below the package ``cluster``; empty if it has none. A string, so that a command that only
+    builds keys does not import every record."""
+    holds: str
+    replicated: bool = True
+    """Whether it is part of ``ClusterState``. Other kinds are read on demand (``cluster.update.Table``)."""
+    reset: bool = True
+    """Whether ``POST /_synod/reset`` deletes it."""
+    api: bool = True
+    """Whether the API may write it, along with all other keys of the same first segment."""
+    scheduler: str = ""
+    agent: str = ""
+    balancer: str = ""
+    """How each role may write it: ``put delete``, or several rules, ``delete; create, as taken in`` (see
+    ``cluster.roles.Write``). An agent writes its own ``<instance>``, a balancer its own ``<process>``."""
+    agent_reads: str = ""
+    """The pattern of ``cluster.roles`` by which agents may read it."""
+
+
+def _on_demand(pattern: str, record: str, holds: str, **options: Any) -> Declaration:
+    return Declaration(pattern, record, holds, replicated=False, **options)
+
+
+class Kind(StrEnum):
+    """The kinds of records."""
+
+    declared: Declaration
+
+    def __new__(cls, value: str, declared: Declaration) -> Self:
+        kind = str.__new__(cls, value)
+        kind._value_, kind.declared = value, declared
+        return kind
+
+    # fmt: off
+    # Clusters and container instances
+    CLUSTER = "cluster", Declaration(
+        "cluster/<cluster>", "records.Cluster", "status, settings, tags", agent="create, as a bare name",
+        agent_reads="cluster/*")
+    INSTANCE = "instance", Declaration(
+        "cluster/<cluster>/instance/<instance>", "records.ContainerInstance",
+        "the agent's registration; operators set its status", agent="put",
+        agent_reads="cluster/*/instance/**")
+    SETTINGS = "settings", Declaration(
+        "cluster/<cluster>/settings/<instance>", "records.InstanceSettings", "custom attributes and tags",
+        agent_reads="cluster/*/settings/{self}")
+    CAPACITY = "capacity", Declaration(
+        "cluster/<cluster>/capacity/<instance>", "records.Capacity",
+        "unclaimed resources and taken ports; put at registration, then only adjusted", scheduler="change",
+        agent="put change", agent_reads="cluster/*/capacity/{self}")
+    ALIVE = "alive", Declaration(
+        "cluster/<cluster>/alive/<instance>", "records.Alive", "the agent is connected; bound to its lease",
+        agent="put", agent_reads="cluster/*/alive/{self}")
+    AWAY = "away", Declaration(
+        "cluster/<cluster>/away/<instance>", "records.Away", "since when the agent is disconnected",
+        scheduler="put delete")
+    INVENTORY = "inventory", Declaration(
+        "cluster/<cluster>/inventory/<instance>", "records.VolumeInventory",
+        "the named volumes on the machine", agent="put", agent_reads="cluster/*/inventory/{self}")
+    VOLUME = "volume", Declaration(
+        "cluster/<cluster>/volume/<volume>", "records.VolumeHome",
+        "where a pinned volume lives; written with its first task", scheduler="create",
+        agent_reads="cluster/*/volume/**")
+
+    # Tasks, and what starts them
+    TASK = "task", Declaration(
+        "cluster/<cluster>/task/<instance>/<task>", "records.Task", "a task's desired state and its claim",
+        scheduler="put", agent="delete; create, as taken in", agent_reads="cluster/*/task/{self}/**")
+    STATUS = "status", Declaration(
+        "cluster/<cluster>/status/<instance>/<task>", "records.TaskStatus", "a task's observed state",
+        agent="put delete", agent_reads="cluster/*/status/{self}/**")
+    SERVICE = "service", Declaration(
+        "cluster/<cluster>/service/<service>", "records.Service", "a service's desired state",
+        scheduler="put")
+    ROLLOUT = "rollout", Declaration(
+        "cluster/<cluster>/service/<service>/rollout", "records.Rollout",
+        "the progress of its deployments, and its events", scheduler="put")
+    SERVICE_TASK = "service task", Declaration(
+        "cluster/<cluster>/service/<service>/task/<task>", "records.ServiceTask",
+        "the index of its tasks; put with a task, deleted with the report that it stopped",
+        scheduler="put delete", agent="delete, of its own tasks")
+    TOKEN = "token", Declaration(
+        "cluster/<cluster>/token/<digest>", "records.Token",
+        "the result of the request with this `clientToken`")
+    QUEUE = "queue", Declaration(
+        "cluster/<cluster>/queue/<queued run>", "records.QueuedRun",
+        "tasks that wait for capacity; names sort by priority and age", scheduler="put delete")
+    SLOT = "slot", Declaration(
+        "cluster/<cluster>/slot/<scheduler>/<slot>", "records.Slot",
+        "a place that a third-party scheduler fills with one task", scheduler="put delete")
+    SCHEDULE = "schedule", Declaration(
+        "cluster/<cluster>/schedule/<schedule>", "records.Schedule", "what to run, and when",
+        scheduler="delete")
+    SCHEDULE_PROGRESS = "schedule progress", Declaration(
+        "cluster/<cluster>/schedule/<schedule>/progress", "records.ScheduleProgress",
+        "up to when its runs are decided", scheduler="put delete")
+    SCHEDULED_RUN = "scheduled run", Declaration(
+        "cluster/<cluster>/schedule/<schedule>/run/<scheduled run>", "records.ScheduledRun",
+        "the outcome of one run, named by its due time", scheduler="put delete")
+    TASK_DEFINITION = "taskdef", Declaration(
+        "taskdef/<family>/<revision>", "records.TaskDefinition", "a task definition",
+        agent="create, as INACTIVE", agent_reads="taskdef/**")
+    ACCOUNT = "account", Declaration(
+        "account/<account setting>", "records.AccountSetting",
+        "the default; a principal's own is at `/<digest>` below it")
+
+    # Load balancers
+    SEEN_TARGETS = "target", Declaration(
+        "cluster/<cluster>/target/<instance>/<task>/<process>", "records.SeenTargets",
+        "a balancer's hold on a task, and the task's health", balancer="put delete",
+        agent_reads="cluster/*/target/{self}/**")
+    BALANCER = "lb", Declaration("balancer/lb/<load balancer>", "records.Balancer", "a load balancer")
+    LISTENER = "listener", Declaration(
+        "balancer/listener/<listener>", "records.Listener", "a port and its rules")
+    TARGET_GROUP = "group", Declaration(
+        "balancer/group/<target group>", "records.TargetGroup", "a target group")
+    REGISTERED_TARGET = "registered target", Declaration(
+        "balancer/group/<target group>/target/<digest>", "records.RegisteredTarget",
+        "a target that is not a task")
+    SEEN_REGISTERED = "seen target", Declaration(
+        "balancer/group/<target group>/seen/<process>", "records.SeenTargets",
+        "a balancer's hold on those targets", balancer="put delete")
+    BALANCER_PROCESS = "process", Declaration(
+        "balancer/process/<process>", "records.BalancerProcess", "a live balancer; bound to its lease",
+        balancer="put delete")
+
+    # Service discovery
+    NAMESPACE = "namespace", Declaration(
+        "names/namespace/<namespace>", "records.Namespace", "a Cloud Map namespace", agent_reads="names/**")
+    REGISTRY = "registry", Declaration(
+        "names/registry/<registry>", "records.Registry", "a name in a namespace", agent_reads="names/**")
+    ENDPOINT = "endpoint", Declaration(
+        "names/endpoint/<registry>/<endpoint>", "records.Endpoint", "a manually registered endpoint",
+        agent_reads="names/**")
+    TASK_ENDPOINT = "task endpoint", Declaration(
+        "names/task/<cluster>/<task>/<owner>", "records.Endpoint",
+        "a task's address, port and health in the registry `owner`", scheduler="put delete",
+        agent_reads="names/**")
+    ALIASES = "aliases", Declaration(
+        "names/aliases/<cluster>", "records.Aliases", "a cluster's Service Connect aliases",
+        scheduler="put delete", agent_reads="names/**")
+
+    # Logs, secrets and the API's own
+    LOG_GROUP = "log group", _on_demand(
+        "loggroup/<digest>", "records.logs.LogGroup", "a log group", agent_reads="loggroup/*")
+    LOG_GROUP_DELETION = "log group deletion", _on_demand(
+        "loggroup/<digest>-deleted", "records.logs.LogGroupDeletion", "when it was last deleted",
+        agent_reads="loggroup/*")
+    SCHEDULE_GROUP = "schedule group", _on_demand(
+        "schedulegroup/<digest>", "records.schedules.ScheduleGroup", "a schedule group")
+    SECRET = "secret", _on_demand(
+        "secret/named/<digest>", "records.secrets.StoredSecret", "a secret, without its values",
+        agent_reads="secret/**")
+    PARAMETER = "parameter", _on_demand(
+        "secret/parameter/<digest>", "records.secrets.StoredParameter", "a parameter, without its values",
+        agent_reads="secret/**")
+    SECRET_VALUE = "secret value", _on_demand(
+        "secret/value/<record>/<version>", "", "one encrypted value of either", agent_reads="secret/**")
+    ENVIRONMENT = "environment", _on_demand(
+        "blox/environment/<environment>", "records.environments.Environment", "a Blox environment")
+    SIGNATURE = "signature", _on_demand(
+        "signature/<time>/<request>", "", "a signed request, so that its replay is refused", reset=False)
+
+    # Message queues
+    MESSAGE_QUEUE = "message queue", _on_demand(
+        "sqs/queue/<queue>", "messages.records.Queue", "a queue's settings, and the name of its store")
+    STORE_SIZE = "store size", _on_demand(
+        "sqs/size/<store>", "messages.records.Size",
+        "messages and bytes in a store, or in `all`; only adjusted", scheduler="change")
+    ENVELOPE = "envelope", _on_demand(
+        "sqs/envelope/<store>/<message>", "messages.records.Envelope",
+        "when a message is visible, and how often it was received", scheduler="create")
+    MESSAGE = "message", _on_demand(
+        "sqs/body/<store>/<message>", "messages.records.Message", "a message's body and attributes",
+        scheduler="create")
+    SENT = "sent", _on_demand(
+        "sqs/sent/<store>/<digest>", "messages.records.Sent", "a deduplication id of a FIFO queue")
+
+    # Events
+    RULE = "rule", _on_demand("events/rule/<rule>", "records.events.Rule", "a rule and its targets")
+    FIRED = "fired", _on_demand(
+        "events/fired/<rule>", "records.events.Fired", "when its schedule was last due")
+    DELIVERY = "delivery", _on_demand(
+        "events/outbox/<rule>/<target>/<position>", "records.events.Delivery",
+        "an event on its way to a target")
+    DEAD_LETTER = "dead letter", _on_demand(
+        "events/dead/<position>/<rule>/<target>", "records.events.Delivery", "a delivery that was given up")
+    PUBLISHED = "published", _on_demand(
+        "events/published", "records.events.Published",
+        "the latest published events; the history has the others", reset=False)
+    ROUTED = "routed", _on_demand(
+        "events/routed", "records.events.Routed", "up to which revision rules were applied", reset=False)
+    DISPATCHER = "dispatcher", _on_demand(
+        "events/dispatcher/line/<lease>", "", "the election of the API process that delivers events",
+        reset=False)
+
+    # Written by operators only
+    WEBHOOK = "webhook", _on_demand(
+        "webhook/<webhook>", "records.events.Webhook", "an address that events may be sent to", api=False,
+        reset=False)
+    SUCCESSION = "succession", _on_demand(
+        "succession/<digest>", "records.succession.Succession", "which journal replaces the one with this id",
+        api=False, reset=False, agent_reads="succession/*")
+    USER = "user", _on_demand(
+        "identity/user/<user>", "", "an API user or a task role, with its policies", api=False, reset=False)
+    ROLE_SECRET = "role secret", _on_demand(
+        "identity/user/<user>/role", "", "the encrypted secret from which a role's task keys derive",
+        api=False, reset=False, agent_reads="identity/user/*/role")
+    REVOCATION = "revocation", _on_demand(
+        "identity/revoked/<role>/<name>", "", "a revoked identity", api=False, reset=False,
+        agent_reads="identity/revoked/**")
+    # fmt: on
+
+    @cached_property
+    def record(self) -> type[Record] | None:
+        module, _, name = self.declared.record.rpartition(".")
+        return getattr(import_module(f"cluster.{module}"), name) if name else None
+
+    @cached_property
+    def placeholders(self) -> tuple[str, ...]:
+        return tuple(PLACEHOLDER.findall(self.declared.pattern))
+
+    @cached_property
+    def area(self) -> bytes:
+        """The first segment of its keys, with the slash."""
+        return f"{self.declared.pattern.partition('/')[0]}/".encode()
+
+    def key(self, *names: str) -> bytes:
+        """Return the key of these names; of fewer, the prefix up to the next. Raises ``NameInvalid``."""
+        parts = PLACEHOLDER.split(self.declared.pattern)[: 2 * len(names) + 1]
+        parts[1::2] = (
+            digest(name) if what == "digest" else check_name(name, _NOUNS.get(what, what))
+            for name, what in zip(names, parts[1::2], strict=True)
+        )
+        return "".join(parts).encode()
+
+
+_NOUNS = {"instance": "container instance", "process": "balancer process"}
+
+REPLICATED = tuple(kind for kind in Kind if kind.declared.replicated)
+
+
+def reset_prefixes() -> list[bytes]:
+    """Return what a reset deletes: whole areas, so also kinds of later versions, unless a kind must stay."""
+    shared = {kind.area for kind in Kind if not kind.declared.reset}
+    deleted = (kind for kind in Kind if kind.declared.reset)
+    return list(dict.fromkeys(kind.key() if kind.area in shared else kind.area for kind in deleted))
