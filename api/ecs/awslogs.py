@@ -6,11 +6,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 from agent.logs.multiline import pattern_of
 from api.auth.policy.builtin import owns_family
-from api.auth.policy.log_groups import is_foreign, other_owner
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError
 from api.ecs.errors import client
+from api.ecs.log_groups import is_foreign, other_owner
 from cluster.query.pattern import PatternInvalid, PatternMalformed
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS, group_of

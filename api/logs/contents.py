@@ -9,9 +9,9 @@ from functools import cache, partial
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
 from agent.logs.rules import read_rules
-from api.auth.policy.log_groups import is_foreign
 from api.aws.arns import Arns
 from api.core.calls import Call
+from api.ecs.log_groups import is_foreign
 from api.logs.streams import LogStream, find_stream, kept_stream, streams_of, writers_of
 from cluster.records.logs import GroupRules
 from cluster.state import InstanceView

@@ -11,11 +11,11 @@ from api import ecs, elbv2
 from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.auth.policy.documents import DocumentInvalid, Verdict, judge
-from api.auth.policy.log_groups import is_foreign
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import Attached, User
 from api.auth.policy.teams import NO_TEAMS
 from api.core.calls import Call, Service
+from api.ecs.log_groups import is_foreign
 from cluster import keys
 from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState
