@@ -32,7 +32,7 @@ _WANTED = tuple(prefix_range(keys.BALANCERS + kind) for kind in (b"lb/", b"liste
 def resource_of(arn: str) -> str:
     """Return an ARN without partition, region and account: nothing in the journal has them."""
     parts = Arn.parse(arn)
-    return parts.resource if parts else ""
+    return parts.resource if parts else arn
 
 
 def arn_of(call: Call, record: Balancer | Listener | TargetGroup) -> str:
@@ -58,7 +58,7 @@ def _path(balancer: Balancer) -> str:
 
 def _parts(arn: str, kind: str, count: int, what: str) -> list[str]:
     parts = resource_of(arn).split("/")
-    if parts[0] != kind or len(parts) != count:
+    if not Arn.parse(arn) or parts[0] != kind or len(parts) != count:
         raise invalid(f"'{arn[:300]}' is not a valid {what} ARN")
     return parts
 
