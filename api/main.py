@@ -25,7 +25,7 @@ from api.core.settings import CONNECTIONS_SHARE, ApiSettings
 from api.ecs.arns import EcsArns
 from api.ecs.sweep import sweep
 from api.events.dispatcher import Dispatcher
-from api.services import SERVICES, routes
+from api.services import BUILTIN, SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import SharedFeed, share
@@ -111,7 +111,10 @@ async def _gate(
         return
     per_s = settings.user_requests_per_s
     shares = Shares(per_s, max(1, int(per_s * BURST_S)), max(1, settings.requests_inflight_max // USER_SHARE))
-    async with follow_users(journal, journal.open_sealed, log) as users, trio.open_nursery() as nursery:
+    async with (
+        follow_users(journal, journal.open_sealed, BUILTIN, log) as users,
+        trio.open_nursery() as nursery,
+    ):
         nursery.start_soon(clock.when_certain, replays.sweep, journal, clock.now)
         yield Gate(mode, users, shares, clock.now, journal)
         nursery.cancel_scope.cancel()

@@ -7,6 +7,7 @@ from typing import Any
 import trio
 
 from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
+from api.auth.policy.builtin import Builtin
 from api.console.by_key import Inside
 from api.console.routes import console_routes
 from api.core.calls import Api, Service
@@ -27,6 +28,7 @@ SERVICES: tuple[Service[Any], ...] = (
     ssm.SERVICE,
     sts.SERVICE,
 )
+BUILTIN = Builtin(service.permissions for service in SERVICES)
 
 
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:

@@ -28,10 +28,7 @@ from journal.security.policy import Caller
 INVALID = "The security token included in the request is invalid."
 READS = ("Describe", "List", "Get", "Filter", "BatchGet", "Discover", "Test")
 """What the names of operations begin with that change nothing."""
-BY_CERTIFICATE = {
-    Role.OPERATOR: Attached(name=ADMIN).statements(),
-    Role.READER: Attached(name=READ_ONLY).statements(),
-}
+BY_CERTIFICATE = {Role.OPERATOR: Attached(name=ADMIN), Role.READER: Attached(name=READ_ONLY)}
 """What those may do who show an identity instead of an access key."""
 PROXIED = frozenset({"forwarded", "x-forwarded-for"})
 """Headers by which a proxy on this machine says that the caller is elsewhere."""
@@ -67,6 +64,7 @@ class Gate:
         self._mode = mode
         self._users = users
         self.teams = users.teams if users else NO_TEAMS
+        self._by_role = {role: it.statements(users.builtin) for role, it in BY_CERTIFICATE.items() if users}
         self._shares = shares
         self._wall = wall
         self._journal = journal
@@ -105,8 +103,8 @@ class Gate:
         if self._mode is Auth.OFF:
             return ROOT
         identity = request.caller.identity
-        if identity is not None and identity.role in BY_CERTIFICATE:
-            return Principal(identity.short, BY_CERTIFICATE[identity.role])
+        if identity is not None and identity.role in self._by_role:
+            return Principal(identity.short, self._by_role[identity.role])
         is_here = _is_local(request) and not request.headers.keys() & PROXIED
         return ROOT if self._mode is Auth.ALLOW or (self._mode is Auth.LOCAL and is_here) else None
 

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from api.auth.policy.builtin import Builtin
 from api.auth.policy.documents import DocumentInvalid
 from api.auth.policy.principals import Principal, User, secret_key
 from api.auth.policy.teams import Teams
@@ -51,10 +52,11 @@ class Live(Protocol):
 class Users:
     """The users of a replica of ``identity/``."""
 
-    def __init__(self, replica: Replica, unseal: Open, log: FilteringBoundLogger) -> None:
+    def __init__(self, replica: Replica, unseal: Open, builtin: Builtin, log: FilteringBoundLogger) -> None:
         self._open = unseal
         self._replica = replica
         self._log = log
+        self.builtin = builtin
         self.teams = Teams()
         self._held: dict[str, dict[str, Held]] = {}
         """By name and access key."""
@@ -85,7 +87,7 @@ class Users:
             return
         try:
             user = User.unpack(record.value or b"")
-            principal = Principal(name, user.statements(), teams=user.teams)
+            principal = Principal(name, user.statements(self.builtin), teams=user.teams)
         except (RecordInvalid, DocumentInvalid) as error:  # who is not understood may do nothing
             self._log.warning("api.user_invalid", user=name, reason=str(error))
             return
@@ -162,7 +164,9 @@ def role_of_task(state: ClusterState, cluster: str, task_id: str) -> str:
 
 
 @asynccontextmanager
-async def follow_users(journal: Journal, unseal: Open, log: FilteringBoundLogger) -> AsyncIterator[Users]:
+async def follow_users(
+    journal: Journal, unseal: Open, builtin: Builtin, log: FilteringBoundLogger
+) -> AsyncIterator[Users]:
     """Follow the journal's users for as long as the block lasts.
 
     If their tail ends with an error, the block is cancelled and that error is raised from it: a process that
@@ -170,5 +174,5 @@ async def follow_users(journal: Journal, unseal: Open, log: FilteringBoundLogger
     """
     async with journal.replica(b"identity/") as replica, trio.open_nursery() as nursery:
         nursery.start_soon(replica.wait_for, INT64_MAX)
-        yield Users(replica, unseal, log)
+        yield Users(replica, unseal, builtin, log)
         nursery.cancel_scope.cancel()

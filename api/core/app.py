@@ -43,7 +43,6 @@ from api.core.calls import Api, Call, Needs, Service
 from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
-from api.secretsmanager.lookup import exactly
 from cluster.update import Contended
 from journal.errors import JournalError, SpaceFull
 from journal.http import Reply, Request, text
@@ -235,7 +234,9 @@ class App:
         )
         if who is not ROOT:
             rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
-            needs = [await exactly(call, need) for need in islice(rights(call), NEEDS_MAX + 1)]
+            needs = list(islice(rights(call), NEEDS_MAX + 1))
+            for resolve in (each.resolve for each in self.services if each.resolve):
+                needs = [await resolve(call, need) for need in needs]
             who.require(needs, settings.account)
             self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
             await self.gate.spend(request, who, operation)

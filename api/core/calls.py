@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
+from api.auth.policy.builtin import Permissions
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
@@ -168,6 +169,10 @@ class Service(Generic[A]):
     arns: type[A]
     rights: Mapping[str, Needs[A]] = field(default_factory=dict)
     """What each operation needs. One that is not here needs its action on everything."""
+    resolve: Callable[[Call[Any], Need], Awaitable[Need]] | None = None
+    """Puts the full ARN in a need, of any service's call, that names one of this service's resources."""
+    permissions: Permissions = field(default_factory=Permissions)
+    """Its part of the built-in policies."""
     errors: Mapping[str, str] = field(default_factory=dict)
     """What the service calls the errors that all share (``api.aws.errors``)."""
     reads_state: bool = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from api.auth.policy.builtin import Permissions
 from api.auth.policy.needs import by_action
 from api.aws import errors, tags
 from api.aws.arns import Arns
@@ -113,6 +114,7 @@ SERVICE = Service(
     version="2016-11-15",
     handlers={"DescribeInstances": describe_instances},
     arns=Arns,
+    permissions=Permissions(read=["ec2:DescribeInstances"]),
     rights={"DescribeInstances": by_action("ec2")},
     errors={errors.DENIED: "UnauthorizedOperation"},
 )

@@ -40,5 +40,11 @@ _STARTING_TASKS = ("RunTask", "StartTask", "CreateService", "UpdateService")
 HANDLERS = {**HANDLERS, **{name: rights.checking_logs(HANDLERS[name]) for name in _STARTING_TASKS}}
 
 SERVICE = Service(
-    name="ecs", version="2014-11-13", handlers=HANDLERS, arns=EcsArns, rights=rights.RIGHTS, errors=NAMES
+    name="ecs",
+    version="2014-11-13",
+    handlers=HANDLERS,
+    arns=EcsArns,
+    permissions=rights.PERMISSIONS,
+    rights=rights.RIGHTS,
+    errors=NAMES,
 )

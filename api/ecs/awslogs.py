@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from agent.logs.multiline import pattern_of
-from api.auth.policy.builtin import owns_family
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import DENIED, ApiError
 from api.ecs.errors import client
-from api.ecs.log_groups import is_foreign, other_owner
+from api.ecs.log_groups import is_foreign, is_named_after, other_owner
 from cluster.query.pattern import PatternInvalid, PatternMalformed
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS, group_of
@@ -51,7 +50,7 @@ def to_log(teams: Collection[str], arns: Arns, record: TaskDefinition, cluster: 
 
 def to_define(teams: Collection[str], arns: Arns, family: str, groups: Iterable[str]) -> Iterator[Need]:
     """Yield what it takes to name groups in a definition, which a schedule may run unasked."""
-    own = [team for team in teams if owns_family(team, family)]
+    own = [team for team in teams if is_named_after(team, family)]
     for group in sorted(set(groups) - {""}):
         if all(other_owner(teams, group, team) for team in own or [""]):
             yield _to_write(arns, group)

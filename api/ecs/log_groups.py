@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
-from api.auth.policy.builtin import owns_log_group
+PREFIXES = ("", "/ecs/", "/aws/ecs/")
+"""What may come before a team's name in the names of its log groups."""
+
+
+def is_named_after(team: str, name: str, prefixes: Collection[str] = ("",)) -> bool:
+    return any(
+        fnmatchcase(name, f"{start}{team}{end}") for start in prefixes for end in ("", "-*", "/*", ":*")
+    )
 
 
 def other_owner(teams: Collection[str], group: str, cluster: str) -> str:
@@ -17,7 +24,7 @@ def other_owner(teams: Collection[str], group: str, cluster: str) -> str:
 
     A team with a wildcard, such as ``*``, does not open the groups of more specific teams to each other.
     """
-    owners = sorted(team for team in teams if owns_log_group(team, group))
+    owners = sorted(team for team in teams if is_named_after(team, group, PREFIXES))
     if not owners or cluster in owners:
         return ""
     longest = max(len(team.replace("*", "")) for team in owners)

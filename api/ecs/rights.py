@@ -7,11 +7,12 @@ There is no execution role: whoever starts a task needs the right to read its se
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from typing import Any
 
+from api.auth.policy.builtin import Json, Permissions, allow, named_after
 from api.auth.policy.needs import ANY_SUFFIX, Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
@@ -272,3 +273,30 @@ RIGHTS: Mapping[str, Needs] = {
     "PutAccountSetting": nothing_by_name,
     "PutAccountSettingDefault": nothing_by_name,
 }
+
+
+def _team(cluster: str, others: Sequence[str]) -> Iterator[Json]:
+    """A family is a team's by its name: whoever adds a revision decides what its users run next."""
+
+    def inside(*clusters: str) -> dict[str, list[str]]:
+        return {"ecs:cluster": [f"arn:aws:ecs:*:*:cluster/{name}" for name in clusters]}
+
+    kinds = ("cluster/", "container-instance/", "task/", "service")
+    families = named_after(cluster, "ecs", ["task-definition/"])
+    yield allow(["ecs:*"], *(f"arn:aws:ecs:*:*:{kind}*" for kind in kinds), arn_like=inside(cluster))
+    yield allow(["ecs:RunTask", "ecs:StartTask"], *families, arn_like=inside(cluster, *others))
+    yield allow(["ecs:List*", "ecs:Describe*", "ecs:DiscoverPollEndpoint"], arn_like=inside(cluster))
+    yield allow(
+        ["ecs:*TaskDefinition*", "ecs:TagResource", "ecs:UntagResource", "ecs:ListTagsForResource"], *families
+    )
+
+
+PERMISSIONS = Permissions(
+    read=("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection"),
+    shared=(
+        *("ecs:ListClusters", "ecs:ListAccountSettings", "ecs:DescribeTaskDefinition"),
+        *("ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
+    ),
+    named={"iam:PassRole": ["role/"]},
+    team=_team,
+)

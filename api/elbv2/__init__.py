@@ -37,6 +37,7 @@ SERVICE = Service(
     version="2015-12-01",
     handlers=HANDLERS,
     arns=Arns,
+    permissions=rights.PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, rights.needs),
     errors={errors.DUPLICATE_TAG: "DuplicateTagKeys", errors.TOO_MANY_TAGS: "TooManyTags"},
 )

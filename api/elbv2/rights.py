@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from api.auth.policy.builtin import Permissions
 from api.auth.policy.needs import Need
 from api.ecs.rights import to_read
 from api.elbv2.lookup import SERVICE, Call, resource_of
@@ -34,3 +35,13 @@ def _named(call: Call) -> Iterator[str | None]:
     for action in call.get("Actions") or call.get("DefaultActions", []):
         for forward in (action, *action.get("ForwardConfig", {}).get("TargetGroups", [])):
             yield forward.get("TargetGroupArn")
+
+
+_OF_BALANCERS = (
+    f"{what}/{kind}/" for what in ("loadbalancer", "listener", "listener-rule") for kind in ("app", "net")
+)
+PERMISSIONS = Permissions(
+    read=["elasticloadbalancing:Describe*"],
+    shared=["elasticloadbalancing:Describe*"],
+    named={"elasticloadbalancing:*": ["targetgroup/", *_OF_BALANCERS]},
+)

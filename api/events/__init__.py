@@ -17,16 +17,24 @@
 
 from __future__ import annotations
 
+from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.core.calls import Service
 from api.ecs.arns import EcsArns
 from api.events import bus, rights, rules, targets
+
+PERMISSIONS = Permissions(
+    read=("events:Describe*", "events:List*", "events:TestEventPattern"),
+    shared=("events:ListRule*", "events:ListEventBuses", "events:TestEventPattern"),
+    named={"events:*": ("rule/", "api-destination/")},
+)
 
 SERVICE = Service(
     name="events",
     version="2015-10-07",
     handlers={**rules.HANDLERS, **targets.HANDLERS, **bus.HANDLERS},
     arns=EcsArns,
+    permissions=PERMISSIONS,
     rights=rights.RIGHTS,
     errors={errors.SERVER: "InternalException"},
 )

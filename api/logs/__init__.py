@@ -8,15 +8,29 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Handler, Service
+from api.ecs import log_groups
 from api.logs import events, groups, rights
 
 HANDLERS: Mapping[str, Handler[Arns]] = {**events.HANDLERS, **groups.HANDLERS}
 
 NAMES = {errors.INVALID: "InvalidParameterException", errors.SERVER: "ServiceUnavailableException"}
 
+PERMISSIONS = Permissions(
+    read=("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents"),
+    shared=["logs:DescribeLogGroups"],
+    named={"logs:*": [f"log-group:{prefix}" for prefix in log_groups.PREFIXES]},
+)
+
 SERVICE = Service(
-    name="logs", version="2014-03-28", handlers=HANDLERS, arns=Arns, rights=rights.RIGHTS, errors=NAMES
+    name="logs",
+    version="2014-03-28",
+    handlers=HANDLERS,
+    arns=Arns,
+    permissions=PERMISSIONS,
+    rights=rights.RIGHTS,
+    errors=NAMES,
 )

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
 
+from api.auth.policy.builtin import Json, Permissions, allow, named_after
 from api.auth.policy.needs import Need
 from api.aws import errors
 from api.aws.arns import Arns
@@ -29,11 +31,22 @@ def _needs(call: Call[Arns]) -> Iterator[Need]:
         yield Need("sqs:SendMessage", call.arns.arn("sqs", name))
 
 
+def _team(cluster: str, _others: Sequence[str]) -> Iterator[Json]:
+    """A schedule is a team's by its name or its group's. The group ``default`` is nobody's."""
+    of_groups = () if fnmatchcase("default", cluster) else ("schedule/", "schedule-group/")
+    yield allow(["scheduler:*"], *named_after(cluster, "scheduler", ("schedule/default/", *of_groups)))
+
+
+PERMISSIONS = Permissions(
+    read=("scheduler:Get*", "scheduler:List*"), shared=["scheduler:ListSchedule*"], team=_team
+)
+
 SERVICE = Service(
     name="scheduler",
     version="2021-06-30",
     handlers=HANDLERS,
     arns=Arns,
+    permissions=PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, _needs),
     errors={errors.SERVER: "InternalServerException"},
 )

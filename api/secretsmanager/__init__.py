@@ -15,11 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Handler, Service
 from api.secretsmanager import listing, rights, secrets, values
-from api.secretsmanager.lookup import sealing
+from api.secretsmanager.lookup import exactly, sealing
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
     name: sealing(handler)
@@ -28,11 +29,20 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
 
 NAMES = {errors.SERVER: "InternalServiceError"}
 
+PERMISSIONS = Permissions(
+    read=("secretsmanager:DescribeSecret", "secretsmanager:List*"),
+    # In a batch, each secret takes GetSecretValue besides.
+    shared=[f"secretsmanager:{name}" for name in ("ListSecrets", "GetRandomPassword", "BatchGetSecretValue")],
+    named={"secretsmanager:*": ["secret:"]},
+)
+
 SERVICE = Service(
     name="secretsmanager",
     version="2017-10-17",
     handlers=HANDLERS,
     arns=Arns,
+    permissions=PERMISSIONS,
+    resolve=exactly,
     rights=rights.RIGHTS,
     errors=NAMES,
 )

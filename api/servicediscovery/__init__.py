@@ -31,6 +31,7 @@ SERVICE = Service(
     version="2017-03-14",
     handlers=HANDLERS,
     arns=Arns,
+    permissions=rights.PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, rights.needs),
     errors={errors.INVALID: "InvalidInput", errors.TOO_MANY_TAGS: "TooManyTagsException"},
 )

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from api.auth.policy.builtin import NAMESPACE_ENDINGS, Json, Permissions, allow
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.core.calls import Call
@@ -26,3 +27,24 @@ def needs(call: Call[Arns]) -> Iterator[Need]:
         yield need_on(call.state, call.arns, call.operation, namespace_named(name), name)
     else:
         yield Need(f"servicediscovery:{call.operation}")
+
+
+def _team(cluster: str, _others: Sequence[str]) -> Iterator[Json]:
+    """Every container resolves a namespace, so a team's are where they hide no name of the internet."""
+    arns = [
+        f"arn:aws:servicediscovery:*:*:namespace/{start}{cluster}.{end}"
+        for start in ("", "*.")
+        for end in NAMESPACE_ENDINGS
+    ]
+    yield allow(["servicediscovery:*"], arn_like={"synod:Namespace": arns})
+
+
+PERMISSIONS = Permissions(
+    read=("servicediscovery:Get*", "servicediscovery:List*", "servicediscovery:Discover*"),
+    shared=(
+        "servicediscovery:GetOperation",
+        "servicediscovery:ListNamespaces",
+        "servicediscovery:ListServices",
+    ),
+    team=_team,
+)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Call, Handler, Service
@@ -27,11 +28,14 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     for name, handler in {**queues.HANDLERS, **sending.HANDLERS, **receiving.HANDLERS}.items()
 }
 
+PERMISSIONS = Permissions(read=("sqs:Get*", "sqs:List*"), shared=["sqs:ListQueues"], named={"sqs:*": [""]})
+
 SERVICE = Service(
     name="sqs",
     version="2012-11-05",
     handlers=HANDLERS,
     arns=Arns,
+    permissions=PERMISSIONS,
     rights=dict.fromkeys(HANDLERS, rights.needs),
     errors={
         errors.INVALID: "InvalidParameterValue",

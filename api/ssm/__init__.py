@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Handler, Service
@@ -26,6 +27,18 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
 
 NAMES = {errors.SERVER: "InternalServerError"}
 
+PERMISSIONS = Permissions(
+    read=("ssm:DescribeParameters", "ssm:List*"),
+    shared=["ssm:DescribeParameters"],
+    named={"ssm:*": ["parameter/"]},
+)
+
 SERVICE = Service(
-    name="ssm", version="2014-11-06", handlers=HANDLERS, arns=Arns, rights=rights.RIGHTS, errors=NAMES
+    name="ssm",
+    version="2014-11-06",
+    handlers=HANDLERS,
+    arns=Arns,
+    permissions=PERMISSIONS,
+    rights=rights.RIGHTS,
+    errors=NAMES,
 )

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from api import ecs, servicediscovery
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.core.calls import Call
+from api.services import BUILTIN
 from cluster import keys
 from cluster.records.names import Namespace, Registry
 from tests.names.world import World
@@ -25,7 +25,7 @@ def test_a_team_owns_the_namespaces_of_its_name(name, is_own):
     world.put(keys.namespace(space.id), space)
     world.put(keys.registry(registry.id), registry)
     connect = {"enabled": True, "namespace": name, "services": [{"portName": "http"}]}
-    team = documents.read(ready.team("web"))
+    team = documents.read(BUILTIN.team("web"))
     for service, operation, params in (
         (servicediscovery, "CreatePrivateDnsNamespace", {"Name": name}),
         (servicediscovery, "CreateService", {"Name": "web.internal", "DnsConfig": {"NamespaceId": space.id}}),

@@ -2,8 +2,8 @@
 
 ===============  ==============================================================================
 ``documents``    policy documents: read, refused with the place, and asked
-``ready``        the three that are ready: ``admin``, ``team`` and ``read-only``
-``users``        people and programs with access keys, as the journal has them
+``builtin``      ``admin``, ``team`` and ``read-only``; ``teams``: who owns a name
+``principals``   people and programs with access keys, as the journal has them
 ``needs``        what a call needs: actions on resources
 ===============  ==============================================================================
 

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple
 
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
+from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.documents import DocumentInvalid, Statement, Verdict, judge
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, ApiError, invalid
@@ -45,15 +45,15 @@ class Attached(Record):
     document: Mapping[str, Any] = empty_map()
     """Of those that are not ready."""
 
-    def statements(self) -> tuple[Statement, ...]:
+    def statements(self, builtin: Builtin) -> tuple[Statement, ...]:
         """Raises ``DocumentInvalid``."""
         if self.document:
             return documents.read(self.document)
-        if self.name == ready.TEAM:
-            of_each = (documents.read(ready.team(cluster, self.clusters)) for cluster in self.clusters)
+        if self.name == TEAM:
+            of_each = (documents.read(builtin.team(cluster, self.clusters)) for cluster in self.clusters)
             return tuple(statement for statements in of_each for statement in statements)
-        if self.name in ready.READY:
-            return documents.read(ready.ready(self.name))
+        if self.name in READY:
+            return documents.read(builtin.ready(self.name))
         raise DocumentInvalid(f"{self.name}: it has no document")
 
 
@@ -75,9 +75,9 @@ class User(Record):
     def teams(self) -> tuple[str, ...]:
         return tuple(cluster for policy in self.policies for cluster in policy.clusters)
 
-    def statements(self) -> tuple[Statement, ...]:
+    def statements(self, builtin: Builtin) -> tuple[Statement, ...]:
         """Return all that it is allowed and denied. Raises ``DocumentInvalid``."""
-        return tuple(statement for policy in self.policies for statement in policy.statements())
+        return tuple(statement for policy in self.policies for statement in policy.statements(builtin))
 
 
 class Principal(NamedTuple):

@@ -27,6 +27,7 @@ from api.auth.users import Users
 from api.aws import signature
 from api.core.app import App
 from api.core.routes import Route, Visit
+from api.services import BUILTIN
 from cluster import keys
 from cluster.records import ContainerDefinition, Task, TaskDefinition
 from cluster.task_keys import USERS, Session, role_secret_key
@@ -107,7 +108,7 @@ class World:
         self.copy = Copy()
         self.copy.records = of_user("ci", Attached(name="team", clusters=("web",)))
         self.now = NOW
-        users = Users(self.copy, unseal, get_logger())  # type: ignore[arg-type]
+        users = Users(self.copy, unseal, BUILTIN, get_logger())  # type: ignore[arg-type]
         self.gate = Gate(
             mode,
             None if mode is Auth.OFF else users,

@@ -25,7 +25,7 @@ from botocore.session import Session
 
 from api import ecs
 from api.auth.limits import Shares
-from api.auth.policy import builtin as ready
+from api.auth.policy.builtin import Builtin
 from api.auth.policy.principals import Attached
 from api.aws.errors import ApiError
 from api.core.app import App
@@ -239,9 +239,9 @@ async def test_a_team_does_not_get_out_by_way_of_its_own_things(name: str, outco
 async def test_planted_holes_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     unchecked = replace(ecs.SERVICE, rights={"StopTask": lambda _call: ()})
     assert "StopTask by powerless: allowed" in await deviations(unchecked, ["StopTask"])
-    monkeypatch.setattr(ready, "_READS", ("ecs:De*",))
+    lax = replace(ecs.SERVICE.permissions, read=["ecs:De*"], shared=["ecs:Register*"])
+    monkeypatch.setattr("tests.api.auth.test_gate.BUILTIN", Builtin([lax]))
     assert await deviations(ecs.SERVICE, ["DeleteCluster"]) == ["DeleteCluster by reader: allowed"]
-    monkeypatch.setattr(ready, "_SHARED", ("ecs:Register*",))
     assert await deviations(ecs.SERVICE, ["RegisterTaskDefinition"]) == [
         "RegisterTaskDefinition by other: allowed"
     ]

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from api import ecs, elbv2
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.auth.policy.documents import DocumentInvalid, Verdict, judge
 from api.auth.policy.needs import Need
@@ -16,6 +15,7 @@ from api.auth.policy.principals import Attached, User
 from api.auth.policy.teams import NO_TEAMS
 from api.core.calls import Call, Service
 from api.ecs.log_groups import is_foreign
+from api.services import BUILTIN
 from cluster import keys
 from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState
@@ -43,7 +43,7 @@ def arn(resource: str, service: str = "ecs") -> str:
 def test_log_groups_are_a_teams_by_their_name() -> None:
     def may(group: str) -> bool:
         return allowed(
-            ready.team("web"), Need("logs:GetLogEvents", arn(f"log-group:{group}:log-stream:", "logs"))
+            BUILTIN.team("web"), Need("logs:GetLogEvents", arn(f"log-group:{group}:log-stream:", "logs"))
         )
 
     assert all(map(may, ("web", "/ecs/web", "web/api", "/ecs/web/api")))
@@ -89,8 +89,8 @@ def test_who_gives_tasks_a_role_must_be_allowed_to() -> None:
     for name, params in (("RegisterTaskDefinition", given), ("RunTask", {"overrides": given})):
         needs = needs_of(ecs.SERVICE, name, state, params)
         assert needs[-1] == Need("iam:PassRole", f"arn:aws:iam::{ACCOUNT}:role/boss")
-        assert not allowed(ready.team("web"), *needs)
-    assert allowed(ready.team("web"), Need("iam:PassRole", role))
+        assert not allowed(BUILTIN.team("web"), *needs)
+    assert allowed(BUILTIN.team("web"), Need("iam:PassRole", role))
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_a_team_gives_its_tasks_its_own_secrets_only(form: str, owner: str) -> N
     state.load([(keys.task_definition("web:1"), definition.pack(), Revision(1))], Revision(1))
     for name in ("RunTask", "StartTask", "CreateService", "UpdateService"):
         needs = needs_of(ecs.SERVICE, name, state, {"taskDefinition": "web"})
-        assert allowed(ready.team("web"), *needs) is (owner == "web"), name
+        assert allowed(BUILTIN.team("web"), *needs) is (owner == "web"), name
 
 
 def test_deny_beats_allow_beats_silence() -> None:
@@ -182,15 +182,15 @@ def test_wrong_documents_are_refused_with_the_place(document: Any, why: str) -> 
 def test_users_keep_their_policies() -> None:
     given = (Attached(name="team", clusters=("web",)), Attached(name="mine", document=statement()))
     user = User.unpack(User(policies=given).pack())
-    assert len(user.statements()) == len(documents.read(ready.team("web"))) + 1
+    assert len(user.statements(BUILTIN)) == len(documents.read(BUILTIN.team("web"))) + 1
     with pytest.raises(DocumentInvalid, match="it has no document"):
-        User(policies=(Attached(name="gone"),)).statements()
+        User(policies=(Attached(name="gone"),)).statements(BUILTIN)
 
 
 @pytest.mark.parametrize("owner", ["web", "db"])
 def test_a_team_routes_only_with_its_own_groups_and_certificates(owner: str) -> None:
     def may(service: Service[Any], operation: str, /, **given: Any) -> bool:
-        return allowed(ready.team("web"), *needs_of(service, operation, ClusterState(), given))
+        return allowed(BUILTIN.team("web"), *needs_of(service, operation, ClusterState(), given))
 
     group = arn(f"targetgroup/{owner}-a/1", "elasticloadbalancing")
     listener = arn("listener/app/web/1/2", "elasticloadbalancing")

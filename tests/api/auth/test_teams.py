@@ -11,6 +11,7 @@ import trio
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import Attached, Principal, User, user_key
 from api.auth.policy.teams import overlap
+from api.services import BUILTIN
 from cluster.ops import ClusterError
 from journal.offers import Offer, Put
 from synod.admin import users
@@ -25,7 +26,7 @@ def test_two_teams_are_refused_exactly_where_their_policies_share_a_name():
     names = ("web", "web-", "web-staging", "web-staging-2", "web-stage", "web_staging", "webs", "my-web")
     needs = [Need("ssm:GetParameter", f"arn:aws:ssm:a:1:parameter/{name}/db") for name in names]
     owned = {
-        name: {need.resource for need in needs if Principal("x", team(name).statements()).may(need)}
+        name: {need.resource for need in needs if Principal("x", team(name).statements(BUILTIN)).may(need)}
         for name in names
     }
     for one, other in permutations(names, 2):

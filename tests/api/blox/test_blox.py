@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from agent.decide import model
-from api.auth.policy import builtin as ready
 from api.blox import daemon, state
 from api.blox.rest import port
 from api.ecs.arns import EcsArns
+from api.services import BUILTIN
 from api.stream.hub import Hub
 from cluster.feed import follow
 from cluster.state import Phase
@@ -332,10 +332,10 @@ async def test_callers_see_and_change_what_their_policies_allow(tmp_path, autoju
         ]
         reads = [E, deployment, f"{E}/deployments", f"tasks/default/{ARNS.of('task/t')}"]
         reads.append(f"instances/default/{ARNS.instance(CLUSTER, 'i-a')}")
-        become(ready.team("other"))
+        become(BUILTIN.team("other"))
         assert await seen() == {False}
         await refused(*changes, *(("GET", path) for path in reads))
-        become(ready.ready("read-only"))
+        become(BUILTIN.ready("read-only"))
         assert await seen() == {True}
         await refused(*changes)
         become({"Statement": {"Effect": "Allow", "Action": "ecs:*Service", "Resource": "*"}})

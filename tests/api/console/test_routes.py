@@ -20,7 +20,7 @@ from api.core.app import App
 from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
-from api.services import SERVICES
+from api.services import BUILTIN, SERVICES
 from cluster import keys, offers
 from cluster.feed import follow, share
 from cluster.records import QueuedRun
@@ -126,7 +126,7 @@ def user(*statements):
     document = {
         "Statement": [dict(zip(("Effect", "Action", "Resource"), s, strict=True)) for s in statements]
     }
-    return Principal("somebody", Attached(name="own", document=document).statements())
+    return Principal("somebody", Attached(name="own", document=document).statements(BUILTIN))
 
 
 @pytest.mark.parametrize(("recent", "distance"), [(10_000, 10_000), (5, 20)])

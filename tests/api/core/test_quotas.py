@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from api.auth.gate import OPEN
 from api.auth.limits import Shares
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import Teams
@@ -22,6 +21,7 @@ from api.core.quotas import Tally, Usage
 from api.events import backlog, store
 from api.events.backlog import Backlog
 from api.events.dispatcher import Dispatcher
+from api.services import BUILTIN
 from api.sqs import queues as queue_calls
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
@@ -200,7 +200,7 @@ async def test_long_polls_block_neither_their_users_sends_nor_another_teams_poll
     shared, autojump_clock, monkeypatch
 ):
     async def identify(*_):
-        return Principal("ci", documents.read(ready.ready("admin")), key="AKIA")
+        return Principal("ci", documents.read(BUILTIN.ready("admin")), key="AKIA")
 
     async def spend(*_):
         return None

@@ -8,7 +8,6 @@ from itertools import pairwise
 import pytest
 import trio
 
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.aws.errors import ApiError
@@ -17,6 +16,7 @@ from api.events import backlog, deliver, outbox, retries, routing, store, webhoo
 from api.events.arns import rule_arn, webhook_arn
 from api.events.dispatcher import Dispatcher
 from api.events.retries import Undelivered
+from api.services import BUILTIN
 from cluster import keys
 from cluster.messages.records import queue_key
 from cluster.records import Task
@@ -264,7 +264,7 @@ async def test_a_scheduled_rule_fires_once_for_each_due_time_and_catches_up(auto
 
 
 async def test_a_rule_can_do_no_more_than_its_author(autojump_clock, tmp_path):
-    policy = ready.team("web")
+    policy = BUILTIN.team("web")
     rules = {"Effect": "Allow", "Action": ["events:Put*", "sqs:*"], "Resource": "arn:aws:*:*:*:*web*"}
     ann = Principal("ann", documents.read({**policy, "Statement": [*policy["Statement"], rules]}))
     everything = {"source": [{"exists": True}]}

@@ -9,11 +9,11 @@ import pytest
 import trio
 import trio.testing
 
-from api.auth.policy import builtin as ready
 from api.auth.policy import documents
 from api.auth.policy.principals import ROOT, Principal
 from api.aws.errors import ApiError
 from api.core.routes import Visit, while_allowed
+from api.services import BUILTIN
 from api.stream import hub
 from api.stream.event import Position
 from api.stream.route import PATH, SSE, Stream
@@ -127,7 +127,7 @@ async def test_compacted_events_are_an_error_and_never_a_gap(autojump_clock, tmp
 
 
 async def test_filters_and_rights(autojump_clock, tmp_path):
-    team = Principal("ann", documents.read(ready.team("web")))
+    team = Principal("ann", documents.read(BUILTIN.team("web")))
     async with streaming(tmp_path) as here:
         for name in ("web", "db"):
             task = Task(task_definition="f:1", cpu=1, memory=1, group=f"service:{name}-s")
