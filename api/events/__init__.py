@@ -36,5 +36,5 @@ SERVICE = Service(
     arns=EcsArns,
     permissions=PERMISSIONS,
     rights=rights.RIGHTS,
-    errors={errors.SERVER: "InternalException"},
+    errors={errors.SERVER: "InternalException", errors.CONTENDED: "ConcurrentModificationException"},
 )

@@ -33,7 +33,7 @@ def origin_of(url: str) -> str:
     """Return the scheme, host and port of a webhook's URL. Raises ``ValueError``."""
     if len(url) > URL_CHARACTERS_MAX or not _URL.fullmatch(url):
         raise ValueError(
-            "expected a URL such as https://chat.example.com/hook, without a user, a fragment or blanks,"
+            "expected a URL such as https://chat.example.com/hook, without a user, a fragment or spaces,"
             f" of at most {URL_CHARACTERS_MAX} ASCII characters"
         )
     parts = urlsplit(url)
@@ -57,5 +57,5 @@ def refusal(address: str, networks: Sequence[str] = (), own: Collection[str] = (
         return ""
     is_public = ip.is_global and (ip.version == 4 or ip in _PUBLIC_V6)
     if not is_public or any(ip in network for network in _NOT_PUBLIC) or str(ip) in own:
-        return f"{ip} is private or the cluster's own, and in no --network of the webhook"
+        return f"{ip} is private or the cluster's own, and outside the webhook's --network ranges"
     return ""

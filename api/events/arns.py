@@ -6,24 +6,26 @@ import re
 from enum import Enum
 
 from api.aws.arns import Arns
+from cluster.arn import name_in
 
 NAME = r"[A-Za-z0-9._-]{1,64}"
 """Of a rule, a target and a webhook."""
 
 
 class Sink(Enum):
-    """What a target can be, and the form of its ARN."""
+    """What a target can be: the service of its ARN, the prefix of the resource, and the form of the name."""
 
-    TASK = r"ecs:[^:]*:\d*:cluster/([A-Za-z0-9_-]{1,255})"
-    QUEUE = r"sqs:[^:]*:\d*:([A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo)"
-    WEBHOOK = rf"events:[^:]*:\d*:api-destination/({NAME})"
+    TASK = "ecs", "cluster/", r"[A-Za-z0-9_-]{1,255}"
+    QUEUE = "sqs", "", r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo"
+    WEBHOOK = "events", "api-destination/", NAME
 
 
 def sink_of(arn: str) -> tuple[Sink | None, str]:
-    """Return what an ARN names, and its name; None if it can be no target."""
+    """Return the kind of target that an ARN names, and its name; None if it is not a target."""
     for sink in Sink:
-        if found := re.fullmatch(f"arn:aws:{sink.value}", arn):
-            return sink, found[1]
+        service, prefix, form = sink.value
+        if (name := name_in(arn, service, prefix)) and re.fullmatch(form, name):
+            return sink, name
     return None, ""
 
 

@@ -1,4 +1,4 @@
-"""The calls that are about no rule: events of one's own, the one bus, and webhooks as API destinations."""
+"""Custom events, the one event bus, and webhooks as API destinations."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from typing import Any
 import trio
 
 from api.aws.errors import ApiError, invalid, unsupported
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.events import documents, store
 from api.events.arns import bus_arn, webhook_arn
 from api.events.patterns import Fields
 from api.events.rules import pattern_of
 from cluster.keys import uuid_of
-from cluster.records.events import PUBLISHED, WEBHOOKS, Entry, Published, Webhook
+from cluster.records.events import PUBLISHED, WEBHOOKS, Entry, Published, Webhook, webhook_key
+from cluster.update import Table
 
+DESTINATIONS = Table(Webhook, webhook_key, WEBHOOKS)
 EVENT_BYTES_MAX = 32 * 1024
 """Of an event of one's own. It is matched against every rule, and copied into the journal for each target."""
 DETAIL_DEPTH_MAX = 30
@@ -23,6 +26,10 @@ DETAIL_VALUES_MAX = 1_000
 """Each may meet every test of a pattern."""
 
 
+@acts_on(
+    "Entries(Time Source Resources DetailType Detail EventBusName)",
+    ignored={"Entries.TraceHeader": "there is no X-Ray", "EndpointId": "there is one region"},
+)
 async def put_events(call: Call) -> Mapping[str, Any]:
     entries, results = [], []
     for given in call.get("Entries"):
@@ -76,6 +83,7 @@ def _object(text: str, name: str, code: str) -> dict[str, Any]:
     return document
 
 
+@acts_on("EventPattern Event")
 async def try_pattern(call: Call) -> Mapping[str, Any]:
     event = _object(_check_size(call.get("Event")), "Event", "ValidationException")
     matching = pattern_of(call).matching(Fields(event))
@@ -87,44 +95,50 @@ async def try_pattern(call: Call) -> Mapping[str, Any]:
         await trio.lowlevel.checkpoint()
 
 
+@acts_on("Name")
 async def describe_bus(call: Call) -> Mapping[str, Any]:
     store.check_bus(call.get("Name"))
     return {"Name": store.BUS, "Arn": bus_arn(call.arns)}
 
 
+@acts_on("NamePrefix Limit NextToken")
 async def list_buses(call: Call) -> Mapping[str, Any]:
+    names, more = call.paginate([store.BUS] if store.BUS.startswith(call.get("NamePrefix", "")) else [])
+    return {"EventBuses": [await describe_bus(call) for _ in names], **more}
+
+
+def _destination(call: Call, name: str, webhook: Webhook) -> dict[str, Any]:
     return {
-        "EventBuses": [await describe_bus(call)] if store.BUS.startswith(call.get("NamePrefix", "")) else []
+        "Name": name,
+        "ApiDestinationArn": webhook_arn(call.arns, name),
+        "ApiDestinationState": "ACTIVE",
+        "InvocationEndpoint": webhook.origin,
+        "HttpMethod": "POST",
+        "CreationTime": webhook.created_at,
     }
 
 
-async def _destinations(call: Call) -> dict[str, dict[str, Any]]:
-    return {
-        name: {
-            "Name": name,
-            "ApiDestinationArn": webhook_arn(call.arns, name),
-            "ApiDestinationState": "ACTIVE",
-            "InvocationEndpoint": webhook.origin,
-            "HttpMethod": "POST",
-            "CreationTime": webhook.created_at,
-        }
-        for name, webhook in (await store.every(call, Webhook, WEBHOOKS)).items()
-    }
-
-
+@acts_on("NamePrefix ConnectionArn Limit NextToken")
 async def list_destinations(call: Call) -> Mapping[str, Any]:
-    return store.paged(call, "ApiDestinations", await _destinations(call))
+    webhooks = await DESTINATIONS.list(call.api.journal, call.get("NamePrefix", ""))
+    names, more = call.paginate(() if call.get("ConnectionArn") else webhooks)  # none has a connection
+    return {"ApiDestinations": [_destination(call, name, webhooks[name]) for name in names], **more}
 
 
+@acts_on("Name")
 async def describe_destination(call: Call) -> Mapping[str, Any]:
-    found = (await _destinations(call)).get(call.get("Name"))
-    if found is None:
+    webhook = await DESTINATIONS.get(call.api.journal, call.get("Name"))
+    if webhook is None:
         raise store.not_found(f"An api-destination '{call.get('Name')}' does not exist.")
-    return found
+    return _destination(call, call.get("Name"), webhook)
 
 
+@acts_on(
+    refused="Name Description ConnectionArn InvocationEndpoint HttpMethod InvocationRateLimitPerSecond"
+    " AuthorizationType AuthParameters InvocationConnectivityParameters KmsKeyIdentifier"
+)
 async def for_operators(call: Call) -> Mapping[str, Any]:
-    raise unsupported("Only an operator can add an address that events go to: `synod webhook add NAME URL`.")
+    raise unsupported("Only an operator can add an API destination: `synod webhook add NAME URL`.")
 
 
 HANDLERS: Mapping[str, Handler] = {

@@ -138,6 +138,8 @@ class Courier:
         body = (payload or webhooks.cloud_event(event)).encode()
         headers = webhooks.signed(endpoint.signing_key, _id(at.record), self.api.wall(), body)
         headers["content-type"] = "application/json" if payload else "application/cloudevents+json"
+        if payload and inputs.is_text(payload):
+            headers["content-type"] = "text/plain; charset=utf-8"
         await webhooks.post(endpoint, headers, body, webhook.networks, self._own_addresses())
         await self.api.journal.offer(retries.done([at]))
 

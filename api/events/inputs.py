@@ -7,7 +7,7 @@ its string, and can add no member to the JSON.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, ValuesView
 from typing import Any
 
 from api.events.documents import dump, load
@@ -15,7 +15,7 @@ from api.events.documents import dump, load
 INPUTS = ("Input", "InputPath", "InputTransformer")
 CHARACTERS_MAX = 256 * 1024
 
-_STEP = re.compile(r"\.([\w/:-]+)|\[([0-9]{1,6})\]")
+_STEP = re.compile(r"\.([\w/:-]+)|\[([0-9]{1,6})\]|\.\*|\[\*\]")
 _PATH = re.compile(rf"\$(?:{_STEP.pattern})*")
 _TOKEN = re.compile(r'\\.|"|<([\w.-]+)>', re.DOTALL)
 
@@ -24,7 +24,7 @@ def check(target: Mapping[str, Any]) -> None:
     """Raise ``ValueError`` that names what is wrong with a target's input."""
     given = [name for name in INPUTS if name in target]
     if len(given) > 1:
-        raise ValueError(f"{' and '.join(given)} exclude each other")
+        raise ValueError(f"{' and '.join(given)} are mutually exclusive")
     if "Input" in target:
         _require_json(target["Input"], "Input")
     payload(target, {}, "")
@@ -54,14 +54,19 @@ def payload(target: Mapping[str, Any], event: dict[str, Any], rule_arn: str) -> 
 
 
 def _select(value: Any, path: str, where: str) -> Any:
+    """Return the value at a JSON path, or null; for a path with a wildcard, the list of all matches."""
     if not _PATH.fullmatch(path):
-        raise ValueError(f"{where}: {path!r} is not a path such as $.detail.containers[0].name")
+        raise ValueError(f"{where}: {path!r} is not a valid path; example: $.detail.containers[0].name")
+    matches, has_wildcard = [value], "*" in path
     for name, index in _STEP.findall(path):
         if name:
-            value = value.get(name) if isinstance(value, dict) else None
+            matches = [it[name] for it in matches if isinstance(it, dict) and name in it]
+        elif index:
+            matches = [it[int(index)] for it in matches if isinstance(it, list) and int(index) < len(it)]
         else:
-            value = value[int(index)] if isinstance(value, list) and int(index) < len(value) else None
-    return value
+            groups = (it.values() if isinstance(it, dict) else it for it in matches)
+            matches = [it for group in groups if isinstance(group, list | ValuesView) for it in group]
+    return matches if has_wildcard else next(iter(matches), None)
 
 
 def _filled(template: str, values: Mapping[str, Any]) -> str:
@@ -86,8 +91,14 @@ def _filled(template: str, values: Mapping[str, Any]) -> str:
         return text
 
     filled = _TOKEN.sub(fill, template)
-    _require_json(filled, "InputTemplate")
+    for part in filter(str.strip, filled.split("\n")) if is_text(filled) else [filled]:
+        _require_json(part, "InputTemplate")
     return filled
+
+
+def is_text(result: str) -> bool:
+    """Say whether a template's result is several lines, each a quoted string, rather than one JSON value."""
+    return result.lstrip().startswith('"') and "\n" in result.strip()
 
 
 def _require_json(text: str, where: str) -> None:

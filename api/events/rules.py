@@ -7,15 +7,15 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
+from api.aws import tags
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.ecs.calls import Call, Handler
 from api.events import patterns, store
 from api.events.arns import rule_arn
-from cluster.records.events import RULES, Rule
+from cluster.records.events import Rule
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
-
-TAGS_MAX = 50
 
 
 def pattern_of(call: Call) -> patterns.Pattern:
@@ -27,6 +27,9 @@ def pattern_of(call: Call) -> patterns.Pattern:
         ) from None
 
 
+@acts_on(
+    "Name EventBusName EventPattern ScheduleExpression State Description Tags(Key Value)", stored="RoleArn"
+)
 async def put_rule(call: Call) -> Mapping[str, Any]:
     name, is_enabled = call.get("Name"), call.get("State") != "DISABLED"
     pattern, schedule = call.get("EventPattern", ""), call.get("ScheduleExpression", "")
@@ -57,6 +60,7 @@ async def put_rule(call: Call) -> Mapping[str, Any]:
     return {"RuleArn": rule_arn(call.arns, name)}
 
 
+@acts_on("Name EventBusName", ignored={"Force": "there are no managed rules"})
 async def delete_rule(call: Call) -> Mapping[str, Any]:
     def delete(old: Rule | None) -> None:
         if old and old.targets:
@@ -66,19 +70,22 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
     return {}
 
 
+@acts_on("Name EventBusName")
 async def switch_rule(call: Call) -> Mapping[str, Any]:
     enabled = call.operation == "EnableRule"
     await store.change(call, lambda old: replace(store.existing(call, old), enabled=enabled))
     return {}
 
 
+@acts_on("Name EventBusName")
 async def describe_rule(call: Call) -> Mapping[str, Any]:
     return _shown(call, await store.find(call))
 
 
+@acts_on("NamePrefix EventBusName Limit NextToken")
 async def list_rules(call: Call) -> Mapping[str, Any]:
-    rules = (await store.every(call, Rule, RULES)).values()
-    return store.paged(call, "Rules", {rule.name: _shown(call, rule) for rule in rules})
+    rules, more = call.paginate(await store.every(call), lambda rule: rule.name)
+    return {"Rules": [_shown(call, rule) for rule in rules], **more}
 
 
 def _shown(call: Call, rule: Rule) -> dict[str, Any]:
@@ -95,21 +102,20 @@ def _shown(call: Call, rule: Rule) -> dict[str, Any]:
     }
 
 
+@acts_on("ResourceARN Tags(Key Value) TagKeys")
 async def change_tags(call: Call) -> Mapping[str, Any]:
     await store.change(call, lambda old: _tagged(call, store.existing(call, old)))
     return {}
 
 
 def _tagged(call: Call, rule: Rule) -> Rule:
-    tags = {key: value for key, value in rule.tags.items() if key not in call.get("TagKeys", ())}
-    tags.update((tag["Key"], tag["Value"]) for tag in call.get("Tags", ()))
-    if len(tags) > TAGS_MAX:
-        raise invalid(f"Tags: a rule can have at most {TAGS_MAX}.")
-    return replace(rule, tags=tags)
+    merged = tags.merge(rule.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_reserved=True)
+    return replace(rule, tags=merged)
 
 
+@acts_on("ResourceARN")
 async def list_tags(call: Call) -> Mapping[str, Any]:
-    return {"Tags": [{"Key": key, "Value": value} for key, value in (await store.find(call)).tags.items()]}
+    return {"Tags": tags.as_list((await store.find(call)).tags)}
 
 
 HANDLERS: Mapping[str, Handler] = {

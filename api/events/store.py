@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import Any, TypeVar
 
-from api.aws import pages
 from api.aws.errors import DENIED, ApiError, invalid
-from api.core.calls import CHANGES_MAX
 from api.core.quotas import share_refusal
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
@@ -17,18 +14,17 @@ from api.events.arns import NAME
 from api.events.timing import fires, schedules_of, started_by
 from api.stream.route import to_read
 from cluster import offers
-from cluster.codec import Record
+from cluster.arn import name_in
 from cluster.records import Schedule
-from cluster.records.events import RULES, Rule, fired_key, readable, rule_key
-from journal.client import OfferRejected
-from journal.errors import OfferInvalid
-from journal.offers import Delete, Offer, Put, prefix_range
+from cluster.records.events import RULES, Rule, fired_key, rule_key
+from cluster.state import ClusterState
+from cluster.update import Table
+from journal.offers import Delete, Offer, prefix_range
 from journal.types import Revision
 
+TABLE = Table(Rule, rule_key, RULES)
 RULES_MAX = 300
 BUS = "default"
-
-R = TypeVar("R", bound=Record)
 
 
 def not_found(message: str) -> ApiError:
@@ -40,13 +36,14 @@ def too_many(message: str) -> ApiError:
 
 
 def check_bus(name: str | None) -> None:
-    if name is not None and name.rpartition(":event-bus/")[2] != BUS:
+    if name is not None and (name_in(name, "events", "event-bus/") or name) != BUS:
         raise not_found(f"Event bus {name} does not exist: there is only {BUS}.")
 
 
 def rule_name(call: Call) -> str:
     """Return the name of the rule that a call is about."""
-    name: str = call.get("Name") or call.get("Rule") or call.get("ResourceARN").rpartition(":rule/")[2]
+    arn = call.get("ResourceARN", "")
+    name: str = call.get("Name") or call.get("Rule") or name_in(arn, "events", "rule/") or arn
     if not re.fullmatch(NAME, name):
         raise invalid(f"{name[:200]!r} does not name a rule.")
     return name
@@ -60,25 +57,13 @@ def existing(call: Call, rule: Rule | None) -> Rule:
 
 async def find(call: Call) -> Rule:
     check_bus(call.get("EventBusName"))
-    at = await call.api.journal.get(rule_key(rule_name(call)))
-    return existing(call, readable(Rule, at.value) if at else None)
+    return existing(call, await TABLE.get(call.api.journal, rule_name(call)))
 
 
-async def every(call: Call, kind: type[R], prefix: bytes) -> dict[str, R]:
-    """Return the records under a prefix whose names begin with the call's ``NamePrefix``."""
+async def every(call: Call) -> list[Rule]:
+    """Return the rules whose names begin with the call's ``NamePrefix``."""
     check_bus(call.get("EventBusName"))
-    found = await call.api.journal.scan(*prefix_range(prefix + call.get("NamePrefix", "").encode()))
-    named = ((key[len(prefix) :].decode(errors="replace"), at.value) for key, at in found.items)
-    return {name: record for name, value in named if (record := readable(kind, value))}
-
-
-def paged(call: Call, member: str, items: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the page that a call asks for, of items by name."""
-    params = dict(call.params)
-    params.update(maxResults=params.pop("Limit", None), nextToken=params.pop("NextToken", None))
-    page = pages.page(call.operation, params)
-    names, token = page.cut((name for name in sorted(items) if name > page.after), str)
-    return {member: [items[name] for name in names], "NextToken": token}
+    return [*(await TABLE.list(call.api.journal, call.get("NamePrefix", ""))).values()]
 
 
 def confined(call: Call, rule: Rule) -> Rule:
@@ -91,31 +76,26 @@ def confined(call: Call, rule: Rule) -> Rule:
 
 
 async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> None:
-    """Replace the call's rule by what ``decide`` makes of it; None is no rule. It may be asked again."""
+    """Replace the call's rule by ``decide(rule)``, which may run again. None means no rule."""
     check_bus(call.get("EventBusName"))
-    journal, name = call.api.journal, rule_name(call)
-    key = rule_key(name)
-    for _ in range(CHANGES_MAX):
-        at = await journal.get(key)
-        await call.api.live.reached(at.mod if at else 0)  # its schedules were written with it
-        old = readable(Rule, at.value) if at else None
+    name = rule_name(call)
+
+    async def offer(_: ClusterState) -> tuple[Offer | None, None]:
+        old, revision = await TABLE.read(call.api.journal, name)
+        await call.api.live.reached(revision)  # its schedules were written with it
         new = decide(old)
         if new == old:
-            return
+            return None, None
         if new and (old is None or _timing(old) != _timing(new)):
             new = replace(new, scheduled_at=call.now())
-        mutations = (Put(key, new.pack()),) if new else (Delete(key), Delete(fired_key(name)))
-        parts = [Offer(mutations, expect=((key, at.mod if at else 0),)), *_schedules(call, old, new)]
+        parts = [TABLE.offer(name, new, revision), *_schedules(call, old, new)]
         if old is None:
             parts.append(await _room(call, name))
-        try:
-            await journal.offer(offers.together(*parts, label=f"{call.operation} {name}"))
-            return
-        except OfferRejected:
-            await call.api.live.latest()
-        except OfferInvalid as error:
-            raise invalid(f"The rule is too large: {error}") from None
-    raise ApiError("ConcurrentModificationException", f"Rule {name} keeps being changed by others.")
+        if new is None:
+            parts.append(Offer((Delete(fired_key(name)),)))
+        return offers.together(*parts, label=f"{call.operation} {name}"), None
+
+    await call.change(offer)
 
 
 def _timing(rule: Rule) -> tuple[str, bool, bool]:

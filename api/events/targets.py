@@ -9,13 +9,14 @@ from typing import Any
 
 from api.aws.errors import ApiError, invalid
 from api.aws.model import load
+from api.aws.parameters import acts_on
 from api.aws.shapes import answer
-from api.ecs.as_target import run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
 from api.ecs.calls import Call, Handler
 from api.events import inputs, store
 from api.events.arns import NAME, Sink, sink_of
 from cluster.messages.records import queue_key
-from cluster.records.events import RULES, Rule, webhook_key
+from cluster.records.events import Rule, webhook_key
 
 TARGETS_MAX = 5
 TARGETS_A_CALL_MAX = 10
@@ -24,11 +25,23 @@ _COMMON = {"Id", "Arn", "RoleArn", "RetryPolicy", "DeadLetterConfig", *inputs.IN
 _OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
 
 
+@acts_on(
+    f"""Rule EventBusName Targets(
+        Id Arn Input InputPath InputTransformer(InputPathsMap InputTemplate) DeadLetterConfig.Arn
+        RetryPolicy(MaximumRetryAttempts MaximumEventAgeInSeconds) SqsParameters.MessageGroupId
+        EcsParameters({ECS_PARAMETERS} Tags(Key Value))
+    )""",
+    stored=f"Targets(RoleArn EcsParameters({ECS_PARAMETERS_STORED}))",
+    refused="""Targets(
+        AppSyncParameters BatchParameters HttpParameters KinesisParameters RedshiftDataParameters
+        RunCommandParameters SageMakerPipelineParameters
+    )""",
+)
 async def put_targets(call: Call) -> Mapping[str, Any]:
     shape = load("events", "2015-10-07").operations["PutTargets"].input.members["Targets"]
     given = answer(shape, call.limited("Targets", TARGETS_A_CALL_MAX))  # without nulls
     if len({target["Id"] for target in given}) < len(given):
-        raise invalid("Targets: two have the same Id.")
+        raise invalid("Targets must have distinct Ids.")
     good, failed = {}, []
     for index, target in enumerate(given):
         try:
@@ -83,6 +96,7 @@ async def _missing(call: Call, target: Mapping[str, Any]) -> str:
     return ""
 
 
+@acts_on("Rule EventBusName Ids", ignored={"Force": "there are no managed rules"})
 async def remove_targets(call: Call) -> Mapping[str, Any]:
     def remove(old: Rule | None) -> Rule:
         rule = store.existing(call, old)
@@ -94,17 +108,21 @@ async def remove_targets(call: Call) -> Mapping[str, Any]:
     return {"FailedEntryCount": 0, "FailedEntries": []}
 
 
+@acts_on("Rule EventBusName Limit NextToken")
 async def list_targets(call: Call) -> Mapping[str, Any]:
-    return store.paged(call, "Targets", (await store.find(call)).targets)
+    targets = (await store.find(call)).targets
+    ids, more = call.paginate(targets)
+    return {"Targets": [targets[target_id] for target_id in ids], **more}
 
 
+@acts_on("TargetArn EventBusName Limit NextToken")
 async def list_rule_names(call: Call) -> Mapping[str, Any]:
-    names = {
-        name: name
-        for name, rule in (await store.every(call, Rule, RULES)).items()
+    names, more = call.paginate(
+        rule.name
+        for rule in await store.every(call)
         if any(target["Arn"] == call.get("TargetArn") for target in rule.targets.values())
-    }
-    return store.paged(call, "RuleNames", names)
+    )
+    return {"RuleNames": names, **more}
 
 
 HANDLERS: Mapping[str, Handler] = {

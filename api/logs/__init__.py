@@ -17,10 +17,15 @@ from api.logs import events, groups, rights
 
 HANDLERS: Mapping[str, Handler[Arns]] = {**events.HANDLERS, **groups.HANDLERS}
 
-NAMES = {errors.INVALID: "InvalidParameterException", errors.SERVER: "ServiceUnavailableException"}
+NAMES = {
+    errors.INVALID: "InvalidParameterException",
+    errors.SERVER: "ServiceUnavailableException",
+    errors.TOO_MANY_TAGS: "TooManyTagsException",
+    errors.CONTENDED: "OperationAbortedException",
+}
 
 PERMISSIONS = Permissions(
-    read=("logs:Describe*", "logs:FilterLogEvents", "logs:GetLogEvents"),
+    read=("logs:Describe*", "logs:List*", "logs:FilterLogEvents", "logs:GetLogEvents"),
     shared=["logs:DescribeLogGroups"],
     named={"logs:*": [f"log-group:{prefix}" for prefix in log_groups.PREFIXES]},
 )

@@ -14,7 +14,7 @@ from agent.client.merge import Stream, merged
 from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Wanted
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.logs.contents import Contents
 from api.logs.groups import PAGE_MAX, find, name_of, not_found, reader_of
@@ -29,20 +29,19 @@ FIRST_LINES_MIN = 8
 LATE_MS = 1000
 """How long after its task's end a line may be stamped."""
 
+_UNMASK = {"unmask": "nothing is masked"}
 _LATEST = 10**18
 _TOKEN = re.compile(r"([fb])/([0-9]{1,19})")
 _POSITION = re.compile(r"(b?)([0-9]{1,18})/([0-9]{1,19})/(.*)", re.DOTALL)
 
 
+@acts_on("logGroupName logGroupIdentifier logStreamNamePrefix orderBy descending limit nextToken")
 async def describe_log_streams(call: Call[Arns]) -> Mapping[str, Any]:
     """List a group's streams by name, or by when they were last written to: at the task's end, or by now."""
     group = name_of(call)
     by_time, prefix = call.get("orderBy") == "LastEventTime", call.get("logStreamNamePrefix", "")
     if by_time and prefix:
         raise invalid("Cannot order by LastEventTime with a logStreamNamePrefix.")
-    asked = {**call.params, "maxResults": call.params.get("limit")}
-    asked.pop("limit", None)
-    wanted = page(call.operation, asked, most=PAGE_MAX, usual=PAGE_MAX)
     async with reader_of(call) as reader:
         await find(call, group, reader)
         streams = await (await Contents.of(call, group)).streams(reader, prefix)
@@ -54,12 +53,8 @@ async def describe_log_streams(call: Call[Arns]) -> Mapping[str, Any]:
             f"{last_ms:019d}{round(stream.created_at * 1000):019d}{stream.name}" if by_time else stream.name
         )
 
-    descending = call.get("descending", False)
-    streams.sort(key=key, reverse=descending)
-    if wanted.after:
-        streams = [it for it in streams if (key(it) < wanted.after if descending else key(it) > wanted.after)]
-    shown, token = wanted.cut(iter(streams), key)
-    return {"logStreams": [_stream(call, stream) for stream in shown], "nextToken": token}
+    shown, more = call.paginate(streams, key, descending=call.get("descending", False), most=PAGE_MAX)
+    return {"logStreams": [_stream(call, stream) for stream in shown], **more}
 
 
 def _last_ms(call: Call[Arns], stream: LogStream) -> int:
@@ -78,6 +73,10 @@ def _stream(call: Call[Arns], stream: LogStream) -> dict[str, Any]:
     }
 
 
+@acts_on(
+    "logGroupName logGroupIdentifier logStreamName startTime endTime startFromHead limit nextToken",
+    ignored=_UNMASK,
+)
 async def get_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     """Return lines of one stream. At its end the same token comes back, and is good for what follows."""
     group, name = name_of(call), call.get("logStreamName", "")
@@ -156,6 +155,11 @@ class _Position(NamedTuple):
         return replace(wanted, since_ms=since_ms, after=self.place + 1 if stream == self.stream else 0)
 
 
+@acts_on(
+    "logGroupName logGroupIdentifier logStreamNames logStreamNamePrefix filterPattern"
+    " startTime endTime startFromHead limit nextToken",
+    ignored={**_UNMASK, "interleaved": "AWS ignores it too"},
+)
 async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     """Return the lines of many streams that fit, in the order of time.
 
@@ -167,8 +171,8 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     names, prefix = call.get("logStreamNames"), call.get("logStreamNamePrefix", "")
     if names is not None and prefix:
         raise invalid("logStreamNames and logStreamNamePrefix are mutually exclusive parameters.")
-    asked = {name: value for name, value in call.params.items() if name not in ("limit", "startFromHead")}
-    wanted = page(call.operation, {**asked, "maxResults": call.get("limit")}, most=LINES_MAX, usual=LINES_MAX)
+    # The direction is in the token, so only the first request needs startFromHead.
+    wanted = replace(call, params={**call.params, "startFromHead": None}).page(most=LINES_MAX)
     position = _Position.parse(wanted.after) if wanted.after else None
     is_backward = position.is_backward if position else not call.get("startFromHead", True)
     contents = await Contents.of(call, group)

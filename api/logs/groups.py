@@ -1,30 +1,34 @@
-"""Log groups: those that people made, and those that tasks write to."""
+"""Log groups: those that were created, and those that exist because tasks write to them."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import page
-from api.core.calls import CHANGES_MAX, Call, Handler
+from api.aws.parameters import acts_on
+from api.core.calls import Call, Handler
 from api.logs.contents import Contents
-from api.logs.streams import families_of
+from api.logs.streams import LogStream, families_of
 from cluster import keys
+from cluster.arn import name_in
 from cluster.codec import RecordInvalid
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion
 from cluster.state import InstanceView
+from cluster.update import Table, transact
 from journal.client import OfferRejected
-from journal.offers import Delete, Mutation, Offer, Put, prefix_range
+from journal.client.transactions import Transaction
+from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import find_access
-from journal.types import Revision
 
+GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS)
 PAGE_MAX = 50
 STANDARD = "STANDARD"
 DELETION_KEPT_S = 31 * 24 * 3600
@@ -42,14 +46,15 @@ def not_found(what: str = "group") -> ApiError:
 
 def name_of(call: Call[Arns]) -> str:
     """Return the group that a call names, by its name or ARN. Raises ``ApiError``."""
-    name, identifier = call.get("logGroupName", ""), call.get("logGroupIdentifier", "")
+    name = call.get("logGroupName", "")
+    identifier = call.get("logGroupIdentifier") or call.get("resourceArn", "")
     if bool(name) is bool(identifier):
         raise invalid("Exactly one of logGroupName and logGroupIdentifier must be specified.")
     return str(name or _named_by(identifier))
 
 
 def _named_by(identifier: str) -> str:
-    return identifier.rpartition(":log-group:")[2].removesuffix(":*")
+    return (name_in(identifier, "logs", "log-group:") or identifier).removesuffix(":*")
 
 
 def reader_of(call: Call[Arns]) -> LogReader:
@@ -58,77 +63,97 @@ def reader_of(call: Call[Arns]) -> LogReader:
     return LogReader(access=find_access(own) if own is not None else None)
 
 
-async def find(call: Call[Arns], name: str, reader: LogReader | None = None) -> tuple[LogGroup, Revision]:
-    """Return a group, and the revision of its record: 0 where it has none. Raises ``ApiError``.
+async def find(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
+    """Raises ``ApiError``."""
+    return await GROUPS.get(call.api.journal, name) or await _implicit(call, name, reader)
 
-    One that nobody created exists while a task writes to it, or a stream of it is kept.
-    """
-    at = await call.api.journal.get(keys.log_group(name))
-    if at is not None and at.value is not None:
-        return LogGroup.unpack(at.value), at.mod
+
+async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
+    """Return a group without a record. It exists while a task writes to it, or an agent keeps a stream."""
     contents = await Contents.of(call, name)
     if not contents.has_writer(families_of(call.state).get(name, set())):
-        async with nullcontext(reader) if reader else reader_of(call) as asked:
-            if not contents.stored(await asked.kept(call.state, name)):
+        async with nullcontext(reader) if reader else reader_of(call) as agents:
+            if not contents.stored(await agents.kept(call.state, name)):
                 raise not_found()
-    return LogGroup(log_group_name=name), Revision(0)
+    return LogGroup(log_group_name=name)
 
 
+@acts_on("logGroupName tags deletionProtectionEnabled", stored="kmsKeyId logGroupClass")
 async def create_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = call.get("logGroupName", "")
-    if call.get("kmsKeyId"):
-        raise invalid("kmsKeyId is not supported: logs are stored unencrypted on the machine of their task.")
     record = LogGroup(
         log_group_name=name,
         creation_time=call.now(),
-        tags=call.get("tags", {}),
+        tags=_tagged(call, {}),
         deletion_protection_enabled=call.get("deletionProtectionEnabled"),
         log_group_class=call.get("logGroupClass", ""),
+        kms_key_id=call.get("kmsKeyId", ""),
     )
-    key = keys.log_group(name)
-    offer = Offer((Put(key, record.pack()),), expect=((key, Revision(0)),), label="CreateLogGroup")
-    try:
-        await call.api.journal.offer(offer)
-    except OfferRejected:
-        raise ApiError("ResourceAlreadyExistsException", "The specified log group already exists") from None
+    if not await GROUPS.create(call.api.journal, name, record, label=call.operation):
+        raise ApiError("ResourceAlreadyExistsException", "The specified log group already exists")
     return {}
 
 
+@acts_on("logGroupName retentionInDays")
 async def put_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
     """Set how long agents keep the lines of a group."""
     days = call.get("retentionInDays")
     if days not in RETENTION_DAYS:
         raise invalid(f"retentionInDays must be one of {', '.join(map(str, RETENTION_DAYS))}.")
-    return await _set(call, retention_in_days=days)
+    return await _update(call, lambda group: replace(group, retention_in_days=days))
 
 
+@acts_on("logGroupName")
 async def delete_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _set(call, retention_in_days=None)
+    return await _update(call, lambda group: replace(group, retention_in_days=None))
 
 
+@acts_on("logGroupIdentifier deletionProtectionEnabled")
 async def put_deletion_protection(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _set(call, deletion_protection_enabled=call.get("deletionProtectionEnabled"))
+    is_enabled = call.get("deletionProtectionEnabled")
+    return await _update(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
 
 
-async def _set(call: Call[Arns], **fields: Any) -> Mapping[str, Any]:
-    def put(key: bytes, record: LogGroup) -> list[Mutation]:
-        return [Put(key, replace(record, creation_time=record.creation_time or call.now(), **fields).pack())]
-
-    return await _change(call, put)
+@acts_on("resourceArn logGroupName tags tagKeys")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    return await _update(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
 
 
+def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
+    if call.operation == "UntagLogGroup":  # its `tags` is a list of keys
+        return tags.merge(before, removed=call.get("tags"))
+    return tags.merge(before, call.get("tags", {}), call.get("tagKeys", ()), allow_reserved=True)
+
+
+@acts_on("resourceArn logGroupName")
+async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"tags": (await find(call, name_of(call))).tags}
+
+
+async def _update(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
+    async def decide(group: LogGroup | None) -> LogGroup:
+        return change(group or replace(await _implicit(call, name_of(call)), creation_time=call.now()))
+
+    await GROUPS.update(call.api.journal, name_of(call), decide, label=call.operation)
+    return {}
+
+
+@acts_on("logGroupName")
 async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
-    """Delete a group with its lines. A task that still runs begins it again, empty."""
+    """Delete a group with its lines. A task that still runs creates it again, empty."""
+    name = name_of(call)
 
-    def delete(key: bytes, record: LogGroup) -> list[Mutation]:
-        name = record.log_group_name
-        if record.deletion_protection_enabled:
+    async def delete(transaction: Transaction) -> None:
+        group = await GROUPS.get(transaction, name) or await _implicit(call, name)
+        if group.deletion_protection_enabled:
             why = f"Log group {name} has deletion protection enabled."
             raise invalid(f"{why} Disable it with PutLogGroupDeletionProtection.")
-        deletion = LogGroupDeletion(name=name, deleted_at=call.now())
-        return [Delete(key), Put(keys.log_group_deletion(name), deletion.pack())]
+        await GROUPS.delete(transaction, name)
+        transaction.put(
+            keys.log_group_deletion(name), LogGroupDeletion(name=name, deleted_at=call.now()).pack()
+        )
 
-    await _change(call, delete)
+    await transact(call.api.journal, delete, call.operation)
     await _forget_deletions(call)
     return {}
 
@@ -146,25 +171,12 @@ async def _forget_deletions(call: Call[Arns]) -> None:
             await call.api.journal.offer(offer)
 
 
-async def _change(call: Call[Arns], change: Callable[[bytes, LogGroup], list[Mutation]]) -> Mapping[str, Any]:
-    name = name_of(call)
-    key = keys.log_group(name)
-    for _ in range(CHANGES_MAX):
-        record, revision = await find(call, name)
-        offer = Offer(tuple(change(key, record)), expect=((key, revision),), label=call.operation)
-        try:
-            await call.api.journal.offer(offer)
-        except OfferRejected:
-            continue  # somebody else was faster
-        return {}
-    raise ApiError("OperationAbortedException", "Multiple concurrent requests to update the same resource.")
-
-
+@acts_on(
+    "logGroupNamePrefix logGroupNamePattern logGroupIdentifiers logGroupClass"
+    " includeLinkedAccounts accountIdentifiers limit nextToken"
+)
 async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
-    """List groups by name, also those that nobody made (``find``)."""
-    asked = {**call.params, "maxResults": call.params.get("limit")}
-    asked.pop("limit", None)
-    wanted = page(call.operation, asked, most=PAGE_MAX, usual=PAGE_MAX)
+    """List groups by name, including those without a record."""
     fits = _name_filter(call)
     records: dict[str, LogGroup] = {}
     deleted: dict[str, int] = {}
@@ -181,19 +193,25 @@ async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
         for instance, stream in await reader.kept(call.state):
             kept[stream.group].append((instance, stream))
 
-    def groups() -> Iterator[dict[str, Any]]:
-        for name in sorted(
-            name for name in {*records, *families, *kept} if name > wanted.after and fits(name)
-        ):
-            record = records.get(name) or LogGroup(log_group_name=name)
-            contents = Contents(call, name, GroupRules(record.retention_in_days, deleted.get(name, 0)))
-            stored = contents.stored(kept.get(name, ()))
-            exists = name in records or stored or contents.has_writer(families.get(name, set()))
-            if exists and _is_of_class(record, call.get("logGroupClass")):
-                yield _group(call, record, sum(stream.size for stream in stored))
+    def contents(group: LogGroup) -> Contents:
+        name = group.log_group_name
+        return Contents(call, name, GroupRules(group.retention_in_days, deleted.get(name, 0)))
 
-    shown, token = wanted.cut(groups(), lambda group: group["logGroupName"])
-    return {"logGroups": shown, "nextToken": token}
+    def stored(group: LogGroup) -> list[LogStream]:
+        return contents(group).stored(kept.get(group.log_group_name, ()))
+
+    def is_listed(group: LogGroup) -> bool:
+        name = group.log_group_name
+        exists = name in records or stored(group) or contents(group).has_writer(families.get(name, set()))
+        return bool(exists) and _is_of_class(group, call.get("logGroupClass"))
+
+    names = filter(fits, {*records, *families, *kept})
+    groups = (records.get(name) or LogGroup(log_group_name=name) for name in names)
+    shown, more = call.paginate(groups, lambda group: group.log_group_name, keep=is_listed, most=PAGE_MAX)
+    return {
+        "logGroups": [_group(call, it, sum(stream.size for stream in stored(it))) for it in shown],
+        **more,
+    }
 
 
 def _name_filter(call: Call[Arns]) -> Callable[[str], bool]:
@@ -203,6 +221,9 @@ def _name_filter(call: Call[Arns]) -> Callable[[str], bool]:
         raise invalid("LogGroup name prefix and LogGroup name pattern are mutually exclusive parameters.")
     if names and (prefix or part or call.get("logGroupClass")):
         raise invalid("logGroupIdentifiers cannot be combined with a name prefix, a name pattern or a class.")
+    accounts = call.get("includeLinkedAccounts") and call.get("accountIdentifiers")
+    if accounts and call.arns.account not in accounts:
+        return lambda _: False
     return lambda name: name.startswith(prefix) and part in name and (not names or name in names)
 
 
@@ -223,6 +244,7 @@ def _group(call: Call[Arns], record: LogGroup, size: int) -> dict[str, Any]:
         "logGroupClass": record.log_group_class or STANDARD,
         "deletionProtectionEnabled": bool(record.deletion_protection_enabled),
         "logGroupArn": arn,
+        "kmsKeyId": record.kms_key_id or None,
     }
 
 
@@ -233,4 +255,6 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     "DescribeLogGroups": describe_log_groups,
     "PutLogGroupDeletionProtection": put_deletion_protection,
     "PutRetentionPolicy": put_retention_policy,
+    **dict.fromkeys(("TagResource", "UntagResource", "TagLogGroup", "UntagLogGroup"), change_tags),
+    **dict.fromkeys(("ListTagsForResource", "ListTagsLogGroup"), list_tags),
 }

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from api.aws.errors import invalid
 
 _TERM = re.compile(r'\s*([?-]?)(?:"((?:[^"\\]|\\.)*)"|([^\s"]+))(?=\s|$)')
-_ONLY_WORDS = "Invalid filter pattern: only words are supported here, no fields or expressions."
+_ONLY_WORDS = "Invalid filter pattern: only words are supported, not fields or regular expressions."
 
 
 def matcher(pattern: str) -> Callable[[str], bool]:
@@ -20,7 +20,7 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     while rest:
         term = _TERM.match(rest)
         if term is None:
-            raise invalid("Invalid filter pattern: a quotation mark has no other, or is inside a word.")
+            raise invalid("Invalid filter pattern: a quotation mark is unmatched, or inside a word.")
         quoted = term[2]
         if quoted is None and term[3].startswith("%") and "%" in rest[term.start(3) + 1 :]:
             raise invalid(_ONLY_WORDS)

@@ -7,25 +7,27 @@ deletion.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import Page, page
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.core.quotas import share_refusal
+from api.scheduler import tokens
 from cluster import keys, offers
+from cluster.arn import name_in
 from cluster.records.schedules import Origin, ScheduleGroup
 from cluster.state import ClusterState, ScheduleView
-from journal.client import OfferRejected
-from journal.errors import OfferInvalid
-from journal.offers import Delete, Offer, Put, prefix_range
+from cluster.update import Table
+from journal.offers import Offer
 
 DEFAULT = "default"
+GROUPS = Table(ScheduleGroup, keys.schedule_group, keys.SCHEDULE_GROUPS)
 GROUPS_MAX = 500
-TAGS_MAX = 50
 QUOTA_EXCEEDED = "ServiceQuotaExceededException"
 
 
@@ -35,10 +37,9 @@ class Group(NamedTuple):
     record: ScheduleGroup
     revision: int
 
-    def put(self, **changes: Any) -> Offer:
-        key, label = keys.schedule_group(self.record.name), f"schedule group {self.record.name}"
-        value = replace(self.record, **changes).pack()
-        return Offer((Put(key, value),), expect=((key, self.revision),), label=label)
+    def touch(self) -> Offer:
+        """Return the offer that rewrites it unchanged, and so conflicts with anyone else who has read it."""
+        return GROUPS.offer(self.record.name, self.record, self.revision)
 
 
 def not_found(what: str) -> ApiError:
@@ -54,15 +55,12 @@ def too_many(what: str) -> ApiError:
 
 
 def name_of(call: Call[Arns]) -> str:
-    return str(call.get("Name") or call.get("ResourceArn", "").rpartition("/")[2])
+    arn = call.get("ResourceArn", "")
+    return str(call.get("Name") or name_in(arn, "scheduler", "schedule-group/") or arn)
 
 
 def arn_of(call: Call[Arns], name: str) -> str:
     return call.arns.arn("scheduler", f"schedule-group/{name}")
-
-
-def page_of(call: Call[Arns]) -> Page:
-    return page(call.operation, {name[0].lower() + name[1:]: value for name, value in call.params.items()})
 
 
 def members(state: ClusterState, group: str | None) -> Iterator[tuple[Origin, ScheduleView]]:
@@ -75,89 +73,83 @@ def members(state: ClusterState, group: str | None) -> Iterator[tuple[Origin, Sc
 
 async def read(call: Call[Arns], name: str) -> Group:
     """Return a group, once the state is at least as new. Raises ``ApiError``."""
-    reply = await call.api.journal.get_many([keys.schedule_group(name)])
-    await call.api.live.reached(reply.revision)
-    (found,) = reply.records
-    if found is None and name != DEFAULT:
+    record, revision = await GROUPS.read(call.api.journal, name)
+    await call.api.live.reached(revision)
+    return Group(_existing(name, record), revision)
+
+
+def _existing(name: str, record: ScheduleGroup | None) -> ScheduleGroup:
+    if record is None and name != DEFAULT:
         raise not_found(f"Schedule group {name}")
-    return (
-        Group(ScheduleGroup.unpack(found.value), found.mod) if found else Group(ScheduleGroup(name=name), 0)
-    )
+    return record or ScheduleGroup(name=name)
 
 
-async def change(call: Call[Arns], name: str, decide: Callable[[Group], Offer | None]) -> None:
-    """Offer what ``decide`` returns, again where another was faster."""
-    while offer := decide(await read(call, name)):
-        try:
-            await call.api.live.reached(await call.api.journal.offer(offer))
-        except OfferRejected:
-            continue
-        except OfferInvalid as error:
-            raise invalid(f"The request is too large to be kept: {error}") from None
-        return
-
-
+@acts_on("Name Tags(Key Value) ClientToken")
 async def create_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
     name, token = name_of(call), call.get("ClientToken") or call.new_id()
-    new = ScheduleGroup(name=name, token=token, tags=_tags(call, {}), created_at=call.now())
-    while name not in (known := await _all(call)):
+    new = _tagged(call, ScheduleGroup(name=name, token=token, created_at=call.now()))
+    if name not in (known := await _all(call)):
         if len(known) >= GROUPS_MAX:
             raise too_many(f"{GROUPS_MAX} schedule groups")
         owner = call.api.teams.owner
         if why := share_refusal(owner(name), map(owner, known), GROUPS_MAX, "schedule groups"):
             raise ApiError(QUOTA_EXCEEDED, why, status=402)
-        await call.api.journal.offer_many([Group(new, 0).put()])  # who won is read next
-    if known[name].token != token:
+        await GROUPS.create(call.api.journal, name, new, label=f"{call.operation} {name}")
+    if (await read(call, name)).record.token != token:
         raise conflict(f"Schedule group {name}")
     return {"ScheduleGroupArn": arn_of(call, name)}
 
 
+@acts_on("Name ClientToken")
 async def delete_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
     """Delete a group's schedules, then the group. A call that ran out of time can be repeated."""
     name = name_of(call)
     if name == DEFAULT:
         raise invalid("The default schedule group cannot be deleted.")
-    key = keys.schedule_group(name)
-    while True:
+
+    async def delete_if_empty() -> Offer | None:
         group = await read(call, name)
-        left = [offers.delete_schedule(view) for _, view in members(call.state, name)]
-        last = Offer((Delete(key),), expect=((key, group.revision),), label=f"delete schedule group {name}")
-        verdicts = await call.api.journal.offer_many(left or [last])
-        if not left and isinstance(verdicts[0], int):
-            return {}
+        return None if any(members(call.state, name)) else GROUPS.offer(name, None, group.revision)
+
+    while not await tokens.once(call, delete_if_empty):
+        deletions = [offers.delete_schedule(view) for _, view in members(call.state, name)]
+        await call.api.journal.offer_many(deletions)
+        await call.api.live.latest()
+    return {}
 
 
+@acts_on("Name")
 async def get_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
     return _shown(call, (await read(call, name_of(call))).record)
 
 
+@acts_on("NamePrefix MaxResults NextToken")
 async def list_schedule_groups(call: Call[Arns]) -> Mapping[str, Any]:
-    known, asked, prefix = await _all(call), page_of(call), call.get("NamePrefix", "")
-    names, token = asked.cut((it for it in sorted(known) if it > asked.after and it.startswith(prefix)), str)
-    return {"ScheduleGroups": [_shown(call, known[name]) for name in names], "NextToken": token}
+    known = await _all(call)
+    names, more = call.paginate(name for name in known if name.startswith(call.get("NamePrefix", "")))
+    return {"ScheduleGroups": [_shown(call, known[name]) for name in names], **more}
 
 
+@acts_on("ResourceArn")
 async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    tags = (await read(call, name_of(call))).record.tags
-    return {"Tags": [{"Key": key, "Value": value} for key, value in tags.items()]}
+    return {"Tags": tags.as_list((await read(call, name_of(call))).record.tags)}
 
 
+@acts_on("ResourceArn Tags(Key Value) TagKeys")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    await change(call, name_of(call), lambda group: group.put(tags=_tags(call, group.record.tags)))
+    name = name_of(call)
+    label = f"{call.operation} {name}"
+    await GROUPS.update(call.api.journal, name, lambda old: _tagged(call, _existing(name, old)), label=label)
     return {}
 
 
-def _tags(call: Call[Arns], before: Mapping[str, str]) -> dict[str, str]:
-    tags = {key: value for key, value in before.items() if key not in call.get("TagKeys", [])}
-    tags |= {tag["Key"]: tag["Value"] for tag in call.get("Tags", [])}
-    if len(tags) > TAGS_MAX:
-        raise invalid(f"A schedule group has at most {TAGS_MAX} tags.")
-    return tags
+def _tagged(call: Call[Arns], group: ScheduleGroup) -> ScheduleGroup:
+    merged = tags.merge(group.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_reserved=True)
+    return replace(group, tags=merged)
 
 
 async def _all(call: Call[Arns]) -> dict[str, ScheduleGroup]:
-    found = await call.api.journal.scan(*prefix_range(keys.SCHEDULE_GROUPS))
-    stored = (ScheduleGroup.unpack(record.value) for _, record in found.items)
+    stored = (await GROUPS.list(call.api.journal)).values()
     return {group.name: group for group in (ScheduleGroup(name=DEFAULT), *stored)}
 
 

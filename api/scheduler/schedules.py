@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.ecs.as_target import run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
 from api.events.arns import Sink, sink_of
-from api.scheduler import groups, queues
+from api.scheduler import groups, queues, tokens
 from api.scheduler.groups import DEFAULT, Group, conflict, not_found, too_many
 from cluster import keys, offers
 from cluster.records.schedules import SCHEDULES_MAX, STARTING_DEADLINE_S, Origin, Schedule
-from cluster.state import ScheduleView
+from cluster.state import ClusterState, ScheduleView
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.schedule.decide import check_due
@@ -26,6 +28,20 @@ INPUT_CHARACTERS_MAX = 8_192
 """As ECS limits overrides."""
 _OF_TARGET = {"Arn", "RoleArn", "Input", "RetryPolicy", "DeadLetterConfig"}
 _OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
+_RATE = re.compile(r"\s*rate\( *([0-9]+) +(minute|hour|day)s? *\)\s*")
+
+_writes_schedule = acts_on(
+    f"""Name GroupName ClientToken ScheduleExpression ScheduleExpressionTimezone StartDate EndDate Description
+    State ActionAfterCompletion FlexibleTimeWindow(Mode MaximumWindowInMinutes) Target(
+        Arn Input DeadLetterConfig.Arn RetryPolicy.MaximumEventAgeInSeconds SqsParameters.MessageGroupId
+        EcsParameters({ECS_PARAMETERS} Tags)
+    )""",
+    stored=f"Target(RoleArn RetryPolicy.MaximumRetryAttempts EcsParameters({ECS_PARAMETERS_STORED}))",
+    refused="""KmsKeyArn Target(
+        EventBridgeParameters EventBridgePutEventsV2Parameters EventBridgePutRawEventsParameters
+        KinesisParameters SageMakerPipelineParameters
+    )""",
+)
 
 
 def name_of(call: Call[Arns]) -> tuple[str, str]:
@@ -41,29 +57,32 @@ def target_of(call: Call[Arns]) -> Mapping[str, Any]:
     """Return the call's target, with the context attributes filled in that are the same for every run."""
     text = call.get("Target").get("Input") or ""
     if len(text) > INPUT_CHARACTERS_MAX:
-        raise invalid(f"Target.Input has at most {INPUT_CHARACTERS_MAX} characters, not {len(text)}.")
+        raise invalid(f"Target.Input can have at most {INPUT_CHARACTERS_MAX} characters, not {len(text)}.")
     text = text.replace("<aws.scheduler.schedule-arn>", arn_of(call, *name_of(call)))
     return {**call.get("Target"), "Input": text.replace("<aws.scheduler.attempt-number>", "1")}
 
 
+@_writes_schedule
 async def create_schedule(call: Call[Arns]) -> Mapping[str, Any]:
-    def decide(group: Group) -> Offer | None:
-        found = _find(call)
+    async def decide(_: ClusterState) -> tuple[Offer | None, None]:
+        group, found = await groups.read(call, name_of(call)[0]), _find(call)
         if found is None:
-            return _added(call, group, *_wanted(call, None))
+            return _added(call, group, *_wanted(call, None)), None
         if found[0].token != call.get("ClientToken"):
             raise conflict(f"Schedule {call.get('Name')}")
-        return None
+        return None, None
 
     await queues.require(call)
-    await groups.change(call, name_of(call)[0], decide)
+    await call.change(decide)
     return {"ScheduleArn": arn_of(call, *name_of(call))}
 
 
+@_writes_schedule
 async def update_schedule(call: Call[Arns]) -> Mapping[str, Any]:
     """Replace a schedule: what is left out gets its default."""
 
-    def decide(group: Group) -> Offer:
+    async def decide() -> Offer:
+        group = await groups.read(call, name_of(call)[0])
         _, view = _require(call)
         assert view.desired is not None
         cluster, schedule = _wanted(call, view.schedule)
@@ -74,18 +93,25 @@ async def update_schedule(call: Call[Arns]) -> Mapping[str, Any]:
         return offers.together(_added(call, group, cluster, moved), offers.delete_schedule(view))
 
     await queues.require(call)
-    await groups.change(call, name_of(call)[0], decide)
+    await tokens.once(call, decide)
     return {"ScheduleArn": arn_of(call, *name_of(call))}
 
 
+@acts_on("Name GroupName ClientToken")
 async def delete_schedule(call: Call[Arns]) -> Mapping[str, Any]:
-    return await call.change(lambda _: (offers.delete_schedule(_require(call)[1]), {}))
+    async def decide() -> Offer:
+        return offers.delete_schedule(_require(call)[1])
+
+    await tokens.once(call, decide)
+    return {}
 
 
+@acts_on("Name GroupName")
 async def get_schedule(call: Call[Arns]) -> Mapping[str, Any]:
     return _shown(call, *_require(call))
 
 
+@acts_on("GroupName NamePrefix State MaxResults NextToken")
 async def list_schedules(call: Call[Arns]) -> Mapping[str, Any]:
     if call.get("GroupName"):
         await groups.read(call, call.get("GroupName"))
@@ -94,9 +120,8 @@ async def list_schedules(call: Call[Arns]) -> Mapping[str, Any]:
         for origin, view in groups.members(call.state, call.get("GroupName"))
         if origin.name.startswith(call.get("NamePrefix", "")) and call.get("State") in (None, _state(view))
     }
-    asked = groups.page_of(call)
-    names, token = asked.cut((name for name in sorted(found) if name > asked.after), str)
-    return {"Schedules": [_shown(call, *found[name]) for name in names], "NextToken": token}
+    names, more = call.paginate(found)
+    return {"Schedules": [_shown(call, *found[name]) for name in names], **more}
 
 
 def _stored_name(call: Call[Arns]) -> str:
@@ -126,10 +151,10 @@ def _require(call: Call[Arns]) -> tuple[Origin, ScheduleView]:
 def _added(call: Call[Arns], group: Group, cluster: str, schedule: Schedule) -> Offer:
     name = _stored_name(call)
     if call.state.schedule(cluster, name):
-        raise conflict(f"In cluster {cluster} a schedule {name}, made by `synod cron` or a rule,")
+        raise conflict(f"Schedule {name} of cluster {cluster}, created by `synod cron` or a rule,")
     if call.state.schedule_count(cluster) >= SCHEDULES_MAX:
         raise too_many(f"{SCHEDULES_MAX} schedules in a cluster")
-    return offers.together(offers.put_schedule(cluster, name, schedule, Revision(0)), group.put())
+    return offers.together(offers.put_schedule(cluster, name, schedule, Revision(0)), group.touch())
 
 
 def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
@@ -142,9 +167,10 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     expression = call.get("ScheduleExpression")
     dates = {key: call.get(key) for key in ("StartDate", "EndDate") if call.get(key) is not None}
     heeded = {} if expression.startswith("at(") else dates
-    asked = {"Target": target, "FlexibleTimeWindow": call.get("FlexibleTimeWindow"), **dates}
+    asked = {key: call.get(key) for key in ("Target", "FlexibleTimeWindow", "ScheduleExpression", *dates)}
+    token = before.origin.token if before and before.origin else call.get("ClientToken", "")
     schedule = Schedule(
-        expression=expression,
+        expression=_normalized(expression),
         timezone=call.get("ScheduleExpressionTimezone", "UTC"),
         run=run,
         message=message,
@@ -158,9 +184,7 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
         description=call.get("Description", ""),
         created_at=now,
         changed_at=now,
-        origin=Origin(
-            group=group, name=name, token=call.get("ClientToken", ""), asked=asked, modified_at=now
-        ),
+        origin=Origin(group=group, name=name, token=token, asked=asked, modified_at=now),
     ).following(before)
     try:
         check_due(schedule, zone_of)
@@ -169,17 +193,23 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     return cluster, schedule
 
 
+def _normalized(expression: str) -> str:
+    """Unlike a rule, a schedule may have ``rate(1 hours)`` or ``rate(5 minute)``."""
+    rate = _RATE.fullmatch(expression)
+    return f"rate({rate[1]} {rate[2]}{'' if rate[1] == '1' else 's'})" if rate else expression
+
+
 def _refuse_unsupported(call: Call[Arns]) -> None:
     target, window = call.get("Target"), call.get("FlexibleTimeWindow")
     sink, _ = sink_of(target["Arn"])
     if sink is None or sink not in _OWN:
-        raise invalid("Target.Arn must be a cluster's or a queue's. For a webhook, use a scheduled rule.")
+        raise invalid("Target.Arn must name a cluster or a queue. For a webhook, use a scheduled rule.")
     if others := sorted({name for name, value in target.items() if value} - {*_OF_TARGET, _OWN[sink]}):
         raise invalid(f"Target.{others[0]} is not supported for this target.")
     if call.get("KmsKeyArn"):
-        raise invalid("KmsKeyArn is not supported here.")
+        raise invalid("KmsKeyArn is not supported.")
     if (window["Mode"] == "FLEXIBLE") is (window.get("MaximumWindowInMinutes") is None):
-        raise invalid("FlexibleTimeWindow has MaximumWindowInMinutes if, and only if, its Mode is FLEXIBLE.")
+        raise invalid("FlexibleTimeWindow needs MaximumWindowInMinutes in Mode FLEXIBLE, and only then.")
 
 
 def _state(view: ScheduleView) -> str:
@@ -187,13 +217,13 @@ def _state(view: ScheduleView) -> str:
 
 
 def _shown(call: Call[Arns], origin: Origin, view: ScheduleView) -> Mapping[str, Any]:
-    schedule = view.schedule
+    schedule, sent = view.schedule, origin.asked.get("ScheduleExpression", "")
     return {
         **origin.asked,
         "Arn": arn_of(call, origin.group, origin.name),
         "GroupName": origin.group,
         "Name": origin.name,
-        "ScheduleExpression": schedule.expression,
+        "ScheduleExpression": sent if _normalized(sent) == schedule.expression else schedule.expression,
         "ScheduleExpressionTimezone": schedule.timezone,
         "Description": schedule.description or None,
         "State": _state(view),

@@ -1,14 +1,14 @@
-"""Secrets Manager: secrets in the cluster's own store, sealed by its nodes.
+"""Secrets Manager, on the cluster's own encrypted store.
 
-===========  =================================================================================
-``found``    finds the secret that a call names, changes it, and shows what is known of it
-``secrets``  makes, describes, tags and deletes them
-``values``   reads and writes their values, and moves their stages
-``listing``  lists them, and their versions
-===========  =================================================================================
+===========  ===================================================
+``lookup``   finds, updates and describes the secret of a call
+``secrets``  creates, describes, tags and deletes secrets
+``values``   reads and writes values, and moves staging labels
+``listing``  lists secrets and versions
+===========  ===================================================
 
-A secret is exchanged by a new value, or in steps by whoever runs them: one at AWSPENDING, which
-``UpdateSecretVersionStage`` makes the current one. There is no Lambda, so ``RotateSecret`` is refused.
+There is no Lambda, so ``RotateSecret`` is refused. Clients rotate a secret themselves: they put a value at
+AWSPENDING, and make it current with ``UpdateSecretVersionStage``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,12 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     for name, handler in {**secrets.HANDLERS, **values.HANDLERS, **listing.HANDLERS}.items()
 }
 
-NAMES = {errors.SERVER: "InternalServiceError"}
+NAMES = {
+    errors.SERVER: "InternalServiceError",
+    errors.BAD_TOKEN: "InvalidNextTokenException",
+    errors.BAD_TAG: "InvalidParameterException",
+    errors.TOO_MANY_TAGS: "InvalidParameterException",
+}
 
 PERMISSIONS = Permissions(
     read=("secretsmanager:DescribeSecret", "secretsmanager:List*"),

@@ -2,94 +2,83 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Callable, Mapping
+from itertools import chain
 from typing import Any, Final
 
 from api.aws.arns import Arns
-from api.aws.errors import ApiError
-from api.aws.pages import Page, page
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.secretsmanager.lookup import described, find, named, wrong
+from api.secretsmanager.lookup import described, find, named
 from cluster import keys
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.versions import living
 from journal.offers import prefix_range
 
-PAGE_MAX: Final = 100
+_WORD: Final = re.compile(r"[^\W_]+")
+_WORD_PART: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W_A-Za-z0-9]+")
+"""Splits ``credsDatabase#892`` into ``creds``, ``Database`` and ``892``."""
+_TIMES: Final[Mapping[str, Callable[[StoredSecret], tuple[float, ...]]]] = {
+    "created-date": lambda secret: (secret.created_at,),
+    "last-accessed-date": lambda secret: (secret.accessed_at or 0.0, secret.created_at),
+    "last-changed-date": lambda secret: (secret.changed_at,),
+    "name": lambda _: (),
+}
+"""What each ``SortBy`` compares before the name."""
 
 
-def page_of(call: Call[Any], most: int, usual: int) -> Page:
-    """Return the page that a call asks for, by parameters that begin with a capital. Raises ``ApiError``."""
-    params = {name[0].lower() + name[1:]: value for name, value in call.params.items()}
-    return page(call.operation, params, most=most, usual=usual)
-
-
-def _wanted(call: Call[Arns]) -> Page:
-    try:
-        return page_of(call, PAGE_MAX, PAGE_MAX)
-    except ApiError as error:
-        if call.get("NextToken") is None:
-            raise
-        raise ApiError("InvalidNextTokenException", error.message) from None
-
-
+@acts_on("Filters(Key Values) IncludePlannedDeletion SortBy SortOrder MaxResults NextToken")
 async def list_secrets(call: Call[Arns]) -> Mapping[str, Any]:
-    """List secrets by name, which is the order whatever ``SortBy`` says."""
-    wanted = _wanted(call)
-    is_down = call.get("SortOrder") == "desc"
-    filters = [(one.get("Key", "all"), one.get("Values", [])) for one in call.get("Filters", [])]
-    found = []
-    for _key, at in (await call.api.journal.scan(*prefix_range(keys.NAMED_SECRETS))).items:
-        secret = living(at.value, call.now())
-        if secret is None or (secret.deleted_at is not None and not call.get("IncludePlannedDeletion")):
-            continue
-        if wanted.after and (secret.name >= wanted.after if is_down else secret.name <= wanted.after):
-            continue
-        if all(_fits(secret, key, values) for key, values in filters):
-            found.append(secret)
-    found.sort(key=lambda secret: secret.name, reverse=is_down)
-    shown, token = wanted.cut(iter(found), lambda secret: secret.name)
-    return {"SecretList": [described(call, secret) for secret in shown], "NextToken": token}
+    def position(secret: StoredSecret) -> str:
+        times = _TIMES[call.get("SortBy", "created-date")](secret)
+        return "".join(f"{time:020.6f}" for time in times) + secret.name
+
+    def is_listed(secret: StoredSecret) -> bool:
+        filters = ((one.get("Key") or "all", one.get("Values") or []) for one in call.get("Filters", []))
+        is_visible = secret.deleted_at is None or call.get("IncludePlannedDeletion", False)
+        return is_visible and all(_passes(secret, key, values) for key, values in filters)
+
+    rows = (await call.api.journal.scan(*prefix_range(keys.NAMED_SECRETS))).items
+    secrets = filter(None, (living(row.value, call.now()) for _, row in rows))
+    shown, more = call.paginate(secrets, position, keep=is_listed, descending=call.get("SortOrder") == "desc")
+    return {"SecretList": [described(call, secret) for secret in shown], **more}
 
 
-def _fits(secret: StoredSecret, key: str, values: list[str]) -> bool:
-    """Whether one of a filter's values is how a text of the secret begins; with ``!`` before it: is not."""
-    texts = list(_texts(secret, key))
-
-    def begins(value: str) -> bool:
-        return any(text.startswith(value) for text in texts)
-
-    return any(not begins(value[1:]) if value.startswith("!") else begins(value) for value in values)
+def _passes(secret: StoredSecret, key: str, values: list[str]) -> bool:
+    """Say whether any value of a filter holds. A leading ``!`` negates a value."""
+    return any(_matches(secret, key, value.removeprefix("!")) != value.startswith("!") for value in values)
 
 
-def _texts(secret: StoredSecret, key: str) -> Iterator[str]:
-    if key in ("name", "all"):
-        yield secret.name
-    if key in ("description", "all"):
-        yield from (secret.description, *secret.description.split())
-    if key in ("tag-key", "all"):
-        yield from (tag.key for tag in secret.tags)
-    if key in ("tag-value", "all"):
-        yield from (tag.value or "" for tag in secret.tags)
-    if key in ("primary-region", "owning-service"):
-        raise wrong(f"{key}: secrets have none here.")
-
-
-async def list_secret_version_ids(call: Call[Arns]) -> Mapping[str, Any]:
-    wanted = _wanted(call)
-    secret = (await find(call, call.get("SecretId", ""))).secret
-    versions = sorted(
-        (one for one in secret.versions if one.stages or call.get("IncludeDeprecated")),
-        key=lambda one: one.id,
+def _matches(secret: StoredSecret, key: str, value: str) -> bool:
+    if key == "description":
+        return f" {value.lower()}" in f" {secret.description.lower()}"
+    fields = {
+        "name": [secret.name],
+        "tag-key": [tag.key for tag in secret.tags],
+        "tag-value": [tag.value or "" for tag in secret.tags],
+    }
+    if key != "all":  # no secret has a primary region or an owning service
+        return any(text.startswith(value) for text in fields.get(key, ()))
+    text = " ".join([secret.description, *chain(*fields.values())])
+    words = f" {' '.join(_WORD.findall(text) + _WORD_PART.findall(text))}".lower()
+    return any(
+        all(f" {word.lower()}" in words for word in split.findall(value)) for split in (_WORD, _WORD_PART)
     )
-    shown, token = wanted.cut((one for one in versions if one.id > wanted.after), lambda one: one.id)
+
+
+@acts_on("SecretId IncludeDeprecated MaxResults NextToken")
+async def list_secret_version_ids(call: Call[Arns]) -> Mapping[str, Any]:
+    secret = (await find(call, call.get("SecretId", ""))).secret
+    versions = (one for one in secret.versions if one.stages or call.get("IncludeDeprecated"))
+    shown, more = call.paginate(versions, lambda version: version.id)
     return {
         **named(call, secret),
         "Versions": [
             {"VersionId": one.id, "VersionStages": list(one.stages) or None, "CreatedDate": one.created_at}
             for one in shown
         ],
-        "NextToken": token,
+        **more,
     }
 
 

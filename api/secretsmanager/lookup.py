@@ -8,13 +8,15 @@ from functools import wraps
 from typing import Any, NamedTuple
 
 from api.auth.policy.needs import ANY_SUFFIX, Need
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.core.calls import Call, Handler
 from cluster import keys
+from cluster.arn import name_in
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
-from cluster.secrets.references import SECRET_ARN, SUFFIX
+from cluster.secrets.references import SUFFIX
 from cluster.secrets.store import Change
 from cluster.secrets.versions import living
 from journal.errors import VaultClosed
@@ -40,7 +42,9 @@ def sealing(handler: Handler[Arns]) -> Handler[Arns]:
         try:
             return await handler(call)
         except VaultClosed as error:
-            raise ApiError("EncryptionFailure", f"The cluster cannot seal or open secrets: {error}") from None
+            raise ApiError(
+                "EncryptionFailure", f"The cluster cannot encrypt or decrypt secrets: {error}"
+            ) from None
 
     return call
 
@@ -52,15 +56,19 @@ class Found(NamedTuple):
     secret: StoredSecret
 
 
+def name_in_arn(text: str) -> str | None:
+    return name_in(text, "secretsmanager", "secret:")
+
+
 async def find(call: Call[Arns], secret_id: str) -> Found:
     """Return the secret that has this name or ARN, whole or without the six characters that end it.
 
     Raises ``ApiError``.
     """
-    arn = SECRET_ARN.fullmatch(secret_id)
-    name = arn[1] if arn else secret_id
+    in_arn = name_in_arn(secret_id)
+    name = in_arn or secret_id
     names = [name]
-    if arn and (match := SUFFIX.fullmatch(name)):
+    if in_arn and (match := SUFFIX.fullmatch(name)):
         names.append(match[1])
     for one in names:
         key = keys.secret(one)
@@ -76,11 +84,13 @@ async def exactly(call: Call[Arns], need: Need) -> Need:
 
     A secret can be named in three ways, and a policy must say the same to all of them.
     """
-    arn = SECRET_ARN.fullmatch(need.resource)
-    if arn is None:
+    name = name_in_arn(need.resource)
+    if name is None:
         return need
     try:
-        found = await find(call, arn[1].removesuffix(ANY_SUFFIX) if arn[1].endswith(ANY_SUFFIX) else arn[0])
+        found = await find(
+            call, name.removesuffix(ANY_SUFFIX) if name.endswith(ANY_SUFFIX) else need.resource
+        )
     except ApiError:
         return need
     return need._replace(resource=arn_of(call, found.secret))
@@ -137,8 +147,11 @@ def described(call: Call[Arns], secret: StoredSecret) -> dict[str, Any]:
         "Description": secret.description or None,
         "CreatedDate": secret.created_at,
         "LastChangedDate": secret.changed_at,
+        "LastAccessedDate": secret.accessed_at,
+        "KmsKeyId": secret.kms_key_id or None,
+        "Type": secret.type or None,
         "DeletedDate": secret.deleted_at,
-        "Tags": [{"Key": tag.key, "Value": tag.value} for tag in secret.tags],
+        "Tags": tags.as_list(secret.tags),
         "VersionIdsToStages": stages or None,
         "SecretVersionsToStages": stages or None,
     }

@@ -7,13 +7,17 @@ from collections.abc import Iterator, Mapping
 from api.auth.policy.needs import ANY_SUFFIX, Need, by_action
 from api.aws.arns import Arns
 from api.core.calls import Call, Needs
-from cluster.secrets.references import SECRET_ARN
+from api.secretsmanager import listing, secrets, values
+from api.secretsmanager.lookup import name_in_arn
 
 
 def _on(call: Call[Arns], name: str) -> Need:
-    arn = SECRET_ARN.fullmatch(name)
-    resource = f"secret:{arn[1] if arn else name + ANY_SUFFIX}"
+    resource = f"secret:{name_in_arn(name) or name + ANY_SUFFIX}"
     return Need(f"secretsmanager:{call.operation}", call.arns.arn("secretsmanager", resource))
+
+
+def to_read(call: Call[Arns], name: str) -> Need:
+    return _on(call, name)._replace(action="secretsmanager:GetSecretValue")
 
 
 def on_secret(call: Call[Arns]) -> Iterator[Need]:
@@ -23,24 +27,12 @@ def on_secret(call: Call[Arns]) -> Iterator[Need]:
 def on_secrets(call: Call[Arns]) -> Iterator[Need]:
     """Yield what it takes to read each of several secrets."""
     for name in call.get("SecretIdList", []):
-        yield _on(call, name)._replace(action="secretsmanager:GetSecretValue")
+        yield to_read(call, name)
     yield Need("secretsmanager:BatchGetSecretValue")
 
 
 RIGHTS: Mapping[str, Needs[Arns]] = {
+    **dict.fromkeys((*listing.HANDLERS, *secrets.HANDLERS, *values.HANDLERS), on_secret),
+    **dict.fromkeys(("GetRandomPassword", "ListSecrets"), by_action("secretsmanager")),
     "BatchGetSecretValue": on_secrets,
-    "CreateSecret": on_secret,
-    "DeleteSecret": on_secret,
-    "DescribeSecret": on_secret,
-    "GetRandomPassword": by_action("secretsmanager"),
-    "GetSecretValue": on_secret,
-    "ListSecretVersionIds": on_secret,
-    "ListSecrets": by_action("secretsmanager"),
-    "PutSecretValue": on_secret,
-    "RestoreSecret": on_secret,
-    "RotateSecret": on_secret,
-    "TagResource": on_secret,
-    "UntagResource": on_secret,
-    "UpdateSecret": on_secret,
-    "UpdateSecretVersionStage": on_secret,
 }

@@ -1,37 +1,46 @@
-"""Makes, describes, tags and deletes secrets."""
+"""Creates, describes, tags and deletes secrets."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.secretsmanager.lookup import arn_of, change, described, find, named, refused, wrong
-from api.secretsmanager.values import NewValue, new_value, with_value
+from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
-from cluster.records import Tag
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.store import Change
 from cluster.secrets.versions import NameRefused, living, new_secret
 
-TAGS_MAX: Final = 50
 WINDOW_DAYS: Final = 30
-DAY_S: Final = 86_400.0
 
 
+@acts_on(
+    "Name ClientRequestToken Description SecretString SecretBinary Tags(Key Value)",
+    stored="KmsKeyId Type",
+    ignored={"ForceOverwriteReplicaSecret CrossAccountPrimaryARN": "secrets have no replicas"},
+    refused="AddReplicaRegions",
+)
 async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
     name = call.get("Name", "")
-    _only_here(call)
+    if call.get("AddReplicaRegions"):
+        raise wrong(
+            "AddReplicaRegions is not supported: there is one region, and every node has every secret."
+        )
     key, now, value = keys.secret(name), call.now(), new_value(call)
     try:
         made = new_secret(name, now, call.api.rng)
     except NameRefused as error:
         raise invalid(str(error)) from None
-    made = replace(made, description=call.get("Description", ""), tags=_tags((), call.get("Tags", [])))
+    token = call.get("ClientRequestToken", "")
+    made = replace(_configured(call, made), token=token, tags=tags.merge(made.tags, call.get("Tags", [])))
 
     async def decide(there: bytes | None) -> Change | None:
         nonlocal made
@@ -47,8 +56,10 @@ async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
                 "You can't create this secret because a secret with this name is already scheduled for"
                 " deletion."
             )
-        if value is not None and old.version(id=value.id) is not None:  # the same request once more
-            await with_value(call, key, old, value)
+        is_retry = old.version(id=value.id) if value else token and token == old.token
+        if is_retry:
+            if value is not None:
+                await with_value(call, key, old, value)  # raises if the value differs
             made = old
             return None
         raise ApiError(
@@ -59,22 +70,27 @@ async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return {**named(call, made), "VersionId": value.id if value is not None else None}
 
 
-def _only_here(call: Call[Arns]) -> None:
-    if call.get("AddReplicaRegions"):
-        raise wrong("AddReplicaRegions: there are no other regions here; all nodes have all secrets.")
+def _configured(call: Call[Arns], secret: StoredSecret) -> StoredSecret:
+    return replace(
+        secret,
+        description=call.get("Description", secret.description),
+        kms_key_id=call.get("KmsKeyId", secret.kms_key_id),
+        type=call.get("Type", secret.type),
+    )
 
 
+@acts_on("SecretId")
 async def describe_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return described(call, (await find(call, call.get("SecretId", ""))).secret)
 
 
+@acts_on("SecretId ClientRequestToken Description SecretString SecretBinary", stored="KmsKeyId Type")
 async def update_secret(call: Call[Arns]) -> Mapping[str, Any]:
     """Change the description, the value, or both."""
     value: NewValue | None = new_value(call)
 
     async def changed(secret: StoredSecret) -> Change | None:
-        if call.get("Description") is not None:
-            secret = replace(secret, description=call.get("Description"))
+        secret = _configured(call, secret)
         if value is None:
             return Change(secret)
         return await with_value(call, keys.secret(secret.name), secret, value)
@@ -83,8 +99,9 @@ async def update_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return {**named(call, secret), "VersionId": value.id if value is not None else None}
 
 
+@acts_on("SecretId RecoveryWindowInDays ForceDeleteWithoutRecovery")
 async def delete_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    """Delete a secret at once, or let it go in some days, until which it can be brought back."""
+    """Delete a secret at once, or after a recovery window."""
     at_once, days = bool(call.get("ForceDeleteWithoutRecovery")), call.get("RecoveryWindowInDays")
     if at_once and days is not None:
         raise wrong("You can't use ForceDeleteWithoutRecovery in conjunction with RecoveryWindowInDays.")
@@ -103,7 +120,7 @@ async def delete_secret(call: Call[Arns]) -> Mapping[str, Any]:
     except ApiError as error:
         if not at_once or error.code != "ResourceNotFoundException":
             raise
-        name = call.get("SecretId", "")  # to delete at once what is not there is no fault
+        name = call.get("SecretId", "")  # as in AWS, a forced deletion of a missing secret succeeds
         return {
             "ARN": arn_of(call, StoredSecret(name=name, suffix="none")),
             "Name": name,
@@ -112,6 +129,7 @@ async def delete_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return {**named(call, secret), "DeletionDate": goes_at}
 
 
+@acts_on("SecretId")
 async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
     async def changed(secret: StoredSecret) -> Change | None:
         return Change(replace(secret, deleted_at=None, goes_at=None))
@@ -119,33 +137,14 @@ async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return named(call, await change(call, changed, may_be_deleted=True))
 
 
-async def tag_resource(call: Call[Arns]) -> Mapping[str, Any]:
+@acts_on("SecretId Tags(Key Value) TagKeys")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     async def changed(secret: StoredSecret) -> Change | None:
-        return Change(replace(secret, tags=_tags(secret.tags, call.get("Tags", []))))
+        merged = tags.merge(secret.tags, call.get("Tags", ()), call.get("TagKeys", ()))
+        return Change(replace(secret, tags=merged))
 
     await change(call, changed)
     return {}
-
-
-async def untag_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    gone = set(call.get("TagKeys", []))
-
-    async def changed(secret: StoredSecret) -> Change | None:
-        return Change(replace(secret, tags=tuple(tag for tag in secret.tags if tag.key not in gone)))
-
-    await change(call, changed)
-    return {}
-
-
-def _tags(before: tuple[Tag, ...], added: Iterable[Mapping[str, str]]) -> tuple[Tag, ...]:
-    by_key = {tag.key: tag for tag in before}
-    for tag in added:
-        if tag.get("Key", "").lower().startswith("aws:"):
-            raise wrong("Tag keys that begin with aws: are reserved.")
-        by_key[tag.get("Key", "")] = Tag(key=tag.get("Key", ""), value=tag.get("Value", ""))
-    if len(by_key) > TAGS_MAX:
-        raise wrong(f"A secret can have at most {TAGS_MAX} tags.")
-    return tuple(by_key.values())
 
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
@@ -153,7 +152,7 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     "DeleteSecret": delete_secret,
     "DescribeSecret": describe_secret,
     "RestoreSecret": restore_secret,
-    "TagResource": tag_resource,
-    "UntagResource": untag_resource,
+    "TagResource": change_tags,
+    "UntagResource": change_tags,
     "UpdateSecret": update_secret,
 }

@@ -6,10 +6,13 @@ import hmac
 import string
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.secretsmanager.lookup import (
     Found,
@@ -27,9 +30,11 @@ from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
 from cluster.secrets.references import CURRENT
 from cluster.secrets.store import Change
-from cluster.secrets.versions import VALUE_BYTES_MAX, StageRefused, move, with_version
+from cluster.secrets.versions import VALUE_BYTES_MAX, StageRefused, living, move, with_version
+from journal.errors import JournalError
 
 BATCH_MAX: Final = 20
+DAY_S: Final = 86_400.0
 PASSWORD_MAX: Final = 4_096
 PUNCTUATION: Final = string.punctuation
 
@@ -87,6 +92,10 @@ async def with_value(
     return store.exchanged(secret, changed, value.id, value.data)
 
 
+@acts_on(
+    "SecretId ClientRequestToken SecretString SecretBinary VersionStages",
+    ignored={"RotationToken": "there are no rotation functions"},
+)
 async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     value = new_value(call)
     if value is None:
@@ -105,12 +114,14 @@ async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     }
 
 
+@acts_on("SecretId VersionId VersionStage")
 async def get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     found = await find(call, call.get("SecretId", ""))
-    return await _value(call, found, call.get("VersionId", ""), call.get("VersionStage", ""))
+    return await read_value(call, found, call.get("VersionId", ""), call.get("VersionStage", ""))
 
 
-async def _value(call: Call[Arns], found: Found, version: str = "", stage: str = "") -> dict[str, Any]:
+async def read_value(call: Call[Arns], found: Found, version: str = "", stage: str = "") -> dict[str, Any]:
+    """Return GetSecretValue's response. Raises ``ApiError``."""
     secret = found.secret
     check_kept(secret)
     wanted = secret.version(id=version, stage=stage or CURRENT)
@@ -122,6 +133,7 @@ async def _value(call: Call[Arns], found: Found, version: str = "", stage: str =
     value = await store.read(call.api.journal, found.key, wanted.id)
     if value is None:
         raise not_found(f" value for VersionId: {wanted.id}")
+    await _note_access(call, found)
     return {
         **named(call, secret),
         "VersionId": wanted.id,
@@ -131,19 +143,36 @@ async def _value(call: Call[Arns], found: Found, version: str = "", stage: str =
     }
 
 
+async def _note_access(call: Call[Arns], found: Found) -> None:
+    """Record the day of a read: at most one write a day, which the read does not depend on."""
+    today = call.now() // DAY_S * DAY_S
+
+    async def decide(stored: bytes | None) -> Change | None:
+        secret = living(stored, call.now())
+        return None if secret is None else Change(replace(secret, accessed_at=today))
+
+    if found.secret.accessed_at != today:
+        with suppress(JournalError):
+            await store.change(call.api.journal, found.key, decide, f"read secret {found.secret.name}")
+
+
+@acts_on("SecretIdList MaxResults NextToken", refused="Filters")
 async def batch_get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     """Return the present values of named secrets."""
     if call.get("Filters"):
-        raise wrong("Filters: name the secrets in SecretIdList; ListSecrets finds them by filters.")
+        raise wrong("Filters is not supported: find the secrets with ListSecrets, and pass SecretIdList.")
     values, errors = [], []
-    for secret_id in call.limited("SecretIdList", BATCH_MAX):
+    numbered = enumerate(call.limited("SecretIdList", BATCH_MAX))
+    page, more = call.paginate(numbered, lambda pair: f"{pair[0]:02d}", most=BATCH_MAX)
+    for _, secret_id in page:
         try:
-            values.append(await _value(call, await find(call, secret_id)))
+            values.append(await read_value(call, await find(call, secret_id)))
         except ApiError as error:
             errors.append({"SecretId": secret_id, "ErrorCode": error.code, "Message": error.message})
-    return {"SecretValues": values, "Errors": errors}
+    return {"SecretValues": values, "Errors": errors, **more}
 
 
+@acts_on("SecretId VersionStage MoveToVersionId RemoveFromVersionId")
 async def update_secret_version_stage(call: Call[Arns]) -> Mapping[str, Any]:
     async def changed(secret: StoredSecret) -> Change | None:
         stage, to = call.get("VersionStage", ""), call.get("MoveToVersionId", "")
@@ -155,6 +184,10 @@ async def update_secret_version_stage(call: Call[Arns]) -> Mapping[str, Any]:
     return named(call, await change(call, changed))
 
 
+@acts_on(
+    "PasswordLength ExcludeCharacters ExcludeLowercase ExcludeUppercase ExcludeNumbers ExcludePunctuation"
+    " IncludeSpace RequireEachIncludedType"
+)
 async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     excluded = set(call.get("ExcludeCharacters", ""))
     kinds = [
@@ -172,7 +205,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     length = call.get("PasswordLength", 32)
     one_each = call.get("RequireEachIncludedType", True)
     if not kinds or not 1 <= length <= PASSWORD_MAX or (one_each and length < len(kinds)):
-        raise wrong("No password can be made of that length and those characters.")
+        raise wrong("No password of this length can be generated from the allowed characters.")
     rng = call.api.rng
     drawn = [rng.choice(kind) for kind in kinds] if one_each else []
     drawn += rng.choices("".join(kinds), k=length - len(drawn))
@@ -180,12 +213,15 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     return {"RandomPassword": "".join(drawn)}
 
 
+@acts_on(
+    refused="SecretId ClientRequestToken RotationLambdaARN RotationRules RotateImmediately"
+    " ExternalSecretRotationMetadata ExternalSecretRotationRoleArn"
+)
 async def rotate_secret(call: Call[Arns]) -> Mapping[str, Any]:
     await find(call, call.get("SecretId", ""))
     raise invalid(
-        "There is no Lambda here to rotate secrets. Put the new value with PutSecretValue; to try it out"
-        " before, put it with the stage AWSPENDING, and then move AWSCURRENT to it with"
-        " UpdateSecretVersionStage."
+        "RotateSecret is not supported: there is no Lambda. Store the new value with PutSecretValue. To test"
+        " it first, give it the stage AWSPENDING, then move AWSCURRENT to it with UpdateSecretVersionStage."
     )
 
 

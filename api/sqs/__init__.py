@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import wraps
 from typing import Any
 
 from api.auth.policy.builtin import Permissions
@@ -16,6 +17,7 @@ from api.sqs.attributes import WAIT_S_MAX
 def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
     """Let a handler see all that was answered before, by any process."""
 
+    @wraps(handler)
     async def handle(call: Call[Arns]) -> Mapping[str, Any]:
         await call.api.queues.reached(await call.api.journal.revision())
         return await handler(call)

@@ -5,21 +5,26 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
+from cluster.arn import name_in
 from cluster.messages.backlog import Counts
-from cluster.messages.records import MESSAGE_BYTES_MAX, VISIBILITY_S_MAX, Queue
+from cluster.messages.records import VISIBILITY_S_MAX, Queue
 
 DELAY_S_MAX = 900
 WAIT_S_MAX = 20
 POLICY_CHARACTERS_MAX = 8_192
+MESSAGE_SIZE_ATTRIBUTE_MAX = 1024 * 1024
+"""SQS's limit. A message must also fit into the journal: ``MESSAGE_BYTES_MAX``."""
+SOURCE_QUEUES_MAX = 10
 
 _NUMBERS = {
     "DelaySeconds": ("delay_seconds", 0, DELAY_S_MAX),
-    "MaximumMessageSize": ("maximum_message_size", 1_024, MESSAGE_BYTES_MAX),
+    "MaximumMessageSize": ("maximum_message_size", 1_024, MESSAGE_SIZE_ATTRIBUTE_MAX),
     "MessageRetentionPeriod": ("message_retention_period", 60, 14 * 86_400),
     "ReceiveMessageWaitTimeSeconds": ("receive_message_wait_time_seconds", 0, WAIT_S_MAX),
     "VisibilityTimeout": ("visibility_timeout", 0, VISIBILITY_S_MAX),
@@ -28,7 +33,6 @@ _FIXED = {
     "SqsManagedSseEnabled": "false",
     "KmsMasterKeyId": "",
     "KmsDataKeyReusePeriodSeconds": "",
-    "RedriveAllowPolicy": "",
 }
 _FIXED_OF_FIFO = {"DeduplicationScope": "queue", "FifoThroughputLimit": "perQueue"}
 
@@ -43,11 +47,14 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
             fields[field] = _number(name, text, least, most)
         elif name == "RedrivePolicy":
             fields["dead_letter_queue"], fields["max_receive_count"] = read_redrive_policy(text)
+        elif name == "RedriveAllowPolicy":
+            allowed_sources(text)
+            fields["redrive_allow_policy"] = json.dumps(json.loads(text), sort_keys=True) if text else ""
         elif name == "ContentBasedDeduplication" and queue.is_fifo:
             fields["content_based_deduplication"] = _flag(name, text)
         elif name == "FifoQueue":
             if _flag(name, text) is not queue.is_fifo:
-                raise bad_value(name, "the name of a FIFO queue, and of no other, ends in .fifo")
+                raise bad_value(name, "it must be true if, and only if, the queue's name ends in .fifo")
         elif name == "Policy":
             if len(text) > POLICY_CHARACTERS_MAX:
                 raise bad_value(name, f"it has more than {POLICY_CHARACTERS_MAX} characters")
@@ -55,7 +62,7 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
         elif name not in fixed:
             raise unknown(name)
         elif text != fixed[name]:
-            raise bad_value(name, f"{text[:60]!r} is not supported here")
+            raise bad_value(name, f"{text[:60]!r} is not supported")
     return replace(queue, **fields)
 
 
@@ -76,6 +83,7 @@ def shown(queue: Queue, counts: Counts, arns: Arns) -> dict[str, str]:
         "LastModifiedTimestamp": str(int(queue.changed_at)),
         "Policy": queue.policy,
         "RedrivePolicy": json.dumps(redrive) if queue.dead_letter_queue else "",
+        "RedriveAllowPolicy": queue.redrive_allow_policy,
         **{name: str(getattr(queue, field)) for name, (field, _, _) in _NUMBERS.items()},
         **_FIXED,
         **(of_fifo if queue.is_fifo else dict.fromkeys(of_fifo, "")),
@@ -88,18 +96,29 @@ def read_redrive_policy(text: str) -> tuple[str, int]:
         return "", 0
     try:
         policy = json.loads(text)
-        name = name_in(policy["deadLetterTargetArn"])
+        name = _queue_in(policy["deadLetterTargetArn"])
     except (ValueError, TypeError, KeyError, RecursionError):
         name = None
     if name is None:
-        raise bad_value("RedrivePolicy", "a JSON object with a queue's ARN in deadLetterTargetArn is wanted")
+        raise bad_value("RedrivePolicy", "expected a JSON object with a queue's ARN in deadLetterTargetArn")
     return name, _number("RedrivePolicy.maxReceiveCount", str(policy.get("maxReceiveCount", 10)), 1, 1_000)
 
 
-def name_in(arn: str) -> str | None:
-    """Return the name in a queue's ARN; None if it is not one."""
-    found = re.fullmatch(r"arn:[\w-]+:sqs:[\w-]*:\d*:([\w.-]{1,80})", arn, re.ASCII)
-    return found[1] if found else None
+def allowed_sources(text: str) -> set[str | None] | None:
+    """Return the queues that a ``RedriveAllowPolicy`` allows as sources; None: all. Raises ``ApiError``."""
+    with suppress(ValueError, RecursionError):
+        match json.loads(text) if text else {"redrivePermission": "allowAll"}:
+            case {"redrivePermission": "allowAll" | "denyAll" as permission, **rest} if not rest:
+                return None if permission == "allowAll" else set()
+            case {"redrivePermission": "byQueue", "sourceQueueArns": list(arns), **rest} if not rest:
+                if 0 < len(arns) <= SOURCE_QUEUES_MAX and None not in (names := set(map(_queue_in, arns))):
+                    return names
+    expected = f"allowAll, denyAll, or byQueue with 1 to {SOURCE_QUEUES_MAX} sourceQueueArns"
+    raise bad_value("RedriveAllowPolicy", f"expected a JSON object whose redrivePermission is {expected}")
+
+
+def _queue_in(arn: object) -> str | None:
+    return name_in(arn, "sqs") if isinstance(arn, str) else None
 
 
 def unknown(name: str) -> ApiError:
@@ -112,11 +131,11 @@ def bad_value(name: str, why: str) -> ApiError:
 
 def _number(name: str, text: str, least: int, most: int) -> int:
     if not re.fullmatch(r"[0-9]{1,10}", text) or not least <= int(text) <= most:
-        raise bad_value(name, f"{text[:60]!r} is not {least} to {most}")
+        raise bad_value(name, f"expected {least} to {most}, got {text[:60]!r}")
     return int(text)
 
 
 def _flag(name: str, text: str) -> bool:
     if text.lower() not in ("true", "false"):
-        raise bad_value(name, f"{text[:60]!r} is not true or false")
+        raise bad_value(name, f"expected true or false, got {text[:60]!r}")
     return text.lower() == "true"

@@ -1,4 +1,4 @@
-"""What the handlers of SQS share: a call's queue, a change that may meet others, and batches."""
+"""What the handlers of SQS share: a call's queue, changes, and batches."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from typing import Any, TypeVar
 
 from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
+from api.core.queues import Queues
+from cluster import update
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,
@@ -19,12 +22,13 @@ from cluster.messages.records import (
 )
 from journal.client import OfferRejected
 from journal.errors import OfferInvalid
-from journal.offers import Offer, Reason
+from journal.offers import Reason
 
 T = TypeVar("T")
 
 BATCH_MAX = 10
 FULL = "OverLimit"
+UNUSED = "AWS ignores it too"
 
 Entry = Mapping[str, Any]
 Outcome = Mapping[str, Any] | ApiError
@@ -45,23 +49,22 @@ def queue_of(call: Call[Arns]) -> tuple[Queue, int]:
     return found
 
 
-async def commit(call: Call[Arns], offer: Offer) -> int:
-    """Return the revision of an offer; 0 if another was faster. The queues show either when it returns."""
+async def change(call: Call[Arns], decide: update.Decide[Queues, T]) -> T:
+    """As ``Call.change``, on this process's copy of the queues. Raises ``ApiError``."""
     try:
-        revision = await call.api.journal.offer(offer)
+        return await update.change(
+            call.api.journal, call.api.queues, decide, final={*update.FINAL, Reason.BOUNDS}
+        )
     except OfferInvalid as error:
-        raise invalid(f"The request is too large to be kept: {error}") from None
+        raise invalid(f"The request is too large to be stored: {error}") from None
     except OfferRejected as rejected:
-        if rejected.receipt.reason is Reason.BOUNDS and rejected.receipt.key == TOTAL:
-            most = f"{TOTAL_MESSAGES_MAX} messages, and {TOTAL_BYTES_MAX >> 20} MiB"
+        if rejected.receipt.reason is not Reason.BOUNDS:
+            raise
+        if rejected.receipt.key == TOTAL:
+            most = f"{TOTAL_MESSAGES_MAX} messages and {TOTAL_BYTES_MAX >> 20} MiB"
             raise ApiError(FULL, f"All queues together hold at most {most}.", status=403) from None
-        if rejected.receipt.reason is Reason.BOUNDS:
-            most = f"{QUEUE_MESSAGES_MAX} messages, and {QUEUE_BYTES_MAX >> 20} MiB"
-            raise ApiError(FULL, f"The queue is full: it holds at most {most}.", status=403) from None
-        await call.api.queues.reached(await call.api.journal.revision())
-        return 0
-    await call.api.queues.reached(revision)
-    return revision
+        most = f"{QUEUE_MESSAGES_MAX} messages and {QUEUE_BYTES_MAX >> 20} MiB"
+        raise ApiError(FULL, f"The queue is full: it holds at most {most}.", status=403) from None
 
 
 def within(entry: Entry, name: str, least: int, most: int, default: int) -> int:
@@ -83,15 +86,19 @@ def each(read: Callable[[Entry], T], entries: Sequence[Entry]) -> list[T | ApiEr
     return found
 
 
-def single_and_batch(operation: str, many: Many) -> Mapping[str, Handler[Arns]]:
-    """Return the handlers of an operation and of its batch."""
+def single_and_batch(
+    operation: str, members: str, many: Many, unused: str = ""
+) -> Mapping[str, Handler[Arns]]:
+    """Return the handlers of an operation and of its batch. ``members``: the parameters of one entry."""
 
+    @acts_on(f"QueueUrl {members}", ignored={unused: UNUSED})
     async def single(call: Call[Arns]) -> Mapping[str, Any]:
         (outcome,) = await many(call, [call.params])
         if isinstance(outcome, ApiError):
             raise outcome
         return outcome
 
+    @acts_on(f"QueueUrl Entries(Id {members})", ignored={f"Entries({unused})": UNUSED})
     async def batch(call: Call[Arns]) -> Mapping[str, Any]:
         entries = call.get("Entries")
         _check_ids([entry["Id"] for entry in entries])

@@ -6,57 +6,70 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import page
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
+from api.core.queues import Queues
 from api.core.quotas import share_refusal
 from api.sqs import attributes
-from api.sqs.calls import FULL, commit, name_of, queue_of
+from api.sqs.calls import FULL, change, name_of, queue_of
 from cluster.keys import NameInvalid
 from cluster.messages import offers
-from cluster.messages.records import Queue, queue_key
+from cluster.messages.records import TOTAL, Queue, queue_key
+from cluster.offers import together
+from journal.offers import Offer
 
 QUEUES_MAX = 1_000
-TAGS_MAX = 50
 
 
+@acts_on("QueueName Attributes tags")
 async def create_queue(call: Call[Arns]) -> Mapping[str, Any]:
-    """Create a queue; one that exists with the given attributes is no fault."""
+    """Create a queue; it is not an error if it exists with the given attributes."""
     name, given = name_of(call), {"FifoQueue": "false", **call.get("Attributes", {})}
     try:
         queue_key(name)
     except NameInvalid as error:
         raise invalid(f"QueueName: {error}.") from None
     new = Queue(name=name, store=call.new_id(), created_at=call.now(), changed_at=call.now())
-    new = _tagged(_configured(call, new, given), call.get("tags", {}))
-    while name not in call.api.queues.by_name:
-        if len(call.api.queues.by_name) >= QUEUES_MAX:
+    new = _tagged(call, _configured(call, new, given))
+
+    async def decide(queues: Queues) -> tuple[Offer | None, None]:
+        if name in queues.by_name:
+            return None, None
+        if len(queues.by_name) >= QUEUES_MAX:
             raise ApiError(FULL, f"There can be at most {QUEUES_MAX} queues.", status=403)
         owner = call.api.teams.owner
-        if why := share_refusal(owner(name), map(owner, call.api.queues.by_name), QUEUES_MAX, "queues"):
+        if why := share_refusal(owner(name), map(owner, queues.by_name), QUEUES_MAX, "queues"):
             raise ApiError(FULL, why, status=403)
-        await commit(call, offers.start_counting())
-        await commit(call, offers.put_queue(new))
+        first = [] if await call.api.journal.get(TOTAL) else [offers.start_counting()]
+        return together(offers.put_queue(new), *first), None
+
+    await change(call, decide)
     queue, _ = queue_of(call)
     if attributes.changed(queue, given) != queue:
-        raise ApiError("QueueNameExists", f"The queue {name} already exists, with other attributes.")
+        raise ApiError("QueueNameExists", f"The queue {name} already exists, with different attributes.")
     return {"QueueUrl": _url(call, name)}
 
 
+@acts_on("QueueName", ignored={"QueueOwnerAWSAccountId": "as in ARNs, any account means this cluster"})
 async def get_queue_url(call: Call[Arns]) -> Mapping[str, Any]:
     return {"QueueUrl": _url(call, queue_of(call)[0].name)}
 
 
+@acts_on("QueueNamePrefix MaxResults NextToken")
 async def list_queues(call: Call[Arns]) -> Mapping[str, Any]:
     return _listed(call, "QueueUrls", lambda queue: queue.name.startswith(call.get("QueueNamePrefix", "")))
 
 
+@acts_on("QueueUrl MaxResults NextToken")
 async def list_dead_letter_source_queues(call: Call[Arns]) -> Mapping[str, Any]:
     name = queue_of(call)[0].name
     return {"queueUrls": [], **_listed(call, "queueUrls", lambda queue: queue.dead_letter_queue == name)}
 
 
+@acts_on("QueueUrl AttributeNames")
 async def get_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
     queue, _ = queue_of(call)
     every = attributes.shown(queue, call.api.queues.store(queue.store).backlog.counts(call.now()), call.arns)
@@ -68,40 +81,39 @@ async def get_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
     }
 
 
+@acts_on("QueueUrl Attributes")
 async def set_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _change(
+    return await _update(
         call, lambda it: _configured(call, replace(it, changed_at=call.now()), call.get("Attributes"))
     )
 
 
+@acts_on("QueueUrl")
 async def purge_queue(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _change(call, lambda queue: replace(queue, store=call.new_id()))
+    return await _update(call, lambda queue: replace(queue, store=call.new_id()))
 
 
+@acts_on("QueueUrl")
 async def delete_queue(call: Call[Arns]) -> Mapping[str, Any]:
-    while True:
-        if await commit(call, offers.delete_queue(*queue_of(call))):
-            return {}
+    return await change(call, lambda _: (offers.delete_queue(*queue_of(call)), {}))
 
 
+@acts_on("QueueUrl")
 async def list_queue_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Tags": queue_of(call)[0].tags or None}
 
 
-async def tag_queue(call: Call[Arns]) -> Mapping[str, Any]:
-    return await _change(call, lambda queue: _tagged(queue, {**queue.tags, **call.get("Tags")}))
+@acts_on("QueueUrl Tags TagKeys")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    return await _update(call, lambda queue: _tagged(call, queue))
 
 
-async def untag_queue(call: Call[Arns]) -> Mapping[str, Any]:
-    gone = set(call.get("TagKeys"))
-    return await _change(call, lambda it: _tagged(it, {key: it.tags[key] for key in it.tags.keys() - gone}))
-
-
-async def _change(call: Call[Arns], change: Callable[[Queue], Queue]) -> Mapping[str, Any]:
-    while True:
+async def _update(call: Call[Arns], changed: Callable[[Queue], Queue]) -> Mapping[str, Any]:
+    def decide(_: Queues) -> tuple[Offer, Mapping[str, Any]]:
         queue, revision = queue_of(call)
-        if await commit(call, offers.put_queue(change(queue), queue, revision)):
-            return {}
+        return offers.put_queue(changed(queue), queue, revision), {}
+
+    return await change(call, decide)
 
 
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
@@ -111,23 +123,22 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:
             why = f"{queue.dead_letter_queue} must be another queue that exists, of the same type"
             raise attributes.bad_value("RedrivePolicy", why)
+        allowed = attributes.allowed_sources(dead.redrive_allow_policy)
+        if allowed is not None and queue.name not in allowed:
+            why = f"the RedriveAllowPolicy of {dead.name} does not allow {queue.name} as a source"
+            raise attributes.bad_value("RedrivePolicy", why)
     return queue
 
 
-def _tagged(queue: Queue, tags: Mapping[str, str]) -> Queue:
-    if len(tags) > TAGS_MAX or not all(0 < len(key) <= 128 and len(tags[key]) <= 256 for key in tags):
-        raise invalid(f"Tags: at most {TAGS_MAX}, with keys of 1 to 128 characters and values of up to 256.")
-    return replace(queue, tags=tags)
+def _tagged(call: Call[Arns], queue: Queue) -> Queue:
+    added = call.get("Tags") or call.get("tags", {})
+    return replace(queue, tags=tags.merge(queue.tags, added, call.get("TagKeys", ()), allow_reserved=True))
 
 
 def _listed(call: Call[Arns], member: str, is_wanted: Callable[[Queue], bool]) -> dict[str, Any]:
-    paging = {"maxResults": call.get("MaxResults"), "nextToken": call.get("NextToken")}
-    asked = page(call.operation, paging, most=QUEUES_MAX, usual=QUEUES_MAX)
-    known = call.api.queues.by_name
-    names, token = asked.cut(
-        (it for it in sorted(known) if it > asked.after and is_wanted(known[it][0])), str
-    )
-    return {member: [_url(call, name) for name in names], "NextToken": token} if names else {}
+    queues = call.api.queues.by_name
+    names, more = call.paginate(queues, keep=lambda name: is_wanted(queues[name][0]), most=QUEUES_MAX)
+    return {member: [_url(call, name) for name in names], **more} if names else {}
 
 
 def _url(call: Call[Arns], name: str) -> str:
@@ -144,6 +155,6 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     "ListQueues": list_queues,
     "PurgeQueue": purge_queue,
     "SetQueueAttributes": set_queue_attributes,
-    "TagQueue": tag_queue,
-    "UntagQueue": untag_queue,
+    "TagQueue": change_tags,
+    "UntagQueue": change_tags,
 }

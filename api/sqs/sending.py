@@ -11,8 +11,9 @@ from typing import NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.core.calls import Call
+from api.core.queues import Queues
 from api.sqs.attributes import DELAY_S_MAX
-from api.sqs.calls import FULL, Entry, Outcome, commit, each, queue_of, single_and_batch, within
+from api.sqs.calls import FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import checked_text, md5, md5_of_attributes, read_attributes, sequence_number
 from cluster.keys import uuid_of
 from cluster.messages import offers
@@ -31,55 +32,67 @@ class Draft(NamedTuple):
 
 
 async def send(call: Call[Arns], entries: Sequence[Entry]) -> Sequence[Outcome]:
-    while True:
-        queue, _ = queue_of(call)
+    async def decide(_: Queues) -> tuple[Offer | None, tuple[Queue, list[Draft | ApiError]]]:
+        queue = queue_of(call)[0]
         read = each(partial(_draft, call, queue), entries)
         drafts = [it for it in read if isinstance(it, Draft)]
         if sum(it.message.size for it in drafts) > MESSAGE_BYTES_MAX:
             raise ApiError("BatchRequestTooLong", f"A batch holds at most {MESSAGE_BYTES_MAX} bytes.")
-        sent = await (_send_once if queue.is_fifo else _send)(call, queue, drafts) if drafts else []
-        if sent is not None:
-            ids = iter(sent)
-            return [{**next(ids), **it.checksums} if isinstance(it, Draft) else it for it in read]
+        if not drafts:
+            return None, (queue, read)
+        if queue.is_fifo:
+            return await _deduplicated(call, queue, drafts), (queue, read)
+        return _sending(call, queue, drafts), (queue, read)
+
+    queue, read = await change(call, decide)
+    drafts = [it for it in read if isinstance(it, Draft)]
+    ids = iter(await _fifo_ids(call, queue, drafts) if queue.is_fifo else map(_id, drafts))
+    return [{**next(ids), **it.checksums} if isinstance(it, Draft) else it for it in read]
 
 
-async def _send(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> list[Entry] | None:
-    """Return the ids of the messages; None: try again."""
-    offer = _sending(call, queue, [it.message for it in drafts], [it.delay_s for it in drafts])
-    return [{"MessageId": it.message.id} for it in drafts] if await commit(call, offer) else None
+def _id(draft: Draft) -> Entry:
+    return {"MessageId": draft.message.id}
 
 
-async def _send_once(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> list[Entry] | None:
-    """As ``_send``, but a message whose deduplication id was used lately stands for the one that used it."""
+async def _deduplicated(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer | None:
+    """Return the offer that sends the messages whose deduplication id was not used lately, if any."""
     keys = [sent_key(queue.store, it.message.system[DEDUPLICATION]) for it in drafts]
-    records = dict(zip(keys, (await call.api.journal.get_many(keys)).records, strict=True))
-    now = call.now()
-    stood = {key: record.mod if record else 0 for key, record in records.items()}
-    sent = {key: Sent.unpack(record.value) for key, record in records.items() if record}
-    new: dict[bytes, Message] = {}
-    for key, draft in zip(keys, drafts, strict=True):
-        if key not in sent or sent[key].has_expired(now):
-            sent[key] = Sent(id=draft.message.id, position=len(new), sent_at=now)
-            new[key] = draft.message
-    if new:
-        noted = Offer(tuple(Put(key, sent[key].pack()) for key in new), expect=tuple(stood.items()))
-        revision = await commit(call, together(_sending(call, queue, [*new.values()]), noted))
-        if not revision:
-            return None
-        stood |= dict.fromkeys(new, revision)
-    return [
-        {"MessageId": sent[key].id, "SequenceNumber": sequence_number(stood[key], sent[key].position)}
-        for key in keys
-    ]
+    records = (await call.api.journal.get_many(keys)).records
+    new: dict[bytes, Draft] = {}
+    for key, record, draft in zip(keys, records, drafts, strict=True):
+        if record is None or Sent.unpack(record.value).has_expired(call.now()):
+            new.setdefault(key, draft)
+    if not new:
+        return None
+    puts = (
+        Put(key, Sent(id=it.message.id, position=position, sent_at=call.now()).pack())
+        for position, (key, it) in enumerate(new.items())
+    )
+    expect = {key: record.mod if record else 0 for key, record in zip(keys, records, strict=True)}
+    return together(_sending(call, queue, [*new.values()]), Offer(tuple(puts), expect=tuple(expect.items())))
 
 
-def _sending(
-    call: Call[Arns], queue: Queue, messages: Sequence[Message], delays_s: Sequence[int] = ()
-) -> Offer:
+async def _fifo_ids(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> list[Entry]:
+    """Return the id and sequence number of the message that holds each draft's deduplication id."""
+    keys = [sent_key(queue.store, it.message.system[DEDUPLICATION]) for it in drafts]
+    ids = []
+    for draft, record in zip(
+        drafts, (await call.api.journal.get_many(keys)).records if keys else (), strict=True
+    ):
+        if record is None:  # a duplicate, and its original has just expired
+            ids.append(_id(draft))
+            continue
+        sent = Sent.unpack(record.value)
+        ids.append({"MessageId": sent.id, "SequenceNumber": sequence_number(record.mod, sent.position)})
+    return ids
+
+
+def _sending(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer:
     """Return the offer that sends messages. Raises ``ApiError`` if the queue's team has no room for them."""
+    messages = [it.message for it in drafts]
     if refusal := call.api.queues.refusal(queue, messages):
         raise ApiError(FULL, f"The queue is full: {refusal}.", status=403)
-    return offers.send(queue, messages, call.now(), delays_s)
+    return offers.send(queue, messages, call.now(), () if queue.is_fifo else [it.delay_s for it in drafts])
 
 
 def _draft(call: Call[Arns], queue: Queue, entry: Entry) -> Draft:
@@ -99,8 +112,8 @@ def _draft(call: Call[Arns], queue: Queue, entry: Entry) -> Draft:
             **{name: it.value.decode() for name, it in trace.items()},
         },
     )
-    if message.size > queue.maximum_message_size:
-        raise invalid(f"The message has {message.size} bytes; this queue takes {queue.maximum_message_size}.")
+    if message.size > (limit := min(queue.maximum_message_size, MESSAGE_BYTES_MAX)):
+        raise invalid(f"The message has {message.size} bytes; the limit is {limit}.")
     checksums = {
         "MD5OfMessageBody": md5(body.encode()),
         "MD5OfMessageAttributes": md5_of_attributes(message.attributes),
@@ -127,4 +140,11 @@ def _ids(queue: Queue, entry: Entry) -> dict[str, str]:
     return ids
 
 
-HANDLERS = single_and_batch("SendMessage", send)
+_VALUE, _LISTS = "(DataType StringValue BinaryValue)", "(StringListValues BinaryListValues)"
+HANDLERS = single_and_batch(
+    "SendMessage",
+    f"MessageBody DelaySeconds {GROUP} {DEDUPLICATION}"
+    f" MessageAttributes{_VALUE} MessageSystemAttributes{_VALUE}",
+    send,
+    unused=f"MessageAttributes{_LISTS} MessageSystemAttributes{_LISTS}",
+)

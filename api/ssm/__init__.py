@@ -1,13 +1,12 @@
-"""Systems Manager, as far as its Parameter Store goes: values by name and by path, sealed by the cluster's
-nodes.
+"""Systems Manager's Parameter Store.
 
-===========  ===================================================================
+===========  ====================================================
 ``names``    names, ARNs and selectors
 ``writing``  puts, labels, tags and deletes parameters
-``reading``  gives them, alone or by path, and says what is known of them
-===========  ===================================================================
+``reading``  gets and describes them, by name or by path
+===========  ====================================================
 
-Plain parameters are sealed like secure ones: people put passwords into either.
+Plain parameters are encrypted like secure ones: people put passwords into either.
 """
 
 from __future__ import annotations
@@ -25,7 +24,11 @@ HANDLERS: Mapping[str, Handler[Arns]] = {
     name: sealing(handler) for name, handler in {**reading.HANDLERS, **writing.HANDLERS}.items()
 }
 
-NAMES = {errors.SERVER: "InternalServerError"}
+NAMES = {
+    errors.SERVER: "InternalServerError",
+    errors.BAD_TOKEN: "InvalidNextToken",
+    errors.TOO_MANY_TAGS: "TooManyTagsError",
+}
 
 PERMISSIONS = Permissions(
     read=("ssm:DescribeParameters", "ssm:List*"),

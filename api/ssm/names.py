@@ -11,11 +11,14 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.core.calls import Call, Handler
 from cluster import keys
-from cluster.codec import RecordInvalid
+from cluster.arn import name_in
 from cluster.records.secrets import ParameterVersion, StoredParameter
-from cluster.secrets.references import PARAMETER_ARN
+from cluster.update import Table
 from journal.errors import VaultClosed
 
+PARAMETERS: Final = Table(StoredParameter, keys.parameter, keys.PARAMETERS)
+SECRETS: Final = "/aws/reference/secretsmanager/"
+"""Below this path, GetParameter and GetParameters read secrets."""
 LEVELS_MAX: Final = 15
 NAME_MAX: Final = 1_011
 """Characters of a name."""
@@ -52,15 +55,17 @@ def sealing(handler: Handler[Arns]) -> Handler[Arns]:
         try:
             return await handler(call)
         except VaultClosed as error:
-            raise ApiError("InvalidKeyId", f"The cluster cannot seal or open parameters: {error}") from None
+            raise ApiError(
+                "InvalidKeyId", f"The cluster cannot encrypt or decrypt parameters: {error}"
+            ) from None
 
     return call
 
 
 def read_name(text: str) -> Asked:
     """Return the parameter that a text names. Raises ``ApiError``."""
-    if match := PARAMETER_ARN.fullmatch(text):
-        text = keys.parameter_name(f"/{match[2]}")
+    if path := name_in(text, "ssm", "parameter/"):
+        text = keys.parameter_name(f"/{path}")
     name, _colon, selector = text.partition(":")
     if ":" in selector:
         raise invalid(
@@ -88,18 +93,13 @@ def check_new(name: str) -> None:
         )
 
 
-def unpack(value: bytes | None) -> StoredParameter | None:
-    """Return the parameter of a record, None where there is none."""
-    try:
-        return None if value is None else StoredParameter.unpack(value)
-    except RecordInvalid:
-        return None  # it counts as absent, as every such record does
-
-
 async def find(call: Call[Arns], asked: Asked) -> Found:
     """Return what a call names. Raises ``ApiError``."""
-    at = await call.api.journal.get(asked.key)
-    parameter = None if at is None else unpack(at.value)
+    return select(asked, await PARAMETERS.get(call.api.journal, asked.name))
+
+
+def select(asked: Asked, parameter: StoredParameter | None) -> Found:
+    """Raises ``ApiError``."""
     if parameter is None:
         raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found.")
     return Found(asked, parameter, version_of(asked, parameter))

@@ -1,24 +1,24 @@
-"""Gives parameters, alone or by path, and says what is known of them."""
+"""Gets and describes parameters, by name or by path."""
 
 from __future__ import annotations
 
 import base64
-import re
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.aws.pages import Page, foreign_token
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.secretsmanager.listing import page_of
-from api.ssm.names import Asked, Found, arn_of, find, read_name, unpack
+from api.secretsmanager import lookup
+from api.secretsmanager.values import read_value
+from api.ssm.names import PARAMETERS, SECRETS, Asked, Found, arn_of, find, read_name
 from api.ssm.writing import SECURE
 from cluster import keys
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.secrets import store
-from journal.offers import prefix_range
 
 NAMES_MAX: Final = 10
 BY_PATH_MAX: Final = 10
@@ -33,18 +33,52 @@ FIELDS: Final = {
 BY_PATH: Final = ("Type", "KeyId", "Label")
 
 
+@acts_on("Name WithDecryption")
 async def get_parameter(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"Parameter": await _value(call, await find(call, read_name(call.get("Name", ""))))}
+    return {"Parameter": await _get(call, call.get("Name", ""))}
 
 
+@acts_on("Names WithDecryption")
 async def get_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     found, wrong = [], []
     for name in sorted(set(call.limited("Names", NAMES_MAX))):
         try:
-            found.append(await _value(call, await find(call, read_name(name))))
+            found.append(await _get(call, name))
         except ApiError:
             wrong.append(name)
     return {"Parameters": found, "InvalidParameters": wrong}
+
+
+async def _get(call: Call[Arns], name: str) -> dict[str, Any]:
+    asked = read_name(name)
+    if asked.name.startswith(SECRETS):
+        return await _secret(call, asked)
+    return await _value(call, await find(call, asked))
+
+
+async def _secret(call: Call[Arns], asked: Asked) -> dict[str, Any]:
+    """Return a secret as a parameter. The selector is a version id or a staging label."""
+    if not call.get("WithDecryption"):
+        raise invalid("WithDecryption flag must be True for retrieving a Secret Manager secret.")
+    try:
+        found = await lookup.find(call, asked.name.removeprefix(SECRETS))
+        version = asked.selector if found.secret.version(id=asked.selector) else ""
+        read = await read_value(call, found, version, "" if version else asked.selector)
+    except ApiError as error:
+        raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found: {error.message}") from None
+    source = {name[0].lower() + name[1:]: value for name, value in read.items() if name != "ARN"}
+    return {
+        "Name": asked.name,
+        "Type": SECURE,
+        "Value": read.get("SecretString"),
+        "Version": 0,
+        "Selector": f":{asked.selector}" if asked.selector else None,
+        "SourceResult": json.dumps(
+            {"ARN": read["ARN"], **source}, default=lambda data: base64.b64encode(data).decode()
+        ),
+        "LastModifiedDate": read["CreatedDate"],
+        "ARN": read["ARN"],
+    }
 
 
 async def _value(call: Call[Arns], found: Found) -> dict[str, Any]:
@@ -74,6 +108,7 @@ _READS = ("GetParameter", "GetParameters", "GetParametersByPath")
 """A parameter on which any of these is denied is not shown by way of its path."""
 
 
+@acts_on("Path Recursive ParameterFilters(Key Option Values) WithDecryption MaxResults NextToken")
 async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
     path = call.get("Path", "")
     if not path.startswith("/"):
@@ -81,29 +116,32 @@ async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
             "The parameter doesn't meet the parameter name requirements. The parameter name must begin with a"
             ' forward slash "/".'
         )
-    wanted, filters = _wanted(call, BY_PATH_MAX), call.get("ParameterFilters", [])
+    filters = call.get("ParameterFilters", [])
     labels: list[str] = []
     for one in filters:
         _check_key(one, BY_PATH)
         if one["Key"] == "Label":
-            labels = one.get("Values", [])
+            labels = one.get("Values") or []
     others = [one for one in filters if one["Key"] != "Label"]
-    there: list[Found] = []
-    for parameter in await _parameters(call, wanted.after):
-        if not _is_below(parameter.name, path, deep=bool(call.get("Recursive"))) or not _fits(
-            parameter, others
-        ):
-            continue
-        if any(call.who.is_denied(Need(f"ssm:{read}", arn_of(call, parameter.name))) for read in _READS):
-            continue
-        version = parameter.latest if not labels else _labelled(parameter, labels)
-        if version is not None:
-            there.append(Found(Asked(parameter.name), parameter, version))
-    shown, token = wanted.cut(iter(there), lambda found: found.parameter.name)
-    return {"Parameters": [await _value(call, found) for found in shown], "NextToken": token}
+
+    def is_listed(found: Found) -> bool:
+        arn = arn_of(call, found.parameter.name)
+        is_denied = any(call.who.is_denied(Need(f"ssm:{read}", arn)) for read in _READS)
+        return not is_denied and _fits(found.parameter, others)
+
+    below = (
+        Found(Asked(parameter.name), parameter, version)
+        for parameter in (await PARAMETERS.list(call.api.journal)).values()
+        if _is_below(parameter.name, path, deep=call.get("Recursive", False))
+        and (version := _labelled(parameter, labels))
+    )
+    shown, more = call.paginate(below, lambda found: found.parameter.name, keep=is_listed, most=BY_PATH_MAX)
+    return {"Parameters": [await _value(call, found) for found in shown], **more}
 
 
 def _labelled(parameter: StoredParameter, labels: Sequence[str]) -> ParameterVersion | None:
+    if not labels:
+        return parameter.latest
     return next((one for one in parameter.versions if set(one.labels) & set(labels)), None)
 
 
@@ -114,49 +152,33 @@ def _is_below(name: str, path: str, *, deep: bool) -> bool:
     return full.startswith(start) and (deep or "/" not in full[len(start) :])
 
 
+@acts_on("Name WithDecryption MaxResults NextToken")
 async def get_parameter_history(call: Call[Arns]) -> Mapping[str, Any]:
-    wanted = _wanted(call, DESCRIBED_MAX, DESCRIBED_MAX)
     asked = Asked(read_name(call.get("Name", "")).name)
     found = await find(call, asked)
-    if not re.fullmatch(r"[0-9]{0,18}", wanted.after):
-        raise foreign_token()
-    versions = [one for one in found.parameter.versions if one.version > int(wanted.after or 0)]
-    shown, token = wanted.cut(iter(versions), lambda one: str(one.version))
+    shown, more = call.paginate(
+        found.parameter.versions, lambda one: f"{one.version:019d}", most=DESCRIBED_MAX
+    )
     entries = []
     for version in shown:
         value = await _value(call, Found(asked, found.parameter, version))
         entries.append({**_described(call, found.parameter, version), "Value": value["Value"]})
         entries[-1]["Labels"] = list(version.labels)
-    return {"Parameters": entries, "NextToken": token}
+    return {"Parameters": entries, **more}
 
 
+@acts_on("Filters(Key Values) ParameterFilters(Key Option Values) Shared MaxResults NextToken")
 async def describe_parameters(call: Call[Arns]) -> Mapping[str, Any]:
-    wanted = _wanted(call, DESCRIBED_MAX)
     filters, old = call.get("ParameterFilters", []), call.get("Filters", [])
     if filters and old:
         raise invalid("You can use either Filters or ParameterFilters in a single request.")
     for one in filters:
         _check_key(one, (*FIELDS, "Path"))
     filters = filters or [{**one, "Option": "BeginsWith"} for one in old]
-    there = (one for one in await _parameters(call, wanted.after) if _fits(one, filters))
-    shown, token = wanted.cut(there, lambda parameter: parameter.name)
-    return {"Parameters": [_described(call, one, one.latest) for one in shown], "NextToken": token}
-
-
-def _wanted(call: Call[Arns], most: int, usual: int = 10) -> Page:
-    try:
-        return page_of(call, most, usual)
-    except ApiError as error:
-        if call.get("NextToken") is None:
-            raise
-        raise ApiError("InvalidNextToken", error.message) from None
-
-
-async def _parameters(call: Call[Arns], after: str) -> list[StoredParameter]:
-    """Return all parameters behind the name ``after``, by name."""
-    rows = (await call.api.journal.scan(*prefix_range(keys.PARAMETERS))).items
-    found = (unpack(at.value) for _key, at in rows)
-    return sorted((one for one in found if one is not None and one.name > after), key=lambda one: one.name)
+    parameters = {} if call.get("Shared") else await PARAMETERS.list(call.api.journal)  # there is one account
+    matching = (one for one in parameters.values() if _fits(one, filters))
+    shown, more = call.paginate(matching, lambda parameter: parameter.name, most=DESCRIBED_MAX, usual=10)
+    return {"Parameters": [_described(call, one, one.latest) for one in shown], **more}
 
 
 def _described(call: Call[Arns], parameter: StoredParameter, version: ParameterVersion) -> dict[str, Any]:
@@ -206,22 +228,23 @@ def _fits(parameter: StoredParameter, filters: Sequence[Mapping[str, Any]]) -> b
 
 
 def _matches(parameter: StoredParameter, one: Mapping[str, Any]) -> Iterator[bool]:
-    key, option, values = one["Key"], one.get("Option"), one.get("Values", [])
+    key, option, values = one["Key"], one.get("Option"), one.get("Values") or []
     if key == "Path":
         yield from (_is_below(parameter.name, value, deep=option == "Recursive") for value in values)
         return
     if key.startswith("tag:"):
         texts = [tag.value for tag in parameter.tags if tag.key == key[4:]]
         yield bool(texts) and not values
+    elif key == "Name" and "/" not in parameter.name[1:]:  # outside a hierarchy the slash is optional
+        texts = [parameter.name.removeprefix("/"), "/" + parameter.name.removeprefix("/")]
     else:
         texts = [FIELDS[key](parameter)]
     for text in texts:
         for value in values:
-            asked = keys.parameter_name(value) if key == "Name" else value
             if option == "Contains":
                 yield value.lower() in text.lower()
             else:
-                yield text.startswith(asked) if option == "BeginsWith" else text == asked
+                yield text.startswith(value) if option == "BeginsWith" else text == value
 
 
 HANDLERS: Mapping[str, Handler[Arns]] = {

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.ssm import allowed_pattern
-from api.ssm.names import Asked, check_new, find, read_name, unpack, version_of
+from api.ssm.names import PARAMETERS, Asked, Found, check_new, find, read_name, select
 from cluster import keys
-from cluster.records import Tag
+from cluster.records.events import readable
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.secrets import store
 from cluster.secrets.store import Change
@@ -24,18 +26,20 @@ DEFAULT_KEY: Final = "alias/aws/ssm"
 CHARACTERS_MAX: Final = {STANDARD: 4_096, ADVANCED: 8_192}
 VERSIONS_MAX: Final = 100
 LABELS_MAX: Final = 10
-TAGS_MAX: Final = 50
 DELETED_MAX: Final = 10
 _LABEL: Final = re.compile(r"(?!aws|ssm)[A-Za-z_.-][A-Za-z0-9_.-]{0,99}", re.IGNORECASE)
 
 
+@acts_on(
+    "Name Value Type Description Overwrite AllowedPattern Tags(Key Value) Tier DataType",
+    stored="KeyId",
+    refused="Policies",
+)
 async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
-    """Make a parameter; or, if it may overwrite, a further version of one, which keeps what is not said"
-    " anew."""
+    """Create a parameter, or with ``Overwrite`` a new version, which inherits the settings not given."""
     name, value, overwrites = call.get("Name", ""), call.get("Value", ""), bool(call.get("Overwrite"))
     check_new(name)
-    tags = call.get("Tags", [])
-    if overwrites and tags:
+    if overwrites and call.get("Tags"):
         raise invalid(
             "Invalid request: tags and overwrite can't be used together. To create a parameter with tags,"
             " please remove overwrite flag. To update tags for an existing parameter, please use"
@@ -47,12 +51,12 @@ async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
             " length greater than or equal to 1"
         )
     if call.get("Policies") not in (None, "", "[]", "[{}]"):
-        raise invalid("Policies: parameters have none here.")
+        raise invalid("Policies is not supported.")
     made: ParameterVersion | None = None
 
     async def decide(there: bytes | None) -> Change:
         nonlocal made
-        old = unpack(there)
+        old = readable(StoredParameter, there)
         if old is not None and not overwrites:
             raise ApiError(
                 "ParameterAlreadyExists",
@@ -61,7 +65,7 @@ async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
             )
         made = await _version(call, value, None if old is None else old.latest)
         if old is None:
-            new = StoredParameter(name=keys.parameter_name(name), tags=_tags((), tags), versions=(made,))
+            new = _tagged(call, StoredParameter(name=name, versions=(made,)))
             return Change(new, str(made.version), value.encode())
         gone = old.versions[: max(0, len(old.versions) + 1 - VERSIONS_MAX)]
         if any(version.labels for version in gone):
@@ -97,7 +101,7 @@ async def _version(call: Call[Arns], value: str, last: ParameterVersion | None) 
         await allowed_pattern.check(pattern, value)
     data_type = kept("DataType", last.data_type if last else "", "text")
     if data_type != "text":
-        raise invalid(f"The following data type is not supported: {data_type} (Only text is, here.)")
+        raise invalid(f"The following data type is not supported: {data_type}. Only text is supported.")
     return ParameterVersion(
         version=1 if last is None else last.version + 1,
         type=kind,
@@ -136,12 +140,14 @@ def _tier(asked: str, value: str, last: ParameterVersion | None) -> str:
     )
 
 
+@acts_on("Name")
 async def delete_parameter(call: Call[Arns]) -> Mapping[str, Any]:
     found = await find(call, Asked(call.get("Name", "")))
     await _delete(call, found.asked)
     return {}
 
 
+@acts_on("Names")
 async def delete_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     deleted, wrong = [], []
     for name in sorted(set(call.limited("Names", DELETED_MAX))):
@@ -160,6 +166,7 @@ async def _delete(call: Call[Arns], asked: Asked) -> None:
     await store.change(call.api.journal, asked.key, decide, f"{call.operation} {asked.name}")
 
 
+@acts_on("Name ParameterVersion Labels")
 async def label_parameter_version(call: Call[Arns]) -> Mapping[str, Any]:
     """Give labels to a version, the latest one unless it is named; a label is at one version only."""
     labels = tuple(dict.fromkeys(call.get("Labels", [])))
@@ -180,10 +187,11 @@ async def label_parameter_version(call: Call[Arns]) -> Mapping[str, Any]:
             versions.append(replace(version, labels=mine))
         return replace(parameter, versions=tuple(versions))
 
-    _, to = await _change(call, call.get("Name", ""), "" if number is None else str(number), changed)
-    return {"InvalidLabels": [label for label in labels if label not in good], "ParameterVersion": to}
+    to = (await _change(call, call.get("Name", ""), "" if number is None else str(number), changed)).version
+    return {"InvalidLabels": [label for label in labels if label not in good], "ParameterVersion": to.version}
 
 
+@acts_on("Name ParameterVersion Labels")
 async def unlabel_parameter_version(call: Call[Arns]) -> Mapping[str, Any]:
     labels = tuple(dict.fromkeys(call.get("Labels", [])))
 
@@ -196,86 +204,61 @@ async def unlabel_parameter_version(call: Call[Arns]) -> Mapping[str, Any]:
         )
         return replace(parameter, versions=versions)
 
-    before, to = await _change(call, call.get("Name", ""), str(call.get("ParameterVersion")), changed)
-    there = next(version.labels for version in before.versions if version.version == to)
+    there = (
+        await _change(call, call.get("Name", ""), str(call.get("ParameterVersion")), changed)
+    ).version.labels
     return {
         "RemovedLabels": [label for label in labels if label in there],
         "InvalidLabels": [label for label in labels if label not in there],
     }
 
 
-async def _change(call: Call[Arns], name: str, selector: str, changed: Any) -> tuple[StoredParameter, int]:
-    """Change a parameter by ``changed(parameter, version)``; return what it was before, and which version."""
-    asked = Asked(read_name(name).name, selector)
-    before, to = (found := await find(call, asked)).parameter, found.version.version
+async def _change(
+    call: Call[Arns], name: str, selector: str, changed: Callable[[StoredParameter, int], StoredParameter]
+) -> Found:
+    """Replace a parameter by ``changed(parameter, selected version)``; return it as it was before."""
+    asked, seen = Asked(read_name(name).name, selector), list[Found]()
 
-    async def decide(there: bytes | None) -> Change:
-        nonlocal before, to
-        parameter = unpack(there)
-        if parameter is None:
-            raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found.")
-        before, to = parameter, version_of(asked, parameter).version
-        return Change(changed(parameter, to))
+    def decide(parameter: StoredParameter | None) -> StoredParameter:
+        seen.append(found := select(asked, parameter))
+        return changed(found.parameter, found.version.version)
 
-    await store.change(call.api.journal, asked.key, decide, f"{call.operation} {asked.name}")
-    return before, to
+    await PARAMETERS.update(call.api.journal, asked.name, decide, label=f"{call.operation} {asked.name}")
+    return seen[-1]
 
 
-async def add_tags_to_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    await _retag(call, lambda before: _tags(before, call.get("Tags", [])))
+@acts_on("ResourceType ResourceId Tags(Key Value) TagKeys")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    await _change(call, (await _resource(call)).name, "", lambda parameter, _: _tagged(call, parameter))
     return {}
 
 
-async def remove_tags_from_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    gone = set(call.get("TagKeys", []))
-    await _retag(call, lambda before: tuple(tag for tag in before if tag.key not in gone))
-    return {}
+@acts_on("ResourceType ResourceId")
+async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"TagList": tags.as_list((await _resource(call)).tags)}
 
 
-async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    found: list[Tag] = []
-
-    def look(before: tuple[Tag, ...]) -> tuple[Tag, ...]:
-        found[:] = before
-        return before
-
-    await _retag(call, look)
-    return {"TagList": [{"Key": tag.key, "Value": tag.value} for tag in found]}
-
-
-async def _retag(call: Call[Arns], changed: Any) -> None:
+async def _resource(call: Call[Arns]) -> StoredParameter:
     if call.get("ResourceType") != "Parameter":
-        raise ApiError("InvalidResourceType", "Only parameters are there.")
-    try:
-        asked = read_name(call.get("ResourceId", ""))
-        parameter = (await find(call, asked)).parameter
-        if changed(parameter.tags) == parameter.tags:
-            return
-        await _change(call, asked.name, "", lambda there, _to: replace(there, tags=changed(there.tags)))
-    except ApiError as error:
-        if error.code != "ParameterNotFound":
-            raise
-        raise ApiError("InvalidResourceId", error.message) from None
+        raise ApiError("InvalidResourceType", "Only the resource type Parameter is supported.")
+    name = read_name(call.get("ResourceId", "")).name
+    parameter = await PARAMETERS.get(call.api.journal, name)
+    if parameter is None:
+        raise ApiError("InvalidResourceId", f"Parameter {name} not found.")
+    return parameter
 
 
-def _tags(before: tuple[Tag, ...], added: list[Mapping[str, str]]) -> tuple[Tag, ...]:
-    by_key = {tag.key: tag for tag in before}
-    for tag in added:
-        if tag.get("Key", "").lower().startswith("aws:"):
-            raise invalid("Caller is an end user and not allowed to mutate system tags")
-        by_key[tag.get("Key", "")] = Tag(key=tag.get("Key", ""), value=tag.get("Value", ""))
-    if len(by_key) > TAGS_MAX:
-        raise ApiError("TooManyTagsError", f"A parameter can have at most {TAGS_MAX} tags.")
-    return tuple(by_key.values())
+def _tagged(call: Call[Arns], parameter: StoredParameter) -> StoredParameter:
+    return replace(parameter, tags=tags.merge(parameter.tags, call.get("Tags", ()), call.get("TagKeys", ())))
 
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
-    "AddTagsToResource": add_tags_to_resource,
+    "AddTagsToResource": change_tags,
     "DeleteParameter": delete_parameter,
     "DeleteParameters": delete_parameters,
     "LabelParameterVersion": label_parameter_version,
-    "ListTagsForResource": list_tags_for_resource,
+    "ListTagsForResource": list_tags,
     "PutParameter": put_parameter,
-    "RemoveTagsFromResource": remove_tags_from_resource,
+    "RemoveTagsFromResource": change_tags,
     "UnlabelParameterVersion": unlabel_parameter_version,
 }

@@ -46,6 +46,7 @@ class Queue(Record):
     content_based_deduplication: bool = False
     dead_letter_queue: str = ""
     max_receive_count: int = 0
+    redrive_allow_policy: str = ""
     policy: str = ""
     """Kept for who asks; it grants nothing."""
     tags: Mapping[str, str] = empty_map()
@@ -106,7 +107,7 @@ class Message(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sent(Record):
-    """The message that was sent under a deduplication id."""
+    """The message that was sent under a deduplication id, or the handles of a receive attempt."""
 
     id: str
     position: int

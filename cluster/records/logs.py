@@ -24,6 +24,7 @@ class LogGroup(Record):
     tags: Mapping[str, str] = empty_map()
     deletion_protection_enabled: bool | None = None
     log_group_class: str = ""
+    kms_key_id: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

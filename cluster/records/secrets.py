@@ -37,6 +37,12 @@ class StoredSecret(Record):
     deleted_at: float | None = None
     """When it was said that it is to go. Until it goes it can be brought back, and not be read."""
     goes_at: float | None = None
+    accessed_at: float | None = None
+    """The start of the last day, in UTC, on which the API returned a value."""
+    token: str = ""
+    """The client token of the call that created it."""
+    kms_key_id: str = ""
+    type: str = ""
 
     def version(self, *, id: str = "", stage: str = "") -> SecretVersion | None:
         """Return the version with this id or stage, None where there is none."""

@@ -70,9 +70,9 @@ def is_expired(value: bytes, now: float) -> bool:
 def with_version(secret: StoredSecret, version: SecretVersion) -> StoredSecret:
     """Return a secret with one more version, which takes its stages from those that had them.
 
-    Raises ``StageRefused``.
+    The first version is always AWSCURRENT as well. Raises ``StageRefused``.
     """
-    stages = version.stages
+    stages = version.stages if secret.versions else (*version.stages, CURRENT)
     added = replace(secret, versions=(*secret.versions, replace(version, stages=())))
     for stage in stages:
         added = _at(added, stage, version.id, version.created_at)

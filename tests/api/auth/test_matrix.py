@@ -89,7 +89,7 @@ GIVEN: dict[str, dict[str, Any]] = {
         **dict.fromkeys(("Id", "ServiceId", "NamespaceId", "ResourceARN"), SPACE.id),
         **dict.fromkeys(("Name", "NamespaceName"), SPACE.name),
     },
-    "logs": {"logGroupName": "/ecs/web"},
+    "logs": {"logGroupName": "/ecs/web", "resourceArn": arn("logs", "log-group:/ecs/web")},
     "secretsmanager": {"SecretIdList": "web"},
 }
 """Parameters that are optional, or for which the word web will not do; of a list, its one item."""

@@ -135,9 +135,29 @@ def test_what_fills_a_template_stays_text(text):
     }
 
 
+def test_a_path_with_a_wildcard_selects_a_list():
+    event = {"tasks": [{"names": ["a", "b"]}, {"names": ["c"]}, {}, "d"], "tags": {"x": "y"}}
+    for path, selected in [
+        ("$.tasks[*].names[*]", ["a", "b", "c"]),
+        ("$.tasks[*].names[1]", ["b"]),
+        ("$.tags.*", ["y"]),
+        ("$.tags.x[*]", []),
+        ("$.tags.none", None),
+    ]:
+        assert json.loads(inputs.payload({"InputPath": path}, event, "")) == selected
+
+
+def test_a_template_of_several_quoted_lines_is_text():
+    target = transformer('"Order <id>"\n"is late"\n', id="$.id")
+    inputs.check(target)
+    assert inputs.payload(target, {"id": "a\nb"}, "") == '"Order a\\nb"\n"is late"\n'
+    with pytest.raises(ValueError, match="InputTemplate is not valid JSON"):
+        inputs.check(transformer('"Order"\nis late'))
+
+
 def test_inputs_that_cannot_work_are_refused():
     for target, why in [
-        ({"Input": "1", "InputPath": "$"}, "exclude each other"),
+        ({"Input": "1", "InputPath": "$"}, "mutually exclusive"),
         ({"InputPath": "detail"}, "InputPath: 'detail'"),
         (transformer('"<b>"', a="$.a"), "<b> at character 2"),
         (transformer("{<a>", a="$.a"), "InputTemplate is not valid JSON"),

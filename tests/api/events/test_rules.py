@@ -345,7 +345,7 @@ async def test_refusals_name_the_place(autojump_clock, tmp_path, monkeypatch):
             ([{"Input": "{"}], "Input is not valid JSON"),
             ([{"Id": "a/b"}], "Id"),
             ([{"Arn": ARNS.cluster("default")}], "EcsParameters"),
-            ([{}, {}], "same Id"),
+            ([{}, {}], "distinct Ids"),
             ([{"Id": name} for name in "abcde"], "at most 5"),
         ]:
             with pytest.raises(ApiError, match=why):

@@ -217,8 +217,28 @@ def test_a_groups_parameters_take_effect_or_are_refused(logs: Any, tasks: list[s
     assert "cold" not in names(logGroupClass="STANDARD")
     arn = logs.describe_log_groups(logGroupNamePrefix="cold")["logGroups"][0]["logGroupArn"]
     assert names(logGroupIdentifiers=[GROUP, arn, "none"]) == [GROUP, "cold"]
-    with pytest.raises(ClientError, match="kmsKeyId is not supported"):
-        logs.create_log_group(logGroupName="sealed", kmsKeyId="key")
+    assert "cold" in names(includeLinkedAccounts=True, accountIdentifiers=[arn.split(":")[4]])
+    assert names(includeLinkedAccounts=True, accountIdentifiers=["9" * 12]) == []
+    logs.create_log_group(logGroupName="keyed", kmsKeyId="key")
+    assert logs.describe_log_groups(logGroupNamePrefix="keyed")["logGroups"][0]["kmsKeyId"] == "key"
+
+
+def test_a_groups_tags_are_limited_and_listed(logs: Any) -> None:
+    full = {f"k{number}": "v" for number in range(50)}
+    with pytest.raises(ClientError, match="at most 50 tags"):
+        logs.create_log_group(logGroupName="tagged", tags={**full, "one": "more"})
+    logs.create_log_group(logGroupName="tagged", tags=full)
+    arn = logs.describe_log_groups(logGroupNamePrefix="tagged")["logGroups"][0]["logGroupArn"]
+    with pytest.raises(logs.exceptions.TooManyTagsException):
+        logs.tag_resource(resourceArn=arn, tags={"one": "more"})
+    logs.untag_resource(resourceArn=arn, tagKeys=[*full][2:])
+    logs.untag_log_group(logGroupName="tagged", tags=["k1"])
+    logs.tag_resource(resourceArn=arn, tags={"a": "1"})
+    logs.tag_log_group(logGroupName="tagged", tags={"b": "2"})
+    assert logs.list_tags_for_resource(resourceArn=arn)["tags"] == {"k0": "v", "a": "1", "b": "2"}
+    assert logs.list_tags_log_group(logGroupName="tagged")["tags"] == {"k0": "v", "a": "1", "b": "2"}
+    with pytest.raises(logs.exceptions.ResourceNotFoundException):
+        logs.tag_resource(resourceArn=f"{arn}-not", tags={"a": "1"})
 
 
 def test_synod_logs_reads_a_service_and_since(served: Served, ecs: Ecs, tasks: list[str]) -> None:

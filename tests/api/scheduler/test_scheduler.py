@@ -137,6 +137,33 @@ async def test_schedules_are_shown_as_sent_and_go_with_their_group(tmp_path, aut
         assert not state.schedules(CLUSTER) and not state.schedules("other")
 
 
+async def test_a_retry_with_the_same_token_succeeds_and_changes_nothing(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (_, call):
+        await call("CreateSchedule", **wanted(), ClientToken="create")
+        for text in ("first", "second", "first"):
+            await call("UpdateSchedule", **wanted(), Description=text, ClientToken=text)
+        await call("CreateSchedule", **wanted(), ClientToken="create")
+        assert (await call("GetSchedule", Name="s"))["Description"] == "second"
+        await call("CreateScheduleGroup", Name="s")
+        await call("CreateSchedule", **wanted("member"), GroupName="s")
+        for kind, params in (("Schedule", wanted()), ("ScheduleGroup", {"Name": "s"})):
+            for _ in range(2):
+                await call(f"Delete{kind}", Name="s", ClientToken="delete")
+            with pytest.raises(Failed, match="ResourceNotFound"):
+                await call(f"Delete{kind}", Name="s", ClientToken="another")
+            await call(f"Create{kind}", **params)
+            await call(f"Delete{kind}", Name="s", ClientToken="delete")
+            assert (await call(f"Get{kind}", Name="s"))["Name"] == "s"
+
+
+async def test_the_unit_of_a_rate_is_singular_or_plural(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (_, call):
+        for name, sent, stored in (("a", "1 hours", "1 hour"), ("b", "5 minute", "5 minutes")):
+            await call("CreateSchedule", **wanted(name, f"rate({sent})"))
+            assert (await call("GetSchedule", Name=name))["ScheduleExpression"] == f"rate({sent})"
+            assert call.app.api.live.state.schedule(CLUSTER, name).schedule.expression == f"rate({stored})"
+
+
 async def test_a_name_is_taken_once_whatever_the_cluster(tmp_path, autojump_clock):
     async with serving(tmp_path) as (_, call):
         made = []
@@ -167,7 +194,7 @@ async def test_what_cannot_run_is_refused_with_the_place(tmp_path, autojump_cloc
             ({**wanted(), "ScheduleExpressionTimezone": "Mars"}, "no time zone"),
             ({**wanted(), "GroupName": "none"}, "ResourceNotFoundException"),
             (wanted(cluster="none"), "Cluster not found"),
-            (wanted(Arn="arn:aws:lambda:us-east-1:123456789012:function:f"), "must be a cluster's"),
+            (wanted(Arn="arn:aws:lambda:us-east-1:123456789012:function:f"), "must name a cluster"),
             (wanted(EcsParameters={"TaskDefinitionArn": "none"}), "TaskDefinition not found"),
             (wanted(Input="{"), "Input must be RunTask's overrides"),
             (wanted(Input='{"containerOverrides": [1]}'), r"containerOverrides\[0\]"),

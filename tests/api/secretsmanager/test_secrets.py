@@ -16,6 +16,9 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from tests.agent.world import world
+from tests.api.virtual import Client as VirtualClient
+from tests.api.virtual import Failed, api_process, call_with
 from tests.api.world import KEYS, ROOT, Ecs, Served, aws, define, until
 
 MARKER = "tulip-4711-marker"
@@ -168,6 +171,44 @@ def test_secrets_are_listed_in_pages_and_by_filters(manager: Client) -> None:
     assert [one["SecretId"] for one in batch["Errors"]] == ["none"]
 
 
+def test_secrets_are_sorted_and_searched_as_in_aws(manager: Client) -> None:
+    def names(key: str = "name", text: str = "sorted/", **params: Any) -> list[str]:
+        filters = [{"Key": "name", "Values": ["sorted/"]}, {"Key": key, "Values": [text]}]
+        paginator = manager.get_paginator("list_secrets")
+        pages = paginator.paginate(Filters=filters, PaginationConfig={"PageSize": 1}, **params)
+        return [secret["Name"].removeprefix("sorted/") for page in pages for secret in page["SecretList"]]
+
+    for name, description in (("mongodb", "Of the Shop"), ("db", ""), ("credsDatabase892", "")):
+        manager.create_secret(Name=f"sorted/{name}", Description=description, SecretString=value(name))
+    manager.update_secret(SecretId="sorted/db", Description="changed")
+    manager.get_secret_value(SecretId="sorted/mongodb")
+    assert names() == ["mongodb", "db", "credsDatabase892"]
+    assert names(SortBy="name", SortOrder="desc") == ["mongodb", "db", "credsDatabase892"]
+    assert names(SortBy="name") == ["credsDatabase892", "db", "mongodb"]
+    assert names(SortBy="last-changed-date") == ["mongodb", "credsDatabase892", "db"]
+    assert names(SortBy="last-accessed-date") == ["db", "credsDatabase892", "mongodb"]
+    assert names("all", "DB") == ["db"]
+    assert names("all", "database 892") == names("all", "credsdata") == ["credsDatabase892"]
+    assert names("description", "of the s") == names("all", "shop Mongo") == ["mongodb"]
+    assert names("name", "Sorted") == names("owning-service", "rds") == []
+    assert names("name", "!sorted/m") == ["db", "credsDatabase892"]
+    assert refused(manager.list_secrets, NextToken="x")[0] == "InvalidNextTokenException"
+
+
+def test_an_empty_secret_is_created_once_and_its_first_version_is_current(manager: Client) -> None:
+    request = {"Name": "hollow", "KmsKeyId": "alias/mine", "ClientRequestToken": str(uuid.uuid4())}
+    assert manager.create_secret(**request)["ARN"] == manager.create_secret(**request)["ARN"]
+    assert refused(manager.create_secret, Name="hollow")[0] == "ResourceExistsException"
+    put = manager.put_secret_value(SecretId="hollow", SecretString=value("1"), VersionStages=["AWSPENDING"])
+    assert sorted(put["VersionStages"]) == ["AWSCURRENT", "AWSPENDING"]
+    assert manager.describe_secret(SecretId="hollow")["KmsKeyId"] == "alias/mine"
+    manager.update_secret(SecretId="hollow", KmsKeyId="")
+    assert "KmsKeyId" not in manager.describe_secret(SecretId="hollow")
+    first = manager.batch_get_secret_value(SecretIdList=["none", "hollow"], MaxResults=1)
+    rest = manager.batch_get_secret_value(SecretIdList=["none", "hollow"], NextToken=first["NextToken"])
+    assert (first["SecretValues"], len(rest["SecretValues"]), rest["Errors"]) == ([], 1, [])
+
+
 def test_a_drawn_password_is_as_asked(manager: Client) -> None:
     drawn = manager.get_random_password(PasswordLength=200, ExcludePunctuation=True, ExcludeCharacters="aB3")
     assert len(drawn["RandomPassword"]) == 200 and drawn["RandomPassword"].isalnum()
@@ -237,6 +278,47 @@ def test_parameters_are_found_by_path(store: Client) -> None:
     gone = store.delete_parameters(Names=["/path/b", "/none", "/path/a"])
     assert (gone["DeletedParameters"], gone["InvalidParameters"]) == (["/path/a", "/path/b"], ["/none"])
     assert refused(store.get_parameter, Name="/path/a")[0] == "ParameterNotFound"
+
+
+def test_parameters_are_filtered_by_a_plain_prefix(store: Client) -> None:
+    def names(option: str, text: str, **params: Any) -> list[str]:
+        filters = [{"Key": "Name", "Option": option, "Values": [text]}]
+        return [
+            it["Name"] for it in store.describe_parameters(ParameterFilters=filters, **params)["Parameters"]
+        ]
+
+    for name in ("/prefix/key", "/prefixed"):
+        store.put_parameter(Name=name, Value=value(name), Type="String")
+    assert names("BeginsWith", "/prefix") == ["/prefix/key", "/prefixed"]
+    assert names("BeginsWith", "/prefix/") == ["/prefix/key"]
+    assert names("Equals", "prefixed") == names("Equals", "/prefixed") == ["/prefixed"]
+    assert names("BeginsWith", "/prefix", Shared=True) == []
+
+
+def test_a_secret_is_read_as_a_parameter(manager: Client, store: Client) -> None:
+    created = manager.create_secret(Name="referred/db", SecretString=value("1"))
+    manager.put_secret_value(SecretId="referred/db", SecretString=value("2"))
+    name = "/aws/reference/secretsmanager/referred/db"
+    read = store.get_parameter(Name=name, WithDecryption=True)["Parameter"]
+    assert (read["Name"], read["Value"], read["ARN"]) == (name, value("2"), created["ARN"])
+    assert json.loads(read["SourceResult"])["versionStages"] == ["AWSCURRENT"]
+    names = [f"{name}:AWSPREVIOUS", f"{name}:{created['VersionId']}", f"{name}-not"]
+    several = store.get_parameters(Names=names, WithDecryption=True)
+    assert [it["Value"] for it in several["Parameters"]] == [value("1")] * 2
+    assert several["InvalidParameters"] == names[2:]
+    assert "WithDecryption" in refused(store.get_parameter, Name=name)[1]
+
+
+async def test_reading_a_secret_as_a_parameter_needs_both_permissions(tmp_path, autojump_clock, monkeypatch):
+    name = "/aws/reference/secretsmanager/db"
+    async with world(tmp_path) as here, api_process(here) as app:
+        call_with(monkeypatch, {"Statement": {"Effect": "Allow", "Action": "ssm:*", "Resource": "*"}})
+        for operation, params in (
+            ("GetParameter", {"Name": name}),
+            ("GetParameters", {"Names": ["a", name]}),
+        ):
+            with pytest.raises(Failed, match="not authorized to perform: secretsmanager:GetSecretValue"):
+                await VirtualClient(app, "ssm")(operation, **params, WithDecryption=True)
 
 
 def test_parameters_keep_their_rules(store: Client) -> None:

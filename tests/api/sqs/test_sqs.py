@@ -210,6 +210,80 @@ async def test_a_fifo_queue_takes_a_message_once_within_its_window(queues, autoj
         assert await two.bodies() == ["b", "a"]
 
 
+async def test_an_expired_handle_of_a_fifo_queue_is_refused(queues, autojump_clock):
+    async with queues("q.fifo", FifoQueue="true", ContentBasedDeduplication="true") as (one, two):
+        await one.send("1", "2", MessageGroupId="g")
+        (expired,) = await one.receive(1, VisibilityTimeout=1)
+        await trio.sleep(2)
+        with pytest.raises(Failed, match="receipt handle has expired"):
+            await one.delete(expired)
+        (held,) = await two.receive(1)
+        with pytest.raises(Failed, match="receipt handle has expired"):
+            await one.delete(expired)
+        assert await one.bodies() == []
+        await two.delete(held)
+        await two.delete(held)
+        assert await one.bodies() == ["2"]
+
+
+async def test_a_stale_handle_does_not_release_a_group_of_a_standard_queue(queues, autojump_clock):
+    async with queues() as (one, two):
+        events = [Message(id=body, body=body, group="task") for body in "12"]
+        await one.app.api.journal.offer(offers.send(one.app.api.queues.by_name["q"][0], events, 0))
+        (stale,) = await one.receive(1, VisibilityTimeout=0)
+        assert await two.bodies(1) == ["1"]
+        await one.delete(stale)
+        assert await one.bodies() == []
+
+
+async def test_a_receive_with_an_attempt_id_can_be_retried(queues, autojump_clock):
+    async with queues("q.fifo", FifoQueue="true", ContentBasedDeduplication="true") as (one, two):
+        await one.send("1", "2", MessageGroupId="g")
+        first = await one.receive(ReceiveRequestAttemptId="a")
+        await trio.sleep(20)
+        assert len(first) == 2 and await two.receive(ReceiveRequestAttemptId="a") == first
+        await trio.sleep(20)
+        assert await two.bodies(ReceiveRequestAttemptId="b") == [], "the retry reset the visibility timeout"
+        await two.delete(first[0])
+        assert await two.bodies(ReceiveRequestAttemptId="a") == []
+
+
+async def test_a_dead_letter_queue_chooses_its_sources(queues, autojump_clock):
+    arn = "arn:aws:sqs:us-east-1:1:"
+    redrive = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": f"{arn}q"})}
+    async with queues(MaximumMessageSize="1048576") as (dead, _):
+
+        async def allow(permission, **more):
+            policy = {"redrivePermission": permission, **more}
+            await dead("SetQueueAttributes", Attributes={"RedriveAllowPolicy": json.dumps(policy)})
+            shown = await dead("GetQueueAttributes", AttributeNames=["All"])
+            assert json.loads(shown["Attributes"]["RedriveAllowPolicy"]) == policy
+
+        for permission, more in (("denyAll", {}), ("byQueue", {"sourceQueueArns": [f"{arn}a"]})):
+            await allow(permission, **more)
+            with pytest.raises(Failed, match="does not allow b as a source"):
+                await dead.sqs("CreateQueue", QueueName="b", Attributes=redrive)
+        await dead.sqs("CreateQueue", QueueName="a", Attributes=redrive)
+        await allow("allowAll")
+        await dead.sqs("CreateQueue", QueueName="b", Attributes=redrive)
+        for sources in ([], [1], [[]], "a", [f"{arn}a"] * 11):
+            with pytest.raises(Failed, match="RedriveAllowPolicy: expected"):
+                await allow("byQueue", sourceQueueArns=sources)
+        with pytest.raises(Failed, match="the limit is 262144"):
+            await dead.send("x" * 262_145)
+
+
+async def test_a_message_stays_while_its_dead_letter_queue_is_full(queues, autojump_clock, monkeypatch):
+    monkeypatch.setattr(offers, "QUEUE_MESSAGES_MAX", 1)
+    policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:1:q", "maxReceiveCount": 1})
+    async with queues() as (dead, _):
+        await dead.sqs("CreateQueue", QueueName="source", Attributes={"RedrivePolicy": policy})
+        source = Queue(dead.app, "source")
+        await dead.send("in the way")
+        await source.send("poison")
+        assert [await source.bodies(VisibilityTimeout=0) for _ in range(2)] == [["poison"]] * 2
+
+
 async def test_a_message_that_nobody_can_handle_moves_to_the_dead_letter_queue(queues, autojump_clock):
     async with queues(VisibilityTimeout="0") as (one, two):
         policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:1:dead", "maxReceiveCount": "2"})
