@@ -13,6 +13,7 @@ Reading and writing:
 
 * ``state``: ``ClusterState``, folded from commits. ``feed``: keeps one up to date from a tail.
 * ``update``: the two ways to read, modify and write a record.
+* ``controller``: the runtime of everything that follows the state, decides and offers.
 * ``ops``: look something up, stop a task, drain an instance. ``rollback``: find a service's earlier release.
 * ``sql``: the state as a read-only database. ``metrics``: the state as metrics.
 

@@ -12,7 +12,7 @@ Two ways:
 from __future__ import annotations
 
 import heapq
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol
 
@@ -22,6 +22,7 @@ from cluster import keys
 from cluster.state import ClusterState, Loading
 from journal.client import Journal, SnapshotPage, Tail, TailMessage
 from journal.commits import Commit
+from journal.types import Revision
 
 
 class FeedLost(Exception):
@@ -39,14 +40,18 @@ class Feed(Protocol):
 class ClusterFeed:
     """A state and the tail that feeds it. For one task at a time."""
 
-    def __init__(self, tail: Tail[TailMessage | SnapshotPage]) -> None:
+    def __init__(self, tail: Tail[TailMessage | SnapshotPage], also: Sequence[bytes] = ()) -> None:
         self.state = ClusterState()
+        self.records: dict[bytes, tuple[bytes, Revision]] = {}
+        """Value and revision of each record under the prefixes ``also``; as new as the state."""
         self.loaded = False
         """Whether the snapshot that it begins with is whole."""
         self.listener: Callable[[Commit | None], None] | None = None
         """Told of each commit once it is folded; of None where a snapshot took the place of everything."""
         self._tail = tail
+        self._also = tuple(also)
         self._loading: Loading | None = None
+        self._loaded_records: dict[bytes, tuple[bytes, Revision]] = {}
 
     async def step(self) -> None:
         """Fold the next message. Raises what the tail raises (``journal.client.Tail``).
@@ -56,17 +61,25 @@ class ClusterFeed:
         message = await anext(self._tail)
         if isinstance(message, SnapshotPage):
             if message.first or self._loading is None:
-                self._loading = self.state.loading()
+                self._loading, self._loaded_records = self.state.loading(), {}
             self._loading.put((key, record.value or b"", record.mod) for key, record in message.items)
+            for key, record in message.items if self._also else ():
+                if key.startswith(self._also):
+                    self._loaded_records[key] = record.value or b"", record.mod
             if message.last:
                 self._loading.finish(message.revision)
-                self._loading = None
+                self._loading, self.records = None, self._loaded_records
                 self.loaded = True
                 if self.listener:
                     self.listener(None)
             return
         for commit in message.commits:
             self.state.apply(commit)
+            for key, value, _lease in commit.changes if self._also else ():
+                if value is None:
+                    self.records.pop(key, None)
+                elif key.startswith(self._also):
+                    self.records[key] = value, commit.revision
             if self.listener:
                 self.listener(commit)
         self.state.advance(message.last)
@@ -94,10 +107,16 @@ class SharedFeed:
         self._number = 0
         self._changed = trio.Event()
         self._lost: BaseException | None = None
+        self._listeners: list[Callable[[Commit | None], None]] = []
+        feed.listener = self._tell
 
     @property
     def state(self) -> ClusterState:
         return self._feed.state
+
+    @property
+    def records(self) -> Mapping[bytes, tuple[bytes, Revision]]:
+        return self._feed.records
 
     @property
     def revision(self) -> int:
@@ -122,10 +141,14 @@ class SharedFeed:
             await self.changed()
         return self.state
 
-    def listen(self, listener: Callable[[Commit | None], None]) -> None:
-        """Name the one ``ClusterFeed.listener``."""
-        assert self._feed.listener is None
-        self._feed.listener = listener
+    def listen(self, listener: Callable[[Commit | None], None]) -> Callable[[], None]:
+        """Add a listener like ``ClusterFeed.listener``; return what removes it."""
+        self._listeners.append(listener)
+        return lambda: self._listeners.remove(listener)
+
+    def _tell(self, commit: Commit | None) -> None:
+        for listener in self._listeners:
+            listener(commit)
 
     async def changed(self) -> ClusterState:
         """Return the state after the next message of the tail. Raises ``FeedLost``."""
@@ -158,25 +181,30 @@ class SharedFeed:
 
 
 @asynccontextmanager
-async def follow(journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES) -> AsyncIterator[ClusterFeed]:
+async def follow(
+    journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES, *, also: Sequence[bytes] = ()
+) -> AsyncIterator[ClusterFeed]:
     """Open a feed whose state is as new as everything that was answered before.
 
+    ``also``: the prefixes of ``ClusterFeed.records``.
     Waits for as long as the journal is away; limit it with ``trio.fail_after``.
     """
-    async with journal.tail(None, prefixes, snapshot=True) as tail:
-        feed = ClusterFeed(tail)
+    async with journal.tail(None, (*prefixes, *also) if prefixes else (), snapshot=True) as tail:
+        feed = ClusterFeed(tail, also)
         while not feed.loaded:
             await feed.step()
         yield feed
 
 
 @asynccontextmanager
-async def share(journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES) -> AsyncIterator[SharedFeed]:
+async def share(
+    journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES, *, also: Sequence[bytes] = ()
+) -> AsyncIterator[SharedFeed]:
     """Open a shared feed, loaded as by ``follow``; it ends with the block.
 
     If the tail ends with an error, the block is cancelled and that error is raised from it.
     """
-    async with follow(journal, prefixes) as feed, trio.open_nursery() as nursery:
+    async with follow(journal, prefixes, also=also) as feed, trio.open_nursery() as nursery:
         shared = SharedFeed(feed)
         nursery.start_soon(shared.run)
         yield shared

@@ -1,4 +1,4 @@
-"""What the nodes know of the other processes: which are missing, and whose clock is wrong. PURE.
+"""What the nodes know of the other processes: which are missing or failing, and whose clock is wrong. PURE.
 
 ``synod status`` and the console both show these warnings. A process counts as missing only if every node
 that could know of it was asked, so a rolling upgrade or a restarted node causes no false alarm.
@@ -41,6 +41,11 @@ def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     heard = (each for status in statuses for each in status.processes if each.problem)
     for name, problem in sorted({f"{each.program} {each.name}": each.problem for each in heard}.items()):
         yield Alarm("clock", f"{name}: {problem}")
+    failing = {
+        (it.program, it.name): it.errors for status in statuses for it in status.processes if it.errors
+    }
+    for (program, name), errors in sorted(failing.items()):
+        yield from (Alarm("controller", f"{program} {name}: {error}") for error in errors)
     yield from _node_clocks(statuses, now)
 
 

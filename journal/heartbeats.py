@@ -7,18 +7,20 @@ commit, needs no leader and no free disk, and a node of an earlier release ignor
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from journal.text import printable
 
 TTL_S = 10.0
 """How long a node lists a process after its last heartbeat."""
-PROGRAMS = ("scheduler", "api", "blox", "agent", "balancer")
+PROGRAMS = ("scheduler", "controller", "api", "blox", "agent", "balancer")
 """Heartbeats of other programs are ignored."""
 PROCESSES_MAX = 100
 """Listed for each program."""
 TEXT_CHARACTERS_MAX = 300
+ERRORS_MAX = 10
+"""Listed for each process."""
 PREFIXES_MAX = 64
 """Reported as followed by older clients; the shortest come first."""
 
@@ -32,6 +34,8 @@ class Heartbeat(NamedTuple):
     """What is wrong with its clock; empty if nothing is."""
     is_listed: bool = True
     """False: remove it from the list. Programs with many copies are listed only while they have a problem."""
+    errors: tuple[str, ...] = ()
+    """The failing keys of its controllers, each with its error."""
 
 
 class Heartbeats:
@@ -48,7 +52,8 @@ class Heartbeats:
         name = _shortened(heartbeat.name)
         heard.pop(name, None)
         if heartbeat.is_listed:
-            heard[name] = Heartbeat(heartbeat.program, name, _shortened(heartbeat.problem)), now
+            errors = tuple(map(_shortened, heartbeat.errors[:ERRORS_MAX]))
+            heard[name] = Heartbeat(heartbeat.program, name, _shortened(heartbeat.problem), True, errors), now
         if len(heard) > PROCESSES_MAX:
             del heard[next(iter(heard))]  # the one that has been silent longest
 
@@ -68,6 +73,13 @@ class Heartbeats:
 
     def followed_by_older_clients(self) -> list[bytes]:
         return sorted(self._followed, key=lambda prefix: (len(prefix), prefix))[:PREFIXES_MAX]
+
+
+def abridged(errors: Sequence[str]) -> tuple[str, ...]:
+    """Return as much of a process's errors as a node keeps, and how many more there are."""
+    if len(errors) > ERRORS_MAX:
+        errors = [*errors[: ERRORS_MAX - 1], f"and {len(errors) - ERRORS_MAX + 1} more failing keys"]
+    return tuple(map(_shortened, errors))
 
 
 def _shortened(text: str) -> str:

@@ -6,25 +6,21 @@ and any number of copies may run at once.
 
 from __future__ import annotations
 
-import os
-import random
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import trio
-
-from cluster.feed import ClusterFeed, follow
-from journal.client import Journal
-from journal.collector import calm_the_collector
-from journal.program.logs import get_logger
-from journal.program.skeleton import ProgramOptions, open_program, run_with
-from journal.program.watched import Watched
-from schedulers.queue.loop import QueueScheduler
-from schedulers.schedule.loop import ScheduleScheduler
+from cluster.controller import Controller, program
+from cluster.controller.runtime import Runtime
+from journal.program.skeleton import ProgramOptions
+from schedulers.names.controller import AliasController, NameController
+from schedulers.queue.controller import QueueController
+from schedulers.schedule.controller import ScheduleController
+from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
-from schedulers.service.loop import ServiceScheduler
+from schedulers.service.controller import ServiceController
 from schedulers.service.losses import GRACE_S_DEFAULT
+from schedulers.service.secrets import SecretController
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -57,78 +53,34 @@ class SchedulerOptions(ProgramOptions):
             raise ValueError(f"kinds must be some of {', '.join(KINDS)}, not {', '.join(sorted(unknown))!r}")
 
 
+def controllers(
+    kinds: Collection[str] = KINDS,
+    *,
+    grace_s: float = GRACE_S_DEFAULT,
+    healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT,
+) -> list[Controller]:
+    """Return new controllers for these kinds of scheduler."""
+    by_kind: dict[str, list[Controller]] = {
+        SERVICE: [
+            ServiceController(grace_s=grace_s, healthy_after_s=healthy_after_s),
+            AbsenceController(),
+            SecretController(),
+            NameController(),
+            AliasController(),
+        ],
+        QUEUE: [QueueController()],
+        SCHEDULE: [ScheduleController()],
+    }
+    return [controller for kind in by_kind if kind in kinds for controller in by_kind[kind]]
+
+
 def run(options: SchedulerOptions) -> int:
     """Run the schedulers until SIGTERM or SIGINT; return the exit code."""
-    return run_with("scheduler", options, _run)
+    made = controllers(options.kinds, grace_s=options.grace_s, healthy_after_s=options.healthy_after_s)
+    return program.run(options, made, name="scheduler", metrics=_metrics)
 
 
-async def _run(options: SchedulerOptions) -> None:
-    async with open_program("scheduler", options) as program, program.connect() as journal:
-        program.log.info("scheduler.started", pid=os.getpid(), kinds=",".join(options.kinds))
-        await _Schedulers(options, journal, program.watched).run()
+def _metrics(runtime: Runtime) -> Iterable[Metric]:
+    from schedulers.metrics import metrics_of  # only a process that is scraped pays for it
 
-
-class _Schedulers:
-    """The schedulers of this process, each with a state of its own."""
-
-    def __init__(self, options: SchedulerOptions, journal: Journal, watched: Watched) -> None:
-        self._options = options
-        self._journal = journal
-        self._watched = watched
-        self._log = get_logger()
-        self._feeds: dict[str, ClusterFeed] = {}
-        self._service: ServiceScheduler | None = None
-        self._queue: QueueScheduler | None = None
-        self._schedule: ScheduleScheduler | None = None
-        watched.replica = lambda: min((feed.state.revision for feed in self._feeds.values()), default=0)
-        watched.reasons.append(self._not_ready)
-        if options.http_listen:
-            watched.metrics.append(self._metrics)
-
-    async def run(self) -> None:
-        """Run those that are wanted until cancelled."""
-        async with trio.open_nursery() as nursery:
-            for kind in self._options.kinds:
-                nursery.start_soon(self._watched.clock.when_certain, self._serve, kind)
-
-    async def _serve(self, kind: str) -> None:
-        rng, wall = random.SystemRandom(), self._watched.clock.now
-        async with follow(self._journal) as feed:
-            calm_the_collector()
-            self._feeds[kind] = feed
-            self._log.info("scheduler.ready", kind=kind, revision=feed.state.revision)
-            came_round = self._watched.rounds_of(kind)
-            if kind == QUEUE:
-                self._queue = QueueScheduler(
-                    self._journal, feed, rng=rng, wall=wall, log=self._log, came_round=came_round
-                )
-                await self._queue.run()
-            elif kind == SCHEDULE:
-                self._schedule = ScheduleScheduler(
-                    self._journal, feed, rng=rng, wall=wall, log=self._log, came_round=came_round
-                )
-                await self._schedule.run()
-            else:
-                self._service = ServiceScheduler(
-                    self._journal,
-                    feed,
-                    rng=rng,
-                    wall=wall,
-                    log=self._log,
-                    grace_s=self._options.grace_s,
-                    healthy_after_s=self._options.healthy_after_s,
-                    came_round=came_round,
-                )
-                await self._service.run()
-
-    def _not_ready(self) -> str:
-        missing = [kind for kind in self._options.kinds if kind not in self._feeds]
-        return f"the cluster's state is being read, for: {', '.join(missing)}" if missing else ""
-
-    def _metrics(self) -> Iterator[Metric]:
-        from cluster.metrics import metrics_of as metrics_of_state
-        from schedulers.metrics import metrics_of
-
-        yield from metrics_of(self._service, self._queue, self._schedule)
-        for feed in list(self._feeds.values())[:1]:
-            yield from metrics_of_state(feed.state)
+    return metrics_of(runtime)

@@ -35,5 +35,5 @@ class Alerts:
             answers = (await self._journal.statuses(timeout_s=ASK_TIMEOUT_S)).values()
             statuses = [answer for answer in answers if isinstance(answer, NodeStatus)]
             self._warnings = list(warnings(statuses, visit.api.wall()))
-        shown = ("no_scheduler", "clock") if visit.may(JOURNAL) else ("no_scheduler",)
+        shown = ("no_scheduler", "clock", "controller") if visit.may(JOURNAL) else ("no_scheduler",)
         return {"warnings": [warning.text for warning in self._warnings if warning.name in shown]}

@@ -142,7 +142,7 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
 
 def _job(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     at = state.queue(viewer.cluster).get(name)
-    return {"why": why.of_job(state, viewer.cluster, at.record)} if at else None
+    return {"why": why.of_job(state, viewer.cluster, name, at.record)} if at else None
 
 
 def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:

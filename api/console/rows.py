@@ -17,6 +17,7 @@ from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.queue.order import owner_of
+from schedulers.queue.reconcile import why_waiting
 from schedulers.service.placing import eligible
 
 Json = dict[str, Any]
@@ -43,10 +44,13 @@ def touched(state: ClusterState, cluster: str, written: Iterable[bytes]) -> Ids:
     """Return the rows of ``state`` that may differ where these keys do."""
     found: dict[str, set[str]] = {kind: set() for kind in KINDS}
     balanced: set[str] = set()
+    moves_room = False
     for key in written:
         parsed = keys.parse(key)
         if parsed is not None and parsed.kind in (Kind.BALANCER_PROCESS, Kind.LISTENER):
             balanced.add(_ALL)
+        if parsed is not None and parsed.cluster in (cluster, ""):
+            moves_room |= parsed.kind in (Kind.TASK_DEFINITION, Kind.VOLUME, Kind.INVENTORY)
         if parsed is None or parsed.cluster != cluster:
             continue
         match parsed.kind:
@@ -80,6 +84,8 @@ def touched(state: ClusterState, cluster: str, written: Iterable[bytes]) -> Ids:
             v for v in state.services(cluster) if any(each.failed_tasks for each in v.rollout.deployments)
         )
         found["services"].update(view.name for view in failing)
+    if moves_room or found["machines"] or found["tasks"]:  # why a run waits depends on all of them
+        found["jobs"].update(state.queue(cluster))
     if found["machines"]:  # they decide how many tasks a daemon wants
         found["services"].update(v.name for v in state.services(cluster) if not v.service.is_replica)
     return {kind: sorted(ids) for kind, ids in found.items()}
@@ -96,7 +102,10 @@ def rows(state: ClusterState, cluster: str, kind: str, ids: list[str]) -> Iterat
         return (_task(view, next(health)) if view else None for view in views)
     if kind == "machines":
         return map(_machine, [state.instance(cluster, each) for each in ids])
-    make = {"services": _service, "jobs": _job, "schedules": _schedule}[kind]
+    if kind == "jobs":
+        reasons = why_waiting(state, cluster, ids)
+        return iter([_job(state, cluster, each, reasons.get(each, "")) for each in ids])
+    make = {"services": _service, "schedules": _schedule}[kind]
     return iter([make(state, cluster, each) for each in ids])
 
 
@@ -184,7 +193,7 @@ def _service(state: ClusterState, cluster: str, name: str) -> Json | None:
     }
 
 
-def _job(state: ClusterState, cluster: str, name: str) -> Json | None:
+def _job(state: ClusterState, cluster: str, name: str, reason: str) -> Json | None:
     at = state.queue(cluster).get(name)
     if at is None:
         return None
@@ -197,7 +206,7 @@ def _job(state: ClusterState, cluster: str, name: str) -> Json | None:
         "priority": run.priority,
         "owner": owner_of(run),
         "created": run.submitted_at,
-        "reason": run.reason,
+        "reason": reason,
     }
 
 

@@ -13,6 +13,7 @@ from cluster.state import ClusterState, Phase, ServiceView, TaskView
 from cluster.volumes import as_service_runs
 from schedulers.dry_run import dry_run
 from schedulers.placement import Request
+from schedulers.queue.reconcile import why_waiting
 
 REASONS_MAX = 5
 
@@ -48,14 +49,15 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     return _has_room()
 
 
-def of_job(state: ClusterState, cluster: str, run: QueuedRun) -> Json:
+def of_job(state: ClusterState, cluster: str, name: str, run: QueuedRun) -> Json:
     at = state.definition(run.task_definition)
     if at is None:
         return _no_definition(run.task_definition)
     need = need_of(at.record, overrides=run.overrides, group=run.group, constraints=run.placement_constraints)
-    return _no_room(state, cluster, need) or (
-        {"reasons": [run.reason], "help": []} if run.reason else _has_room()
-    )
+    if no_room := _no_room(state, cluster, need):
+        return no_room
+    reason = why_waiting(state, cluster, [name])[name]
+    return {"reasons": [reason], "help": []} if reason else _has_room()
 
 
 def of_task(state: ClusterState, view: TaskView) -> Json | None:

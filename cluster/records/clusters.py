@@ -86,7 +86,7 @@ class QueuedRun(Record):
     launch_type: str = ""
     reference_id: str = ""
     reason: str = ""
-    """Why it waits, as of the last attempt."""
+    """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
 
     def problem(self) -> str | None:
         return f"count {self.count} must not be negative" if self.count < 0 else None

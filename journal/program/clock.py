@@ -90,17 +90,23 @@ class Clock:
         await self.certain.wait()
         await run(*arguments)
 
-    async def run(self, journal: Journal, heartbeat: Heartbeat) -> None:
-        """Compare the clocks and send heartbeats until cancelled."""
+    async def run(
+        self, journal: Journal, heartbeat: Heartbeat, errors: Callable[[], tuple[str, ...]] = tuple
+    ) -> None:
+        """Compare the clocks and send heartbeats until cancelled. ``errors``: for ``Heartbeat.errors``."""
         while True:
-            problem = self.problem()
-            is_listed = heartbeat.is_listed or bool(problem)
-            await self._compare(journal, heartbeat._replace(problem=problem, is_listed=is_listed))
+            problem, failing = self.problem(), errors()
+            is_listed = heartbeat.is_listed or bool(problem or failing)
+            await self._compare(
+                journal, heartbeat._replace(problem=problem, is_listed=is_listed, errors=failing)
+            )
             self._log_change()
             due = trio.current_time() + (INTERVAL_S if is_listed else UNLISTED_INTERVAL_S)
             while True:  # nothing signals a jump of the clock
                 await trio.sleep(TICK_S)
                 if trio.current_time() >= due or not self.compared.is_set() or self.problem() != problem:
+                    break
+                if not is_listed and errors():
                     break
 
     async def _compare(self, journal: Journal, heartbeat: Heartbeat) -> None:

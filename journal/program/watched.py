@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from http import HTTPStatus
 from importlib import metadata
 from typing import TYPE_CHECKING
@@ -21,7 +21,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from journal.client.reach import Reach
-from journal.heartbeats import Heartbeat
+from journal.heartbeats import Heartbeat, abridged
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
 from journal.program.clock import Clock
 from journal.program.cycles import free_cycles
@@ -54,6 +54,8 @@ class Watched:
         """Returns what ``/readyz`` says while the process is ready."""
         self.reasons: list[Callable[[], str]] = []
         """What may say why the process is not ready; "" where it is."""
+        self.errors: Callable[[], Sequence[str]] = tuple
+        """Returns the failing keys of its controllers, for ``synod status``."""
         self.replica: Callable[[], int] = lambda: 0
         """Returns the revision up to which the process knows the journal."""
         self.credentials: Credentials | None = None
@@ -72,7 +74,7 @@ class Watched:
         own = self.credentials = journal.credentials
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.reach.run, journal)
-            nursery.start_soon(self.clock.run, journal, self._heartbeat)
+            nursery.start_soon(self.clock.run, journal, self._heartbeat, lambda: abridged(self.errors()))
             nursery.start_soon(free_cycles)
             if own is not None:
                 from journal.client.keeper import Keeper  # who has no identity need not wait for it

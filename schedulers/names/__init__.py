@@ -1,5 +1,5 @@
 """Publishes where named services' tasks are, under ``names/``, for the agents' DNS servers.
 
 Agents could derive that from tasks and their statuses. But then each of them would follow every task of the
-cluster, and read other tasks' overrides. ``decide`` says what to offer, ``loop`` offers it.
+cluster, and read other tasks' overrides.
 """

@@ -10,5 +10,5 @@ n-th task always has the same id (``task_id``), so who queued it knows what to l
 * ``reconcile`` PURE: what can be placed now. A run that finds no room is passed over, so that small
   ones use what a large one cannot, until it has waited ``HOLD_S``: then nothing of its priority or
   below is placed before it, or it would wait for ever.
-* ``loop`` runs it. ``people``: what commands do with it.
+* ``controller`` runs it. ``people``: what commands do with it.
 """

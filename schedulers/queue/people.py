@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+import trio
+
 from cluster import keys, offers
 from cluster.feed import ClusterFeed
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun, TaskDefinition
@@ -13,11 +15,12 @@ from cluster.state import At, ClusterState
 from journal.client import Journal, OfferRejected
 from journal.offers import Reason
 from journal.types import Revision
-from schedulers.queue.order import task_id
+from schedulers.queue.order import RUN_TASKS_MAX, task_id
+from schedulers.queue.reconcile import why_waiting
 from schedulers.run_task import Failure, Placed, RunResult, define_command
 
-RUN_TASKS_MAX = 200
-"""Tasks of one queued run; more become several runs."""
+EXPLAIN_AGAIN_S = 10.0
+"""Why runs wait is worked out at most this often, unless one of them has changed."""
 RUN_ID_BITS = 32
 
 
@@ -97,19 +100,21 @@ async def wait_placed(
     """Wait until every task of the runs has a place, or its run was taken out of the queue."""
     wanted = {task_id(name, number): name for name, count in runs.items() for number in range(count)}
     known: set[str] = set()
-    told = ""
+    told, explain_at, explained = "", 0.0, [0]
 
     def decided(state: ClusterState) -> bool:
-        nonlocal told
+        nonlocal told, explain_at, explained
         queue = state.queue(cluster)
         known.update(name for name in runs if name in queue)
         known.update(wanted[task] for task in wanted if state.task(cluster, task))
-        why = "; ".join(
-            dict.fromkeys(queue[n].record.reason for n in runs if n in queue and queue[n].record.reason)
-        )
-        if why and why != told:
-            told = why
-            tell(why)
+        revisions = [queue[name].revision for name in runs if name in queue]
+        if revisions != explained or trio.current_time() >= explain_at:
+            explained, explain_at = [*revisions], trio.current_time() + EXPLAIN_AGAIN_S
+            why = "; ".join(filter(None, dict.fromkeys(why_waiting(state, cluster, runs).values())))
+            if why and why != told:
+                tell(told := why)
+            elif not why:
+                explain_at = 0.0  # another run may yet take the room
         return known >= set(runs) and not any(name in queue for name in runs)
 
     state = await feed.until(decided)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from cluster import offers
@@ -19,7 +19,7 @@ from cluster.query import QueryInvalid
 from cluster.records import QueuedRun, TaskDefinition, task_of
 from cluster.state import At, ClusterState
 from journal.offers import Offer
-from schedulers.placement import Request, StrategyInvalid, place
+from schedulers.placement import Plan, Request, StrategyInvalid, place
 from schedulers.queue.order import task_id, turns
 from schedulers.service.events import shortened
 
@@ -27,7 +27,6 @@ HOLD_S = 60.0
 """A run that only lacks room which others take is passed over for so long, and no longer."""
 TURNS_MAX = 64
 """Tasks that one round places at most."""
-EXPIRED = "it had no place before notAfter"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,14 +37,14 @@ class Given:
     run: At[QueuedRun]
     offer: Offer
     tasks: Mapping[str, str]
-    """Task to instance; empty: the run is given up, or only its reason changes."""
+    """Task to instance; empty: the run is given up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Round:
     given: tuple[Given, ...] = ()
-    reasons: Mapping[str, str]
-    """Why each run that was looked at and found no place waits, by name."""
+    errors: Mapping[str, Exception] = field(default_factory=dict)
+    """The runs that could not be decided on, by name."""
     wake_at: float | None = None
     """When to look again though nothing changed (seconds since the epoch)."""
 
@@ -58,14 +57,16 @@ def reconcile(
     now: float,
     rng: random.Random,
     turns_max: int = TURNS_MAX,
+    passed_over: Set[str] = frozenset(),
 ) -> Round:
-    """Return who is given what now. ``served``: the revision of each owner's last placement."""
-    queue = state.queue(cluster)
+    """Return who is given what now. ``served``: see ``turns``. ``passed_over``: runs to leave out."""
+    queue = {name: at for name, at in state.queue(cluster).items() if name not in passed_over}
     given = [_give_up(cluster, name, at) for name, at in queue.items() if _expired(at.record, now)]
     late = {one.name for one in given}
     order = list(turns({name: at for name, at in queue.items() if name not in late}, served))
-    reasons: dict[str, str] = {}
-    full: dict[tuple[object, ...], str] = {}
+    errors: dict[str, Exception] = {}
+    full: dict[str, bool] = {}
+    """The kinds of runs that found no place, and whether others crowd them out."""
     wake = [at.record.not_after for at in queue.values() if at.record.not_after is not None]
     shares = Counter(islice(order, turns_max))
     room = turns_max
@@ -76,32 +77,33 @@ def reconcile(
         # Who has no turn in this round may still use what the others leave.
         share = min(shares[name] or room, at.record.count, room, offers.TOGETHER_TASKS_MAX)
         kind = _kind(at.record)
-        if kind in full:
-            one, why = None, full[kind]
-        else:
-            one, why = _give(state, cluster, name, at, share, now, rng)
-        if one is None:
-            full[kind] = why
+        try:
+            one = None if kind in full else _give(state, cluster, name, at, share, now, rng)
+            if one is None and kind not in full:
+                full[kind] = _is_crowded_out(state, cluster, at.record)
+        except Exception as error:  # one odd run must not stop the queue
+            errors[name] = error
+            continue
         if one is not None:
             given.append(one)
             room -= len(one.tasks)
-        if why:
-            reasons[name] = why
-        if one is None and _is_crowded_out(state, cluster, at.record):
+        elif full[kind]:
             held_from = at.record.submitted_at + HOLD_S
             if now >= held_from:
                 break
             wake.append(held_from)
-    return Round(given=tuple(given), reasons=reasons, wake_at=min((w for w in wake if w > now), default=None))
+    return Round(given=tuple(given), errors=errors, wake_at=min((w for w in wake if w > now), default=None))
 
 
 def _expired(run: QueuedRun, now: float) -> bool:
     return run.not_after is not None and now >= run.not_after
 
 
-def _kind(run: QueuedRun) -> tuple[object, ...]:
+def _kind(run: QueuedRun) -> str:
     """Return what two runs have in common of which one finds no place where the other finds none."""
-    return (run.task_definition, run.overrides, run.placement_constraints, run.group)
+    return repr(
+        (run.task_definition, run.overrides, run.placement_constraints, run.placement_strategy, run.group)
+    )
 
 
 def _give_up(cluster: str, name: str, at: At[QueuedRun]) -> Given:
@@ -116,29 +118,15 @@ def _give(
     count: int,
     now: float,
     rng: random.Random,
-) -> tuple[Given | None, str]:
-    """Return what a run is given of ``count`` tasks, and why the rest has no place."""
+) -> Given | None:
+    """Return what a run is given of ``count`` tasks; None: there is no place for any."""
     run = at.record
-    found = state.definition(run.task_definition)
-    if found is None or found.record.registered_by == TAKEN_IN:  # an agent's, in place of a deleted one
-        return None, f"task definition {run.task_definition} does not exist"
-    try:
-        request = Request(
-            cluster=cluster, need=_need(run, found.record), count=count, strategy=run.placement_strategy
-        )
-        plan = place(state, request, rng)
-    except (QueryInvalid, StrategyInvalid) as error:
-        return None, str(error)
-    if not plan.placements:
-        return None, plan.why
+    plan, found = _plan(state, cluster, run, count, rng), state.definition(run.task_definition)
+    if isinstance(plan, str) or found is None or not plan.placements:
+        return None
     first = len(run.placed)
     tasks = {task_id(name, first + n): instance for n, instance in enumerate(plan.placements)}
-    left = replace(
-        run,
-        count=run.count - len(tasks),
-        placed=(*run.placed, *tasks),
-        reason=shortened(plan.why) if plan.unplaced else "",
-    )
+    left = replace(run, count=run.count - len(tasks), placed=(*run.placed, *tasks), reason="")
     record = task_of(
         found.record,
         created_at=now,
@@ -163,14 +151,41 @@ def _give(
         else offers.dequeue(cluster, name, at.revision)
     )
     label = f"queue: place {len(tasks)} of {name}"
-    return Given(
-        name, at, offers.together(*placed, *plan.volumes, rest, label=label), tasks
-    ), plan.why if plan.unplaced else ""
+    return Given(name, at, offers.together(*placed, *plan.volumes, rest, label=label), tasks)
 
 
-def note_reason(cluster: str, name: str, at: At[QueuedRun], why: str) -> Offer:
-    """Return the offer that says in a run's record why it waits."""
-    return offers.change_queued(cluster, name, replace(at.record, reason=why), at.revision)
+def _plan(state: ClusterState, cluster: str, run: QueuedRun, count: int, rng: random.Random) -> Plan | str:
+    """Return where ``count`` tasks of a run go, or why that cannot be planned."""
+    found = state.definition(run.task_definition)
+    if found is None or found.record.registered_by == TAKEN_IN:  # an agent's, in place of a deleted one
+        return f"task definition {run.task_definition} does not exist"
+    try:
+        need = _need(run, found.record)
+        return place(
+            state, Request(cluster=cluster, need=need, count=count, strategy=run.placement_strategy), rng
+        )
+    except (QueryInvalid, StrategyInvalid) as error:
+        return str(error)
+
+
+def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict[str, str]:
+    """Return why each of these runs finds no place; "" if it does, and only waits for its turn.
+
+    This is computed when asked and never stored: it changes with every task that starts or stops. Names that
+    are not in the queue are left out.
+    """
+    queue, reasons = state.queue(cluster), {}
+    by_kind: dict[str, str] = {}
+    for name in filter(queue.__contains__, names):
+        kind = _kind(run := queue[name].record)
+        if kind not in by_kind:
+            try:
+                plan = _plan(state, cluster, run, 1, random.Random(0))
+            except Exception as error:  # as in ``reconcile``
+                plan = f"it cannot be placed: {type(error).__name__}: {error}"
+            by_kind[kind] = shortened(plan if isinstance(plan, str) else plan.why if plan.unplaced else "")
+        reasons[name] = by_kind[kind]
+    return reasons
 
 
 def _need(run: QueuedRun, definition: TaskDefinition) -> Need:

@@ -34,8 +34,9 @@ nor replaced, until the grace period is over or the instance is deregistered. Th
 many as have a replacement are asked to stop (whenever their agent comes back it stops them), and no
 longer count. The others may well run, and are wanted if they do. While no agent is there, none is lost.
 
-Modules, all PURE but the last: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
+Modules, all PURE: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
 ``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
 ``registrations`` (events of targets), ``images`` (one digest for each deployment),
-``view`` (records to members), ``losses`` (grace), ``reconcile``, ``offer``; ``loop`` runs them.
+``view`` (records to members), ``losses`` (grace), ``reconcile``, ``offer``; ``controller`` runs them.
+``absences`` and ``secrets`` are controllers of their own.
 """

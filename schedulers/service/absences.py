@@ -1,4 +1,4 @@
-"""Takes note in the journal of since when agents are away: a lease that ended tells no time. PURE.
+"""Records in the journal since when agents are unreachable: an expired lease tells no time. PURE.
 
 Every copy of the scheduler sees the same at the same moment, so each waits a while of its own: the first
 one writes, and the others see that it was done. What is over sooner is not worth a record.
@@ -6,60 +6,45 @@ one writes, and the others see that it was done. What is over sooner is not wort
 
 from __future__ import annotations
 
-import random
-from typing import NamedTuple
+from collections.abc import Iterable
 
 from cluster import offers
+from cluster.controller import Context, Controller, Key, Result
+from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
-from cluster.state import ClusterState, InstanceView
-from journal.offers import Offer
 
 NOTED_AFTER_S = (1.0, 3.0)
-AGAIN_S = 10.0
-"""After a note that was offered, and is not seen in the state yet."""
 
 
-class _Seen(NamedTuple):
-    """An instance of which the journal does not say how it is."""
+class AbsenceController(Controller):
+    """Its keys are (cluster, instance)."""
 
-    since: float
-    """Seconds since the epoch."""
-    due_at: float
-    """Monotonic seconds."""
+    name = "absences"
+    kinds = (Kind.INSTANCE, Kind.ALIVE, Kind.AWAY)
 
+    def __init__(self) -> None:
+        self._seen: dict[Key, tuple[float, float]] = {}
+        """Of instances whose record is out of date: since when, and when to write (monotonic)."""
 
-class Absences:
-    """Compares the notes with how things are. ``now``: monotonic seconds; ``wall``: since the epoch."""
+    def keys(self, context: Context) -> Iterable[Key]:
+        state = context.state
+        return [(cluster, name) for cluster in state.clusters for name in state.instance_ids(cluster)]
 
-    def __init__(self, rng: random.Random) -> None:
-        self._rng = rng
-        self._seen: dict[tuple[str, str], _Seen] = {}
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        return [(changed.cluster, changed.instance)]
 
-    def look(self, state: ClusterState, now: float, wall: float) -> list[Offer]:
-        """Return the notes that are due."""
-        wrong = {
-            (cluster, view.id): view
-            for cluster in state.clusters
-            for view in state.instances(cluster)
-            if view.status is not InstanceStatus.INACTIVE and view.connected == (view.away is not None)
-        }
-        self._seen = {
-            where: self._seen.get(where) or _Seen(wall, now + self._rng.uniform(*NOTED_AFTER_S))
-            for where in wrong
-        }
-        due = [where for where, seen in self._seen.items() if seen.due_at <= now]
-        noted = [_note(wrong[where], self._seen[where].since) for where in due]
-        for where in due:
-            self._seen[where] = self._seen[where]._replace(due_at=now + AGAIN_S)
-        return noted
-
-    def wake_at(self) -> float:
-        """Return when the next note is due (inf: none is)."""
-        return min((seen.due_at for seen in self._seen.values()), default=float("inf"))
-
-
-def _note(view: InstanceView, since: float) -> Offer:
-    if view.away is not None:
-        return offers.note_back(view.cluster, view.id, view.away.revision)
-    assert view.registration is not None
-    return offers.note_away(view.cluster, view.id, since, registration=view.registration.revision)
+    def reconcile(self, context: Context, key: Key) -> Result:
+        view = context.state.instance(*key)
+        if view is None or view.status is InstanceStatus.INACTIVE or view.connected == (view.away is None):
+            self._seen.pop(key, None)
+            return Result()
+        first = context.now, context.monotonic + context.rng.uniform(*NOTED_AFTER_S)
+        since, due_at = self._seen.setdefault(key, first)
+        if context.monotonic < due_at:
+            return Result(wake_at=context.now + due_at - context.monotonic)
+        if view.away is not None:
+            return Result([offers.note_back(view.cluster, view.id, view.away.revision)])
+        assert view.registration is not None
+        return Result(
+            [offers.note_away(view.cluster, view.id, since, registration=view.registration.revision)]
+        )

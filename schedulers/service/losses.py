@@ -22,27 +22,18 @@ class Losses:
     """Remembers since when each instance is away. ``now``: monotonic seconds."""
 
     def __init__(self, grace_s: float = GRACE_S_DEFAULT) -> None:
-        if grace_s < 0:
-            raise ValueError(f"the grace period must not be negative: {grace_s:g} s")
         self.grace_s = grace_s
         self._away: dict[tuple[str, str], float] = {}
-        self._over: set[tuple[str, str]] = set()
 
-    def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> bool:
-        """Take note of who is away in ``state``. True: somebody's grace is over since the last look."""
+    def look(self, state: ClusterState, clusters: Iterable[str], now: float) -> None:
+        """Take note of who is away in ``state``."""
         away: dict[tuple[str, str], float] = {}
         for cluster in clusters:
-            views = list(state.instances(cluster))
-            anybody = any(view.connected for view in views)
-            for view in views:
-                if not view.connected:
-                    where = (cluster, view.id)
-                    away[where] = self._away.get(where, now) if anybody else now
+            views = state.instances(cluster)
+            if any(view.connected for view in views):
+                absent = [(cluster, view.id) for view in views if not view.connected]
+                away.update({where: self._away.get(where, now) for where in absent})
         self._away = away
-        over = {where for where, since in away.items() if now >= since + self.grace_s}
-        news = bool(over - self._over)
-        self._over = over
-        return news
 
     def wake_at(self, now: float) -> float:
         """Return when the next instance is lost (inf: none is away)."""

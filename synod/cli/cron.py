@@ -340,10 +340,11 @@ def _row(view: ScheduleView, feed: ClusterFeed | None = None) -> dict[str, Any]:
 
 def _became(feed: ClusterFeed, view: ScheduleView, name: str) -> tuple[str, str]:
     """Return what became of a run, or why it waits."""
+    from schedulers.queue.reconcile import why_waiting
+
     run = view.runs[name].record
-    waiting = feed.state.queue(view.cluster).get(run.queued)
-    if waiting is not None:
-        return "WAITING", waiting.record.reason
+    if reasons := why_waiting(feed.state, view.cluster, [run.queued]):
+        return "WAITING", reasons[run.queued]
     return str(run.state), run.reason
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -25,13 +26,18 @@ def queue(target: Target, cluster_name: str) -> None:
 
     async def show(journal: Journal) -> None:
         from schedulers.queue.order import owner_of, turns
+        from schedulers.queue.reconcile import why_waiting
 
         async with open_feed(journal, target) as feed:
             warn_unknown_cluster(feed.state, cluster_name)
             runs = feed.state.queue(cluster_name)
             order = list(dict.fromkeys(turns(runs, {})))
+            reasons = why_waiting(feed.state, cluster_name, order)
             if target.as_json:
-                found = [{"run": name, **runs[name].record.to_map()} for name in order]
+                found = [
+                    {"run": name, **replace(runs[name].record, reason=reasons[name]).to_map()}
+                    for name in order
+                ]
                 emit_json({"cluster": cluster_name, "revision": feed.state.revision, "runs": found})
                 return
             rows = []
@@ -40,7 +46,7 @@ def queue(target: Target, cluster_name: str) -> None:
                 since = datetime.datetime.fromtimestamp(run.submitted_at).strftime("%m-%d %H:%M:%S")
                 done = f"{len(run.placed)} of {len(run.placed) + run.count}"
                 place = (name.rpartition("-")[2], run.priority, owner_of(run), run.task_definition)
-                rows.append((*place, done, since, run.reason))
+                rows.append((*place, done, since, reasons[name]))
             columns = ("run", "priority", "owner", "definition", "placed", "since", "why it waits")
             table(columns, rows, right=("priority",))
 

@@ -26,7 +26,7 @@ from cluster.records import (
     TaskStatus,
 )
 from journal.offers import Delete, Offer, Put
-from schedulers.queue.reconcile import reconcile
+from schedulers.queue.reconcile import reconcile, why_waiting
 from tests.cluster.naive import NaiveJournal
 from tests.cluster.test_policy import DEFINITION, INSTANCE, TAKEN, TASK
 
@@ -78,7 +78,8 @@ def test_a_queued_run_waits_if_its_definition_is_misnamed_or_an_agents(name):
     journal.offer(offers.take_in_definition(DEFINITION, 0.0))
     journal.offer(Offer((Put(keys.queued("prod", "q"), QueuedRun(task_definition=name, count=1).pack()),)))
     found = reconcile(journal.state(), "prod", served={}, now=0.0, rng=Random(1), turns_max=1)
-    assert found.reasons == {"q": f"task definition {name} does not exist"}
+    assert not found.given
+    assert why_waiting(journal.state(), "prod", ["q"]) == {"q": f"task definition {name} does not exist"}
 
 
 def test_no_hold_keeps_a_task_from_stopping():

@@ -24,7 +24,6 @@ from cluster.records import (
     TargetState,
 )
 from cluster.records.names import Endpoint, Namespace, Registry
-from schedulers.names.decide import Stale
 from tests.cluster.naive import Refused
 from tests.names.world import SHOP, WEB, C, World
 
@@ -118,7 +117,7 @@ async def test_a_task_leaves_the_answers(world, how):
     assert await world.ask() == ["10.0.0.1"]
     LEAVES[how](world)
     assert await world.ask() == []
-    assert not list(Stale(everything=True).offers(world.state))
+    assert not world.unpublished()
 
 
 async def test_tasks_whose_agent_is_away_are_the_last_resort(world):
@@ -133,7 +132,7 @@ async def test_tasks_whose_agent_is_away_are_the_last_resort(world):
 def test_a_scheduler_that_lags_cannot_publish_a_task_that_drains(world):
     world.publishes = False
     world.run("a")
-    [late] = Stale(everything=True).offers(world.state)
+    [late] = world.unpublished()
     world.stop("a")
     with pytest.raises(Refused):
         world.offer(late)

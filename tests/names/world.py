@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from contextlib import suppress
 from dataclasses import replace
 
@@ -13,6 +14,7 @@ import trio
 
 from agent.dns.upstream import receive_message, send_message
 from cluster import keys, offers
+from cluster.controller import Context
 from cluster.records import (
     Alive,
     ContainerDefinition,
@@ -32,8 +34,9 @@ from cluster.records import (
 from cluster.records.names import Namespace, Registry
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
-from schedulers.names.decide import Stale
+from schedulers.names.controller import AliasController, NameController
 from tests.cluster.naive import NaiveJournal
+from tests.support.controllers import concerned, offers_of
 
 C = "default"
 SHOP = Namespace(name="shop.test")
@@ -60,11 +63,21 @@ class World:
 
     def offer(self, offer):
         self.journal.offer(offer)
-        commit, stale = self.journal.commits[-1], Stale()
+        commit = self.journal.commits[-1]
         self.state.apply(commit)
-        stale.note(self.state, (change.key for change in commit.changes))
-        while self.publishes and (found := next(stale.offers(self.state), None)):
-            self.offer(found)
+        context, changed = (
+            Context(self.state, 0.0, random.Random(0)),
+            [change.key for change in commit.changes],
+        )
+        for controller in (NameController(), AliasController()) if self.publishes else ():
+            due = concerned(controller, context, changed)
+            while found := next(offers_of(controller, context, due), None):
+                self.offer(found)
+
+    def unpublished(self):
+        """Return what a scheduler that starts now would offer."""
+        context = Context(self.state, 0.0, random.Random(0))
+        return [offer for kind in (NameController, AliasController) for offer in offers_of(kind(), context)]
 
     def put(self, key, record):
         self.offer(Offer((Put(key, record.pack()) if record else Delete(key),)))

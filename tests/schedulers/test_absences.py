@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 
+from cluster.controller import Context
 from journal.offers import Offer, Rejected
-from schedulers.service.absences import AGAIN_S, NOTED_AFTER_S, Absences
+from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
+from tests.support.controllers import offers_of
 
 LATEST_S = NOTED_AFTER_S[1]
 
@@ -18,6 +20,14 @@ def world() -> ServiceWorld:
     return here
 
 
+def context(here: ServiceWorld, monotonic: float) -> Context:
+    return Context(here.truth, 100.0 + monotonic, random.Random(1), monotonic)
+
+
+def notes(copy: AbsenceController, here: ServiceWorld, monotonic: float) -> list[Offer]:
+    return list(offers_of(copy, context(here, monotonic)))
+
+
 def since(here: ServiceWorld, name: str) -> float | None:
     view = here.truth.instance(CLUSTER, name)
     assert view is not None
@@ -25,49 +35,46 @@ def since(here: ServiceWorld, name: str) -> float | None:
 
 
 def test_an_absence_is_noted_after_a_moment_and_taken_back() -> None:
-    here, absences = world(), Absences(random.Random(1))
-    assert absences.look(here.truth, 0.0, 100.0) == []
-    assert absences.wake_at() == float("inf")
+    here, absences = world(), AbsenceController()
+    assert notes(absences, here, 0.0) == []
+    assert absences.reconcile(context(here, 0.0), (CLUSTER, "a")).wake_at is None
     here.disconnect("a")
-    assert absences.look(here.truth, 10.0, 110.0) == [], "it may only restart"
-    assert 10.0 < absences.wake_at() <= 10.0 + LATEST_S
-    [note] = absences.look(here.truth, 10.0 + LATEST_S, 113.0)
-    assert absences.look(here.truth, 11.0 + LATEST_S, 114.0) == [], "it is on its way"
+    assert notes(absences, here, 10.0) == [], "it may only restart"
+    assert 110.0 < absences.reconcile(context(here, 10.0), (CLUSTER, "a")).wake_at <= 110.0 + LATEST_S
+    [note] = notes(absences, here, 10.0 + LATEST_S)
     here.must(note)
     assert (since(here, "a"), since(here, "b")) == (110.0, None)
-    assert absences.look(here.truth, 60.0, 160.0) == []
+    assert notes(absences, here, 60.0) == []
 
     here.connect("a")
     assert since(here, "a") is None, "whatever the note says"
-    assert absences.look(here.truth, 70.0, 170.0) == []
-    [back] = absences.look(here.truth, 70.0 + LATEST_S, 173.0)
+    assert notes(absences, here, 70.0) == []
+    [back] = notes(absences, here, 70.0 + LATEST_S)
     here.must(back)
     view = here.truth.instance(CLUSTER, "a")
     assert view is not None and view.away is None
 
 
 def test_who_is_back_in_time_is_not_noted() -> None:
-    here, absences = world(), Absences(random.Random(1))
+    here, absences = world(), AbsenceController()
     here.disconnect("a")
-    absences.look(here.truth, 0.0, 100.0)
+    notes(absences, here, 0.0)
     here.connect("a")
-    assert absences.look(here.truth, LATEST_S, 103.0) == []
+    assert notes(absences, here, LATEST_S) == []
     here.disconnect("a")
-    assert absences.look(here.truth, LATEST_S, 104.0) == [], "it is another absence"
+    assert notes(absences, here, LATEST_S) == [], "it is another absence"
 
 
 def test_of_two_copies_one_writes_and_none_writes_what_is_not_so() -> None:
-    here = world()
-    copies = [Absences(random.Random(seed)) for seed in range(2)]
+    here, copies = world(), [AbsenceController(), AbsenceController()]
     here.disconnect("a")
     for copy in copies:
-        copy.look(here.truth, 0.0, 100.0)
-    notes: list[Offer] = [note for copy in copies for note in copy.look(here.truth, LATEST_S, 103.0)]
-    verdicts = [here.offer(note) for note in notes]
+        notes(copy, here, 0.0)
+    verdicts = [here.offer(note) for note in [it for copy in copies for it in notes(copy, here, LATEST_S)]]
     assert [isinstance(verdict, Rejected) for verdict in verdicts] == [False, True]
     here.disconnect("b")
-    copies[0].look(here.truth, 10.0, 110.0)
-    [late] = copies[0].look(here.truth, 10.0 + LATEST_S, 113.0)
+    notes(copies[0], here, 10.0)
+    [late] = notes(copies[0], here, 10.0 + LATEST_S)
     here.connect("b")
     assert isinstance(here.offer(late), Rejected)
-    assert copies[0].look(here.truth, 10.0 + AGAIN_S + LATEST_S, 123.0) == []
+    assert notes(copies[0], here, 20.0 + LATEST_S) == []

@@ -12,22 +12,22 @@ import trio
 from trio.testing import MockClock
 
 from cluster import keys, offers
-from cluster.feed import follow
+from cluster.controller.runtime import Runtime
 from cluster.ops import stop_task
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskDefinition
 from journal.client import OfferRejected
-from journal.program.logs import get_logger
-from schedulers.queue.loop import QueueScheduler
+from schedulers.main import controllers
 from schedulers.queue.order import task_id
-from schedulers.queue.reconcile import HOLD_S
+from schedulers.queue.reconcile import HOLD_S, why_waiting
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.support.controllers import count, run_controllers
 
 
 class Copies:
     def __init__(self, here: World) -> None:
         self.here = here
         self.scopes: dict[int, trio.CancelScope] = {}
-        self.all: list[QueueScheduler] = []
+        self.all: list[Runtime] = []
 
     def start(self, number: int) -> None:
         self.scopes[number] = trio.CancelScope()
@@ -35,11 +35,10 @@ class Copies:
 
     async def _run(self, scope: trio.CancelScope) -> None:
         with scope:
-            async with self.here.client() as journal, follow(journal) as feed:
-                rng = random.Random(len(self.all))
-                made = QueueScheduler(journal, feed, rng=rng, wall=trio.current_time, log=get_logger())
-                self.all.append(made)
-                await made.run()
+            async with self.here.client() as journal:
+                await run_controllers(
+                    journal, controllers(["queue"]), seed=len(self.all), started=self.all.append
+                )
 
     def kill(self, number: int) -> None:
         self.scopes[number].cancel()
@@ -57,9 +56,7 @@ async def queue(here: World, definition: TaskDefinition, count: int = 1, **facts
 
 
 async def waits(here: World, name: str) -> str:
-    """Return why a run waits, once that is written down."""
-    state = await here.until(lambda s: name in s.queue(CLUSTER) and s.queue(CLUSTER)[name].record.reason)
-    return state.queue(CLUSTER)[name].record.reason
+    return why_waiting(await here.now(), CLUSTER, [name])[name]
 
 
 async def placed(here: World, name: str, count: int = 1, within_s: float = 60.0) -> list[str]:
@@ -96,6 +93,24 @@ async def test_what_has_room_is_placed_at_once_and_what_has_none_waits(
         revision = (await here.now()).revision
         await trio.sleep(60)
         assert (await here.journal.revision()) - revision < 5, "an idle queue is quiet"
+
+
+async def test_a_task_that_starts_costs_no_commit_for_the_runs_that_wait(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with world(tmp_path) as here:
+        await here.start_agent(memory_runtime(), cpu=300)
+        await here.until_connected()
+        Copies(here).start(0)
+        large, small = await here.define(cpu=9000, family="large"), await here.define(cpu=100)
+        names = [await queue(here, large) for _ in range(50)]
+        await trio.sleep(30)
+        assert "300 left" in await waits(here, names[-1])
+        before = await here.journal.revision()
+        await here.run_one(small)
+        await trio.sleep(30)
+        assert await here.journal.revision() - before < 5
+        assert "200 left" in await waits(here, names[-1])
 
 
 async def test_priority_then_turns(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -207,14 +222,14 @@ async def test_three_copies_killed_at_random_place_every_task_once(
         state = await here.now()
         assert Counter(view.id for view in state.tasks(CLUSTER)) == Counter(wanted)
         assert state.queue(CLUSTER) == {}
-        assert sum(copy.placed for copy in copies.all) <= 60
+        assert count(copies.all, "placed") <= 60
         assert len(copies.all) > 6
 
 
 async def test_copies_that_place_at_once_collide_and_nothing_is_placed_twice(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr("schedulers.queue.loop.YIELD_S", (0.0, 0.0))
+    monkeypatch.setattr("cluster.controller.work.YIELD_S", (0.0, 0.0))
     async with world(tmp_path) as here:
         await here.start_agent(memory_runtime(), cpu=5000, memory=5000)
         await here.until_connected()
@@ -226,4 +241,4 @@ async def test_copies_that_place_at_once_collide_and_nothing_is_placed_twice(
         for name in names:
             await placed(here, name, 3)
         assert len((await here.now()).tasks(CLUSTER)) == 60
-        assert sum(copy.conflicts for copy in copies.all) > 0, "they never met: the test shows nothing"
+        assert count(copies.all, "rejected") > 0, "they never met: the test shows nothing"

@@ -6,6 +6,7 @@ import random
 from dataclasses import replace
 
 from cluster import keys
+from cluster.controller import Context
 from cluster.records import (
     Cluster,
     ContainerDefinition,
@@ -20,7 +21,8 @@ from cluster.secrets.versions import move, with_version
 from cluster.state import ClusterState
 from journal.offers import Put
 from journal.types import Revision
-from schedulers.service.secrets import FOLLOWS, due
+from schedulers.service.secrets import FOLLOWS, SecretController
+from tests.support.controllers import offers_of
 
 MAIN = ContainerDefinition(name="main", memory=64, secrets=(Secret(name="PASSWORD", value_from="db"),))
 WEB = TaskDefinition(family="web", revision=1, container_definitions=(MAIN,))
@@ -45,9 +47,9 @@ def found(service: Service, secret: StoredSecret, now: float = 300.0) -> list[Se
         keys.task_definition("web:1"): WEB,
     }
     state.load([(key, record.pack(), Revision(7)) for key, record in records.items()], Revision(7))
-    space = {keys.secret("db"): secret.pack()}
+    space = {keys.secret("db"): (secret.pack(), Revision(7))}
     changed = []
-    for _name, offer in due(state, space.get, now, random.Random(1)):
+    for offer in offers_of(SecretController(), Context(state, now, random.Random(1), records=space)):
         (put,) = offer.mutations
         assert isinstance(put, Put) and offer.expect == ((put.key, Revision(7)),)
         changed.append(Service.unpack(put.value))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import time
+import cProfile
+import pstats
 from collections import Counter
 from dataclasses import replace
 from itertools import pairwise
@@ -12,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster import keys, offers
+from cluster.controller import Context
 from cluster.query import Budget
 from cluster.records import (
     ConstraintType,
@@ -30,9 +32,10 @@ from schedulers.service.bounds import (
     maximum_live,
     minimum_healthy,
 )
-from schedulers.service.due import Due
+from schedulers.service.controller import ServiceController
 from schedulers.service.rolling import STOPS_MAX, Goal, Member, Phase, keeps, starts, stops
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
+from tests.support.controllers import concerned
 
 SOON_S = 30.0
 
@@ -165,13 +168,18 @@ def test_bounds_hold_whatever_the_members_are(
         assert healthy >= goal.minimum
 
 
-def test_a_large_service_is_decided_upon_quickly() -> None:
-    """2,000 tasks of an old deployment and 2,000 of the new one: no work grows with their square."""
-    members = [member(n, deployment="old" if n % 2 else "new", zone="abc"[n % 3]) for n in range(4000)]
-    goal = Goal(primary="new", desired=2000, minimum=2000, maximum=4000)
-    began = time.process_time()
-    assert len(stops(members, goal, 0)) == STOPS_MAX
-    assert time.process_time() - began < 5.0
+def test_the_work_of_a_decision_does_not_grow_with_the_square_of_a_service() -> None:
+    def calls(size: int) -> int:
+        """Count the calls that it takes with ``size`` tasks of an old deployment and as many of the new."""
+        members = [
+            member(n, deployment="old" if n % 2 else "new", zone="abc"[n % 3]) for n in range(2 * size)
+        ]
+        goal = Goal(primary="new", desired=size, minimum=size, maximum=2 * size)
+        profile = cProfile.Profile()
+        assert len(profile.runcall(stops, members, goal, 0)) == STOPS_MAX
+        return pstats.Stats(profile).total_calls
+
+    assert calls(2000) < 5 * calls(500)
 
 
 # -- the life of a service ------------------------------------------------------------------------
@@ -405,10 +413,11 @@ def test_daemons_are_looked_at_when_a_draining_instance_has_one_task_less() -> N
     here.create("watch", daemon=True)
     here.run_until(lambda: here.steady("web") and here.steady("watch"), SOON_S)
     here.set_status("i0", InstanceStatus.DRAINING)
-    due = Due()
     [task] = [view for view in here.running("web") if view.instance == "i0"]
-    due.note(here.truth, [keys.status(CLUSTER, "i0", task.id)])
-    assert due.take(0.0) == [(CLUSTER, "watch"), (CLUSTER, "web")]
+    due = concerned(
+        ServiceController(), Context(here.truth, 0.0, here.rng), [keys.status(CLUSTER, "i0", task.id)]
+    )
+    assert due == [(CLUSTER, "watch"), (CLUSTER, "web")]
 
 
 def test_a_large_service_fits_into_the_journals_offers_whatever_becomes_of_it() -> None:

@@ -44,7 +44,10 @@ def status_of(reply: pb.NodeStatus) -> NodeStatus:
         retention=_retention(reply.retention) if reply.HasField("retention") else None,
         history_bytes=reply.history_bytes,
         time_ms=reply.time_ms,
-        processes=tuple(Heartbeat(each.program, each.name, each.problem) for each in reply.processes),
+        processes=tuple(
+            Heartbeat(each.program, each.name, each.problem, errors=tuple(each.errors))
+            for each in reply.processes
+        ),
         followed_by_older_clients=tuple(reply.followed_by_older_clients),
         restored_from=reply.restored_from,
     )

@@ -16,7 +16,7 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
     if request.HasField("heartbeat"):
         sent = request.heartbeat
         if _may_report_as(caller, sent.program):
-            heartbeat = Heartbeat(sent.program, sent.name, sent.problem, sent.is_listed)
+            heartbeat = Heartbeat(sent.program, sent.name, sent.problem, sent.is_listed, tuple(sent.errors))
             heartbeats.hear(heartbeat, time.monotonic())
         return
     reply.processes.extend(pb.Heartbeat(**each._asdict()) for each in heartbeats.alive(time.monotonic()))
@@ -24,5 +24,5 @@ def exchange(heartbeats: Heartbeats, request: pb.StatusRequest, caller: Caller, 
 
 
 def _may_report_as(caller: Caller, program: str) -> bool:
-    role = "api" if program == "blox" else program
+    role = {"blox": "api", "controller": "scheduler"}.get(program, program)
     return caller.identity is None or caller.identity.role in (role, Role.OPERATOR, Role.NODE)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import random
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
@@ -16,13 +15,13 @@ from api.blox.rest import port
 from api.ecs.arns import EcsArns
 from api.services import BUILTIN
 from api.stream.hub import Hub
-from cluster.feed import follow
 from cluster.state import Phase
 from journal.http import Request
 from journal.program.logs import get_logger
-from schedulers.service.loop import ServiceScheduler
+from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process, call_with, pin_digests
+from tests.support.controllers import run_controllers
 
 ARNS = EcsArns("us-east-1", "123456789012")
 NEW = {"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f:1"}
@@ -85,9 +84,8 @@ class Blox:
 @asynccontextmanager
 async def serving(path, agents="abc"):
     async def schedule(seed):
-        async with here.client() as journal, follow(journal) as feed:
-            how = {"rng": random.Random(seed), "wall": trio.current_time, "log": get_logger()}
-            await ServiceScheduler(journal, feed, healthy_after_s=1.0, **how).run()
+        async with here.client() as journal:
+            await run_controllers(journal, controllers(["service"], healthy_after_s=1.0), seed=seed)
 
     async with world(path) as here, api_process(here) as app, trio.open_nursery() as nursery:
         blox = Blox(here, app, Hub(app.api.journal, ARNS, get_logger()))

@@ -22,16 +22,17 @@ from api.core.live import LiveState
 from api.core.settings import ApiSettings
 from api.services import BUILTIN, SERVICES
 from cluster import keys, offers
-from cluster.feed import follow, share
+from cluster.feed import share
 from cluster.records import QueuedRun
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.http import Request
 from journal.offers import Offer, Put
 from journal.program.logs import get_logger
-from schedulers.service.loop import ServiceScheduler
+from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import pin_digests
+from tests.support.controllers import run_controllers
 
 
 class Console:
@@ -87,7 +88,6 @@ async def console(path):
     async with (
         world(path) as here,
         share(here.journal) as feed,
-        follow(here.journal) as own,
         trio.open_nursery() as nursery,
     ):
         live, parts = (
@@ -95,7 +95,9 @@ async def console(path):
             {"wall": trio.current_time, "rng": random.Random(1), "log": get_logger()},
         )
         nursery.start_soon(live.run)
-        nursery.start_soon(ServiceScheduler(here.journal, own, grace_s=5, healthy_after_s=1, **parts).run)
+        nursery.start_soon(
+            run_controllers, here.journal, controllers(["service"], grace_s=5, healthy_after_s=1)
+        )
         api = Api(settings=ApiSettings(), journal=here.journal, live=live, **parts)
         made = Console(here, api, console_routes(here.journal, feed, nursery))
         made.agents = [await here.start_agent(memory_runtime(), name) for name in "ab"]

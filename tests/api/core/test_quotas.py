@@ -25,7 +25,6 @@ from api.services import BUILTIN
 from api.sqs import queues as queue_calls
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
-from schedulers.schedule.loop import ScheduleScheduler
 from tests.agent.world import world
 from tests.api.events.world import site
 from tests.api.scheduler.test_scheduler import SQS, errors_in, new_queue, scheduler, to_queue
@@ -100,7 +99,7 @@ async def test_schedules_do_not_send_past_a_teams_share(shared, autojump_clock, 
         await queue.send("its whole share")
         more = {"DeadLetterConfig": {"Arn": f"{SQS}:dead"}, "RetryPolicy": {"MaximumEventAgeInSeconds": 60}}
         await Client(app, "scheduler")("CreateSchedule", **to_queue(**more), StartDate=35)
-        here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        here.nursery.start_soon(scheduler, here, "schedule")
         await trio.sleep_until(92)
         assert await errors_in(dead) == ["queue q is full"]
         await queue("PurgeQueue")

@@ -24,7 +24,6 @@ from cluster.records import (
 )
 from cluster.records.events import PUBLISHED, Entry, Published
 from schedulers.service import events as said
-from schedulers.service.loop import ServiceScheduler
 from schedulers.service.rolling import Member, Phase
 from schedulers.service.rollout import Progress
 from synod.cli.events import line
@@ -54,7 +53,7 @@ async def test_the_life_of_a_service_reads_the_same_from_every_revision(autojump
         agent = await here.world.start_agent(runtime)
         await here.world.until_connected()
         await here.world.define()
-        here.start(lambda: here.schedule(ServiceScheduler, healthy_after_s=0.5, grace_s=600))
+        here.start(lambda: here.schedule("service", healthy_after_s=0.5, grace_s=600))
         await here.call("ecs:CreateService", serviceName="web", taskDefinition="f", desiredCount=2)
         await trio.sleep(5)
         await last_events_are_what_is_described(here)
@@ -110,7 +109,7 @@ async def test_a_placement_failure_has_the_reason_that_run_task_gives(autojump_c
     async with site(tmp_path) as here:
         await here.world.start_agent(memory_runtime(), ports=(22,))
         await here.world.until_connected()
-        here.start(here.schedule, ServiceScheduler)
+        here.start(here.schedule, "service")
         for number, (more, constraints) in enumerate(cases.values()):
             name, container = f"s{number}", {"name": "c", "image": "i", "command": ["x"], "memory": 9, **more}
             await here.call("ecs:RegisterTaskDefinition", family=name, containerDefinitions=[container])
@@ -184,7 +183,7 @@ async def test_failures_for_want_of_an_instance_an_agent_or_a_definition(autojum
 
     async with site(tmp_path) as here:
         await here.task_target()
-        here.start(here.schedule, ServiceScheduler)
+        here.start(here.schedule, "service")
         assert await failure("a", "gone:1") == "SERVICE_TASK_CONFIGURATION_FAILURE"
         assert await failure("b") == "RESOURCE:INSTANCE"
         agent = await here.world.start_agent(memory_runtime())
@@ -215,7 +214,7 @@ async def test_described_versions_rise_through_a_disconnect(autojump_clock, tmp_
             await agent.kill()
             await here.world.until(lambda state: not state.instance("default", "i-a").connected)
             await look()
-        here.start(here.schedule, ServiceScheduler)
+        here.start(here.schedule, "service")
         await look()
     for versions in zip(*seen, strict=True):
         assert list(versions) == sorted(set(versions))

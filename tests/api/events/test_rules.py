@@ -23,7 +23,6 @@ from cluster.records import Task
 from cluster.records.events import DEAD, Endpoint, Webhook, rule_key, webhook_key
 from cluster.state import At
 from journal.client import OfferRejected
-from schedulers.schedule.loop import ScheduleScheduler
 from tests.api.events.world import ARNS, site
 
 ECHO = {
@@ -237,7 +236,7 @@ async def test_a_scheduled_rule_fires_once_for_each_due_time_and_catches_up(auto
         targets = await here.task_target(), await here.queue("q")
         await here.rule("a.b", *targets, ScheduleExpression="rate(20 minutes)")
         await here.rule("other", await here.queue("other"), pattern={"source": [{"exists": True}]})
-        here.start(here.schedule, ScheduleScheduler)
+        here.start(here.schedule, "schedule")
         for _ in range(2):
             here.start(Dispatcher(here.api)._keep_time)
         here.start(Dispatcher(here.api).run)

@@ -21,13 +21,15 @@ from api.core.settings import ApiSettings
 from api.ecs.arns import EcsArns
 from api.services import SERVICES
 from api.stream.reading import read_after
-from cluster.feed import follow, share
+from cluster.feed import share
 from cluster.messages.offers import put_queue, start_counting
 from cluster.messages.records import Envelope, Message, Queue, body_key
 from cluster.records.events import OUTBOX, Delivery
 from journal.offers import prefix_range
 from journal.program.logs import get_logger
+from schedulers.main import controllers
 from tests.agent.world import World, world
+from tests.support.controllers import run_controllers
 
 ARNS = EcsArns("us-east-1", "123456789012")
 OURS = {"source": ["test"]}
@@ -65,9 +67,7 @@ class Site:
         return operation.output and answer(operation.output, said)
 
     async def schedule(self, kind, **options) -> None:
-        async with follow(self.journal) as feed:
-            api = self.api
-            await kind(self.journal, feed, rng=api.rng, wall=api.wall, log=api.log, **options).run()
+        await run_controllers(self.journal, controllers([kind], **options), wall=self.api.wall)
 
     async def publish(self, *details: Any) -> None:
         entries = [

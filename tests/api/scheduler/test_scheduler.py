@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 import json
-import random
 from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
 
-from cluster.feed import follow
 from cluster.messages import offers
 from cluster.records import RunState
 from journal.client import Journal
 from journal.errors import Unavailable
-from journal.program.logs import get_logger
-from schedulers.queue.loop import QueueScheduler
-from schedulers.schedule.loop import ScheduleScheduler
+from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.sqs.test_sqs import Queue
 from tests.api.virtual import Client, Failed, api_process, call_with
+from tests.support.controllers import run_controllers
 
 ECS = "arn:aws:ecs:us-east-1:123456789012"
 SQS = "arn:aws:sqs:us-east-1:123456789012"
@@ -51,10 +48,8 @@ async def serving(path):
 
 
 async def scheduler(here, kind):
-    async with here.client() as journal, follow(journal) as feed:
-        await kind(
-            journal, feed, rng=random.Random(here.clients), wall=trio.current_time, log=get_logger()
-        ).run()
+    async with here.client() as journal:
+        await run_controllers(journal, controllers([kind]), seed=here.clients)
 
 
 async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment_it_is_due(
@@ -69,7 +64,7 @@ async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment
         stages = set()
         for turns, due in enumerate(dues):
             async with trio.open_nursery() as schedulers:
-                for kind in (ScheduleScheduler, QueueScheduler) * 2:
+                for kind in ("schedule", "queue") * 2:
                     schedulers.start_soon(scheduler, here, kind)
                 await trio.sleep_until(due if turns else due - 0.1)
                 for _ in range(turns**2 // 2):
@@ -84,7 +79,7 @@ async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment
                 if state.counts(CLUSTER).live > turns
                 else "due"
             )
-        for kind in (ScheduleScheduler, QueueScheduler):
+        for kind in ("schedule", "queue"):
             here.nursery.start_soon(scheduler, here, kind)
         await trio.sleep(5)
         commands = [
@@ -96,11 +91,11 @@ async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment
 
 async def test_a_run_waits_for_room_and_its_end_is_noticed(tmp_path, autojump_clock):
     async with serving(tmp_path) as (here, call):
-        for kind in (ScheduleScheduler, QueueScheduler):
+        for kind in ("schedule", "queue"):
             here.nursery.start_soon(scheduler, here, kind)
         once = wanted(expression="at(1970-01-01T01:00:10)")
         made = await call("CreateSchedule", **once, ScheduleExpressionTimezone="Europe/Berlin")
-        await here.until(lambda state: any(at.record.reason for at in state.queue(CLUSTER).values()))
+        await here.until(lambda state: state.queue(CLUSTER))
         await here.start_agent(memory_runtime())
         (task,) = (await here.until(lambda state: state.counts(CLUSTER).live)).tasks(CLUSTER)
         assert task.task.overrides.container_overrides[0].command == (
@@ -212,14 +207,14 @@ async def test_a_schedule_takes_the_right_to_run_its_task(tmp_path, autojump_clo
 
 
 async def test_a_schedule_whose_offers_fail_holds_up_no_other(tmp_path, autojump_clock, monkeypatch):
-    async def failing(journal, offer, real=Journal.offer):
-        if offer.label.startswith("schedule bad:"):
+    async def failing(journal, batch, real=Journal.offer_many):
+        if batch[0].label.startswith("schedule bad:"):
             raise Unavailable("not this one")
-        return await real(journal, offer)
+        return await real(journal, batch)
 
     async with serving(tmp_path) as (here, call):
-        monkeypatch.setattr(Journal, "offer", failing)
-        here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        monkeypatch.setattr(Journal, "offer_many", failing)
+        here.nursery.start_soon(scheduler, here, "schedule")
         await call("CreateSchedule", **wanted("bad"), StartDate=5)
         await trio.sleep_until(7)
         await call("CreateSchedule", **wanted("good"), StartDate=9)
@@ -250,7 +245,7 @@ async def test_a_queue_gets_each_run_once_when_it_has_room(tmp_path, autojump_cl
         more = {"DeadLetterConfig": {"Arn": f"{SQS}:dead"}, "RetryPolicy": {"MaximumEventAgeInSeconds": 60}}
         await Client(app, "scheduler")("CreateSchedule", **to_queue(**more), StartDate=5)
         for _ in range(2):
-            here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+            here.nursery.start_soon(scheduler, here, "schedule")
         await trio.sleep_until(67)
         assert await errors_in(dead) == ["queue q is full"]
         await queue.delete(*await queue.receive())
@@ -269,7 +264,7 @@ async def test_runs_that_are_missed_or_cannot_start_are_dead_letters(tmp_path, a
         await Client(call.app, "ecs")("DeleteCluster", cluster="other")
         await gone("DeleteQueue")
         await trio.sleep_until(66)
-        here.nursery.start_soon(scheduler, here, ScheduleScheduler)
+        here.nursery.start_soon(scheduler, here, "schedule")
         await trio.sleep(2)
         assert await errors_in(dead) == ["nobody was there to start it", "cluster other is deleted"]
         (run,) = (await here.now()).schedule(CLUSTER, "s").runs.values()
@@ -304,10 +299,8 @@ async def test_the_last_scheduler_to_notice_that_all_clocks_stepped_undoes_nothi
             def wall():
                 return trio.current_time() + 3_600 * (trio.current_time() >= moment)
 
-            async with here.client() as journal, follow(journal) as feed:
-                await ScheduleScheduler(
-                    journal, feed, rng=random.Random(1), wall=wall, log=get_logger()
-                ).run()
+            async with here.client() as journal:
+                await run_controllers(journal, controllers(["schedule"]), wall=wall)
 
         for moment in (0, trio.current_time() + 3):
             here.nursery.start_soon(notices_at, moment)

@@ -167,7 +167,7 @@ def test_beside_one_node_a_process_that_starts_with_a_wrong_clock_waits_and_reco
         process.readyz("ok")
         process.logged("clock.agrees")
     until(lambda: is_now(machines.progress("backup").through))
-    scheduler.logged("schedule.repaired")
+    scheduler.logged("schedule.warning")
     url = sqs.create_queue(QueueName="q")["QueueUrl"]
     until(lambda: machines.warnings() == [])
 

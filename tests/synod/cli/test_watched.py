@@ -20,7 +20,7 @@ from tests.synod.cli.test_metrics import ROOT, families, fetch, full_name, value
 DASHBOARD = json.loads((ROOT / "docs/grafana/synod.json").read_text())
 PROGRAMS = ("agent-1", "scheduler-1", "api")
 LABELS = {"instance", "peer", "reason", "error", "limit", "consistency", "alarm"} | {
-    "state", "scheduler", "operation", "result", "loop"
+    "state", "scheduler", "operation", "result", "loop", "controller", "key"
 }  # fmt: skip
 
 

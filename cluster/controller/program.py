@@ -1,0 +1,67 @@
+"""Controllers as a program, with logs, probes, metrics and heartbeats."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from cluster.controller import Controller
+from cluster.controller.runtime import Runtime, prefixes_of
+from cluster.feed import share
+from journal.collector import calm_the_collector
+from journal.program.skeleton import ProgramOptions, open_program, run_with
+from journal.program.watched import Watched
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+__all__ = ["ProgramOptions", "run"]
+
+Metrics = Callable[[Runtime], Iterable["Metric"]]
+
+
+def run(
+    options: ProgramOptions,
+    controllers: Sequence[Controller],
+    *,
+    name: str = "controller",
+    metrics: Metrics = lambda _runtime: (),
+) -> int:
+    """Run controllers until SIGTERM or SIGINT; return the exit code. ``metrics``: besides the runtime's."""
+    return run_with(name, options, partial(_run, name, controllers, metrics))
+
+
+async def _run(
+    name: str, controllers: Sequence[Controller], metrics: Metrics, options: ProgramOptions
+) -> None:
+    async with open_program(name, options) as program, program.connect() as journal:
+        watched, log = program.watched, program.log
+        log.info(f"{name}.started", pid=os.getpid(), controllers=",".join(it.name for it in controllers))
+        watched.reasons.append(lambda: "the cluster's state is being read")
+        await watched.clock.certain.wait()
+        async with share(journal, also=prefixes_of(controllers)) as feed:
+            calm_the_collector()
+            runtime = Runtime(
+                journal, feed, controllers, rng=random.SystemRandom(), wall=watched.clock.now, log=log
+            )
+            watched.replica = lambda: feed.revision
+            watched.metrics.append(partial(metrics, runtime))
+            watched.reasons.pop()
+            log.info(f"{name}.ready", revision=feed.revision)
+            await run_watched(runtime, watched)
+
+
+async def run_watched(runtime: Runtime, watched: Watched) -> None:
+    """Run, with failing keys in the process's heartbeats and metrics, once it is known what time it is."""
+
+    def metrics() -> Iterable[Metric]:
+        from cluster.controller.metrics import metrics_of  # only a process that is scraped pays for it
+
+        return metrics_of(runtime)
+
+    watched.metrics.append(metrics)
+    watched.errors = runtime.errors
+    await watched.clock.when_certain(runtime.run, watched.rounds_of)

@@ -1,0 +1,279 @@
+"""Runs controllers on one feed, each in a task of its own.
+
+A round reconciles the keys that are due, all at one revision, and submits their offers together. The next
+round begins when the state shows what became of them. Nothing that a controller raises ends the runtime.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from cluster import keys
+from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.controller.work import Failure, WorkQueue
+from cluster.feed import SharedFeed
+from journal.client import Journal, OffersUnresolved, OfferUnknown
+from journal.commits import Commit
+from journal.errors import JournalError, Overloaded, Unavailable
+from journal.offers import Expired, Offer, Rejected, Verdict
+
+ROUND_OFFERS_MAX = 256
+"""A round takes no further key once it has this many offers."""
+TICK_S = 10.0
+"""The longest sleep: how soon it is noticed that the clock was set."""
+CLOCK_STEP_S = 1.0
+"""A larger step of the wall clock makes every timer wrong."""
+WAKE_MIN_S = 0.001
+LABELS_LOGGED = 8
+
+
+class Reading(Controller):
+    """A controller of records that are too many to follow: ``read`` is called before ``reconcile``."""
+
+    async def read(self, journal: Journal, context: Context, key: Key) -> None:
+        """Fetch and keep what ``reconcile`` needs for this key. It must not write."""
+
+
+class _Attempt(NamedTuple):
+    key: Key
+    began: float
+    result: Result
+    offers: list[tuple[str, Offer]]
+    """Each with its part."""
+    failures: dict[str, Failure]
+
+
+class Runtime:
+    """The controllers of one process. ``feed`` must follow ``prefixes_of(controllers)`` too."""
+
+    def __init__(
+        self,
+        journal: Journal,
+        feed: SharedFeed,
+        controllers: Iterable[Controller],
+        *,
+        rng: random.Random,
+        wall: Callable[[], float],
+        log: FilteringBoundLogger,
+    ) -> None:
+        self.journal, self.feed, self.rng, self.wall, self.log = journal, feed, rng, wall, log
+        self.workers = [Worker(self, controller) for controller in controllers]
+
+    def context(self) -> Context:
+        return Context(self.feed.state, self.wall(), self.rng, trio.current_time(), self.feed.records)
+
+    def errors(self) -> list[str]:
+        """Return a line for each failing key."""
+        return [
+            f"{worker.controller.name} {shown(key)}: {reason}"
+            for worker in self.workers
+            for key, reason in sorted(worker.queue.failing())
+        ]
+
+    async def run(self, rounds_of: Callable[[str], Callable[[], None]] = lambda _name: lambda: None) -> None:
+        """Run until cancelled. ``rounds_of``: see ``Watched.rounds_of``."""
+        stop_listening = self.feed.listen(self._hear)
+        try:
+            async with trio.open_nursery() as nursery:
+                for worker in self.workers:
+                    nursery.start_soon(worker.run, rounds_of(worker.controller.name))
+        finally:
+            stop_listening()
+
+    def _hear(self, commit: Commit | None) -> None:
+        changed = commit and [(change.key, keys.parse(change.key)) for change in commit.changes]
+        context = self.context()
+        for worker in self.workers:
+            worker.hear(context, changed)
+
+
+class Worker:
+    """Runs one controller."""
+
+    def __init__(self, runtime: Runtime, controller: Controller) -> None:
+        self.controller = controller
+        self.queue = WorkQueue(runtime.rng)
+        self.counts: Counter[str] = Counter()
+        """Of ``reconciles``, tasks ``placed``, and offers ``accepted``, ``rejected`` and ``unanswered``."""
+        self._runtime = runtime
+        self._kinds, self._prefixes = frozenset(controller.kinds), tuple(controller.prefixes)
+        self._news = trio.Event()
+
+    def hear(self, context: Context, changed: Sequence[tuple[bytes, keys.Parsed | None]] | None) -> None:
+        """Queue the keys that changed records concern. None: anything may have changed."""
+        concerned = [ALL] if changed is None else []
+        try:
+            for key, parsed in changed or ():
+                if parsed is not None and parsed.kind in self._kinds:
+                    concerned += self.controller.keys_for(context, parsed)
+                elif key.startswith(self._prefixes):
+                    concerned += self.controller.keys_for_record(context, key)
+        except Exception as error:
+            self._runtime.log.error("controller.bug", controller=self.controller.name, exc_info=error)
+            concerned.append(ALL)
+        for each in concerned:
+            self.queue.add(each)
+        if concerned:
+            self._news.set()
+
+    async def run(self, came_round: Callable[[], None]) -> None:
+        wall, tick_at = self._runtime.wall, trio.current_time()
+        offset = wall() - tick_at
+        self.queue.add(ALL)
+        while True:
+            now = trio.current_time()
+            before, offset = offset, wall() - now
+            if abs(offset - before) > CLOCK_STEP_S:
+                self.queue.add(ALL)
+            if now >= tick_at:
+                tick_at = now + TICK_S
+                self.queue.forget(now)
+            if attempts := await self._decide(now):
+                await self._submit(attempts)
+            came_round()
+            self._news = trio.Event()
+            with trio.move_on_at(min(self.queue.next_at(), tick_at)):
+                await self._news.wait()
+
+    # -- deciding ---------------------------------------------------------------------
+
+    async def _decide(self, now: float) -> list[_Attempt]:
+        """Reconcile the keys that are due; return the attempts that have offers."""
+        attempts: list[_Attempt] = []
+        offers = 0
+        for key in self._due(now):
+            if attempt := await self._reconcile(key):
+                attempts.append(attempt)
+                offers += len(attempt.offers)
+            if offers >= ROUND_OFFERS_MAX:
+                break
+        return attempts
+
+    def _due(self, now: float) -> list[Key]:
+        controller, queue, context = self.controller, self.queue, self._runtime.context()
+        if ALL in queue.due(now) and queue.take(ALL, now):
+            failures = {}
+            try:
+                for key in controller.keys(context):
+                    queue.add(key)
+            except Exception as error:
+                failures[""] = self._failure(ALL, error)
+            self._settle(ALL, failures, now, won=False)
+            if controller.resync_s is not None:
+                queue.add_at(ALL, now + controller.resync_s * context.rng.uniform(0.8, 1.0))
+        due = queue.due(now) - {ALL}
+        try:
+            return sorted(due, key=lambda key: controller.rank(context, key))
+        except Exception as error:
+            self._runtime.log.error("controller.bug", controller=controller.name, exc_info=error)
+            return sorted(due)
+
+    async def _reconcile(self, key: Key) -> _Attempt | None:
+        controller, queue, runtime, now = self.controller, self.queue, self._runtime, trio.current_time()
+        pace = queue.take(key, now)
+        if pace is None:
+            return None
+        self.counts["reconciles"] += 1
+        try:
+            if isinstance(controller, Reading):
+                await controller.read(runtime.journal, runtime.context(), key)
+            held = pace.held(now)
+            context = replace(
+                runtime.context(), rejections=pace.rejections, held=held, contention=pace.contention
+            )
+            result = controller.reconcile(context, key)
+            offers = [("", offer) for offer in result.offers]
+            parts = {part: made for part, made in result.parts.items() if part not in held}
+            if result.wake_at is not None:
+                queue.add_at(key, context.monotonic + max(WAKE_MIN_S, result.wake_at - context.now))
+        except Exception as error:
+            self._settle(key, {"": self._failure(key, error)}, now, won=False)
+            return None
+        if result.pause_s:
+            queue.pause(key, now + result.pause_s)
+        offers += [(part, made) for part, made in parts.items() if isinstance(made, Offer)]
+        if offers and queue.yields(key, [offer for _, offer in offers], now):
+            return None
+        failures = {part: self._failure(key, it) for part, it in parts.items() if isinstance(it, Exception)}
+        if offers:
+            return _Attempt(key, now, result, offers, failures)
+        self._settle(key, failures, now, won=False)
+        return None
+
+    # -- offering ---------------------------------------------------------------------
+
+    async def _submit(self, attempts: Sequence[_Attempt]) -> None:
+        offers = [offer for attempt in attempts for _, offer in attempt.offers]
+        verdicts: Sequence[Verdict | Exception]
+        try:
+            verdicts = await self._runtime.journal.offer_many(offers)
+        except OffersUnresolved as unresolved:
+            verdicts = unresolved.verdicts
+        except JournalError as error:
+            verdicts = [error] * len(offers)
+        left = iter(verdicts)
+        for attempt in attempts:
+            self._conclude(attempt, [next(left) for _ in attempt.offers])
+        revisions = (it.revision if isinstance(it, Rejected) else it for it in verdicts)
+        await self._runtime.feed.reached(max((it for it in revisions if isinstance(it, int)), default=0))
+
+    def _conclude(self, attempt: _Attempt, verdicts: Sequence[Verdict | Exception]) -> None:
+        key, began, result, offers, failures = attempt
+        labels, revision = [], 0
+        for (part, offer), verdict in zip(offers, verdicts, strict=True):
+            if not isinstance(verdict, int):
+                self.counts["rejected" if isinstance(verdict, Rejected) else "unanswered"] += 1
+                failures[part] = self._failure(key, verdict)
+                continue
+            self.counts.update(accepted=1, placed=_tasks_placed(offer))
+            labels.append(offer.label)
+            revision = verdict
+            try:
+                result.on_accepted(part)
+            except Exception as error:
+                failures[part] = self._failure(key, error)
+        if labels:
+            log, more = self._runtime.log, len(labels) - LABELS_LOGGED
+            did = "; ".join(labels[:LABELS_LOGGED]) + (f"; and {more} more" if more > 0 else "")
+            log.info(f"{self.controller.name}.step", key=shown(key), did=did, revision=revision)
+            if result.warning:
+                log.warning(f"{self.controller.name}.warning", key=shown(key), reason=result.warning)
+        self._settle(key, failures, began, won=bool(labels))
+
+    def _failure(self, key: Key, cause: Rejected | Expired | Exception) -> Failure:
+        if isinstance(cause, Rejected):
+            return Failure(f"its offers keep being rejected: {cause}", is_transient=True, receipt=cause)
+        if isinstance(cause, (Expired, JournalError)):
+            return Failure(str(cause), isinstance(cause, (Expired, Unavailable, Overloaded, OfferUnknown)))
+        self._runtime.log.debug("controller.raised", key=shown(key), exc_info=cause)
+        return Failure(f"{type(cause).__name__}: {cause}")
+
+    def _settle(self, key: Key, failures: dict[str, Failure], began: float, *, won: bool) -> None:
+        """Tell the queue how an attempt ended, and log what began or ceased to fail."""
+        before = dict(self.queue.failing(key))
+        self.queue.settle(key, failures, began, trio.current_time(), won=won)
+        after, log, name = dict(self.queue.failing(key)), self._runtime.log, self.controller.name
+        for each in sorted(after.keys() - before.keys()):
+            log.error("controller.failing", controller=name, key=shown(each), reason=after[each])
+        for each in sorted(before.keys() - after.keys()):
+            log.info("controller.recovered", controller=name, key=shown(each))
+
+
+def prefixes_of(controllers: Iterable[Controller | type[Controller]]) -> list[bytes]:
+    return sorted({prefix for controller in controllers for prefix in controller.prefixes})
+
+
+def shown(key: Key) -> str:
+    return "/".join(map(str, key)) or "*"
+
+
+def _tasks_placed(offer: Offer) -> int:
+    created = (keys.parse(key) for key, revision in offer.expect if not revision)
+    return sum(parsed is not None and parsed.kind is keys.Kind.TASK for parsed in created)

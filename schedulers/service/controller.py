@@ -1,0 +1,93 @@
+"""The service scheduler as a controller. Its keys are (cluster, service). PURE.
+
+A change of a service, of its index or of one of its tasks concerns that service; of an instance, or of a
+task on one that is draining, all of its cluster's; of what is left somewhere, those that wait for room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+
+from cluster.controller import ALL, Context, Controller, Key, Result
+from cluster.keys import Kind, Parsed
+from cluster.records import InstanceStatus
+from cluster.state import ClusterState
+from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
+from schedulers.service.losses import GRACE_S_DEFAULT, Losses
+from schedulers.service.offer import offer_of
+from schedulers.service.reconcile import STARTS_MAX, reconcile
+
+_OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
+_TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
+_INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
+_VOLUME = (Kind.VOLUME, Kind.INVENTORY)
+_ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION)
+
+
+class ServiceController(Controller):
+    name = "service"
+    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, Kind.LISTENER, Kind.BALANCER_PROCESS)
+
+    def __init__(
+        self, *, grace_s: float = GRACE_S_DEFAULT, healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
+    ) -> None:
+        self._healthy_after_s = healthy_after_s
+        self._losses = Losses(grace_s)
+        self._next_loss_at = -inf
+        """Monotonic; -inf: an instance has changed since ``_losses`` looked."""
+        self._waiting: set[Key] = set()
+        """Services with a task that has no room."""
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        self._next_loss_at = -inf
+        return [key for cluster in context.state.clusters for key in _services(context.state, cluster)]
+
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        state, kind, cluster = context.state, changed.kind, changed.cluster
+        if kind in _OWN:
+            return [(cluster, changed.service)]
+        if kind in _TASK:
+            task = state.task(cluster, changed.task)
+            instance = state.instance(cluster, task.instance) if task else None
+            if instance is not None and instance.status is InstanceStatus.DRAINING:
+                return _services(state, cluster)  # daemons leave when all others have
+            return [(cluster, task.task.service)] if task and task.task.service else []
+        if kind in _ROOM:
+            waiting, self._waiting = self._waiting, set()
+            return waiting
+        if kind in _INSTANCE:
+            self._next_loss_at = -inf
+        return _services(state, cluster) if kind in (*_INSTANCE, *_VOLUME) else [ALL]
+
+    def rank(self, context: Context, key: Key) -> tuple[bool, Key]:
+        """Daemons first: a task that belongs on every instance must not find it full."""
+        view = context.state.service(*key)
+        return view is None or view.service.is_replica, key
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        state, monotonic, (cluster, name) = context.state, context.monotonic, key
+        if monotonic >= self._next_loss_at:
+            self._losses.look(state, state.clusters, monotonic)
+            self._next_loss_at = self._losses.wake_at(monotonic)
+        self._waiting.discard(key)
+        step = reconcile(
+            state,
+            cluster,
+            name,
+            lost=lambda instance: self._losses.lost(state, cluster, instance, monotonic),
+            now=context.now,
+            rng=context.rng,
+            batch=context.batch(STARTS_MAX),
+            healthy_after_s=self._healthy_after_s,
+        )
+        if step is None:
+            return Result()
+        if step.why:
+            self._waiting.add(key)
+        wake_at = min(step.wake_at or inf, context.now + self._next_loss_at - monotonic)
+        return Result([] if step.empty else [offer_of(step)], wake_at)
+
+
+def _services(state: ClusterState, cluster: str) -> list[Key]:
+    return [(cluster, view.name) for view in state.services(cluster)]
