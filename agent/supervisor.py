@@ -238,7 +238,7 @@ def write_end(folder: str, end: dict[str, Any], log: Log | None = None) -> None:
         except FileNotFoundError:
             return  # its directory was deleted: nobody will ask
         except OSError as error:
-            complain(f"how it ended cannot be written yet: {error}")
+            complain(f"its exit status cannot be written yet: {error}")
             time.sleep(END_RETRY_S)
         else:
             return

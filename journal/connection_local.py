@@ -235,7 +235,7 @@ class LocalConnection:
     def _opened(self) -> Vault:
         self._node()
         if self._vault is None:
-            raise VaultClosed("this node has no keys to seal secrets")
+            raise VaultClosed("this node has no keys to encrypt secrets")
         return self._vault
 
     async def activity(self) -> Activity:

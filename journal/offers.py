@@ -332,7 +332,7 @@ def _mutation_to_raw(mutation: Mutation) -> tuple[Any, ...]:
         case LeaseRevoke(lease):
             return LEASE_REVOKE, lease
         case _:
-            raise TypeError(f"{type(mutation).__name__} is no mutation")
+            raise TypeError(f"{type(mutation).__name__} is not a mutation")
 
 
 def _mutation_from_raw(raw: Any) -> Mutation:

@@ -186,7 +186,7 @@ class _Tries:
                 endpoint = waiting.pop(0)
                 left = self._deadline - time.monotonic()
                 if left <= 0:
-                    why = f"no answer within {self._timeout_s:g} s; the last trouble: {trouble}"
+                    why = f"no answer within {self._timeout_s:g} s; last error: {trouble}"
                     raise Unavailable(why)
                 asked.add(endpoint)
                 try:

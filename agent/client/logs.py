@@ -76,7 +76,7 @@ class LogReader:
         try:
             return Lines.from_map(response.json())
         except (ValueError, TypeError, KeyError) as error:
-            raise LogsAway(f"what answers at {address} is no agent") from error
+            raise LogsAway(f"the server at {address} is not an agent") from error
 
     async def kept(
         self, state: ClusterState, group: str = "", prefix: str = ""

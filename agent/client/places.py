@@ -101,5 +101,5 @@ def find_place(state: ClusterState, view: TaskView, container: str | None = None
     except FolderError as error:
         raise TaskElsewhere(str(error)) from error
     if identity is None or identity.instance != view.instance:
-        raise TaskElsewhere(f"{folder} is not the folder of container instance {view.instance} any more")
+        raise TaskElsewhere(f"{folder} is not the directory of container instance {view.instance} any more")
     return Place(view.id, folder, identity, names)

@@ -14,7 +14,7 @@ from journal.security.credentials import Credentials, host_name_of, identity_of
 from journal.security.identity import Role
 
 OPEN_S_MAX = 10.0
-SPEAKS_PLAIN = "it speaks plain only: start it with an identity"
+SPEAKS_PLAIN = "it has no TLS: start it with an identity"
 
 
 class AgentAway(ClusterError):
@@ -50,7 +50,7 @@ def check_agent(certificate: Any, instance: str) -> None:
     found = identity_of(certificate)
     if found is None or (found.role, found.name) != (Role.AGENT, instance):
         who = found.short if found else "somebody unknown"
-        raise AgentAway(f"the agent of container instance {instance} was meant, but {who} answers there")
+        raise AgentAway(f"the agent of container instance {instance} was expected, but {who} answers there")
 
 
 def why_broken(error: BaseException) -> str:

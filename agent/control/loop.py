@@ -186,7 +186,7 @@ class Agent:
         try:
             await self.presence.run()
         except Deregistered:
-            self._log.warning("instance.deregistered", why="this agent ends once its tasks have stopped")
+            self._log.warning("instance.deregistered", why="this agent exits once its tasks have stopped")
             self._deregistered = True
             self._wake()
             await self._empty.wait()

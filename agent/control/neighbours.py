@@ -39,7 +39,7 @@ def open_network(folder: AgentFolder, told: str, log: FilteringBoundLogger) -> T
     if isinstance(found, TaskNetwork):
         return found
     if told:
-        raise AgentError(f"task subnet {told} cannot be had: {found}")
+        raise AgentError(f"task subnet {told} is unavailable: {found}")
     log.warning("network.shared", reason=found, why="tasks in mode awsvpc are in this machine's network")
     return None
 

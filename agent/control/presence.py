@@ -125,7 +125,7 @@ class Presence:
         """Return why nothing is placed here, "" if something may be."""
         if self.is_connected:
             return ""
-        return "not registered yet" if self.connected_at is None else "the agent's lease may have ended"
+        return "not registered yet" if self.connected_at is None else "the agent's lease may have expired"
 
     async def run(self) -> None:
         """Stay registered and alive until cancelled. Raises ``AgentError``."""
@@ -166,7 +166,7 @@ class Presence:
             ) from error
         if present.status is InstanceStatus.INACTIVE:
             raise Deregistered(
-                f"container instance {self._instance} was deregistered; its folder {self._folder.path} is"
+                f"container instance {self._instance} was deregistered; its directory {self._folder.path} is"
                 " of no more use: start the agent on a new one"
             )
         self._folder.update(registered=True)
@@ -235,7 +235,7 @@ class Presence:
         if self._folder.identity.registered:
             raise Deregistered(
                 f"the journal does not know container instance {self._instance} any more; its folder"
-                f" {self._folder.path} is of no more use: start the agent on a new one"
+                f" {self._folder.path} cannot be used again: start the agent on a new one"
             )
         try:
             await self._journal.offer(offers.create_cluster(self._cluster))

@@ -162,7 +162,8 @@ class InstanceReplica:
             alive = self.decode(Alive, value, "liveness")
             if alive is not None and self._presence.is_rival(alive, revision):
                 raise TakenOver(
-                    f"another agent registered as container instance {self._instance}: was its folder copied?"
+                    f"another agent registered as container instance {self._instance}:"
+                    " was its directory copied?"
                 )
 
     def decode(self, kind: type[R], value: bytes, what: str) -> R | None:

@@ -85,7 +85,7 @@ def _outputs(local: LocalTask, variable: Callable[[str], str]) -> Iterator[tuple
         if logs is not None and logs.log_driver == DRIVER and logs.options:
             for name, value in logs.options.items():
                 if "\n" in name + value:
-                    raise Unfit(f"container {container.name}: log option {name!r} has a line end")
+                    raise Unfit(f"container {container.name}: log option {name!r} contains a line break")
             own = {name: value for name, value in logs.options.items() if name != "log-driver-buffer-limit"}
             own.update({each.name: variable(_variable(container, each)) for each in logs.secret_options})
             yield _tag(local, container), own

@@ -27,7 +27,7 @@ def pick(number: int | None, total: int, held: Collection[str]) -> tuple[str, ..
     """Return ``number`` of ``total`` GPUs, by their places, of which none is ``held``. Raises ``Unfit``."""
     free = [str(place) for place in range(total) if str(place) not in held]
     if not free or (number or 0) > len(free):
-        raise Unfit(f"{number or 'all'} GPUs are asked for, and {len(free)} of {total} are free here")
+        raise Unfit(f"{number or 'all'} GPUs are requested, and {len(free)} of {total} are free here")
     return tuple(free[:number])
 
 

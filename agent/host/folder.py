@@ -89,29 +89,33 @@ class AgentFolder:
             (path / "tasks").mkdir(exist_ok=True)
             lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o644)
         except OSError as error:
-            raise FolderError(f"agent folder {path} cannot be used: {error.strerror}") from error
+            raise FolderError(f"agent directory {path} cannot be used: {error.strerror}") from error
         try:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 owner = os.pread(lock, 32, 0).decode("ascii", "replace").strip() or "unknown"
-                raise FolderLocked(f"agent folder {path} is in use by another agent (pid {owner})") from None
+                raise FolderLocked(
+                    f"agent directory {path} is in use by another agent (pid {owner})"
+                ) from None
             os.ftruncate(lock, 0)
             os.pwrite(lock, str(os.getpid()).encode(), 0)
             identity = _read_identity(path)
             if identity is None:
                 if any((path / "tasks").iterdir()):
-                    raise FolderError(f"agent folder {path} holds tasks and no agent.json: whose are they?")
+                    raise FolderError(
+                        f"agent directory {path} holds tasks and no agent.json: whose are they?"
+                    )
                 identity = Identity(check_name(new_instance, "container instance"), cluster, runtime=runtime)
                 _write_identity(path, identity)
             if identity.cluster != cluster:
                 raise FolderError(
-                    f"agent folder {path} belongs to cluster {identity.cluster}, not to {cluster}"
+                    f"agent directory {path} belongs to cluster {identity.cluster}, not to {cluster}"
                 )
             if identity.runtime != runtime:
                 raise FolderError(
-                    f"agent folder {path} is of an agent with --runtime {identity.runtime}, not {runtime}:"
-                    " what it runs could not be taken back; start this one on a new folder"
+                    f"agent directory {path} belongs to an agent with --runtime {identity.runtime},"
+                    f" not {runtime}: its tasks could not be adopted; start this one in a new directory"
                 )
             for folder in (path / "tasks").iterdir():
                 if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
@@ -134,7 +138,9 @@ class AgentFolder:
             try:
                 _write_identity(self.path, identity)
             except OSError as error:
-                raise FolderError(f"agent folder {self.path} cannot be written: {error.strerror}") from error
+                raise FolderError(
+                    f"agent directory {self.path} cannot be written: {error.strerror}"
+                ) from error
             self.identity = identity
 
     def tasks(self) -> Mapping[str, LocalTask]:

@@ -87,7 +87,7 @@ class Giver:
         folder = self._file_systems.get(bucket)
         why = f"unable to download env file with key {key} from bucket {bucket}"
         if folder is None or not slash or not name.startswith(_BUCKET):
-            raise SecretMissing(f"{why}: this agent has no folder of that name (--volume {bucket}=PATH)")
+            raise SecretMissing(f"{why}: this agent has no directory of that name (--volume {bucket}=PATH)")
         if "\0" in key:
             raise SecretMissing(f"{why}: no file can have that name")
         try:

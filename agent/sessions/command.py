@@ -39,19 +39,19 @@ class Wanted:
         try:
             told = json.loads(data)
         except (ValueError, RecursionError):
-            raise ValueError("the body is no JSON") from None
+            raise ValueError("the body is not valid JSON") from None
         if not isinstance(told, dict):
-            raise ValueError("the body is no JSON object")  # noqa: TRY004
+            raise ValueError("the body is not a JSON object")  # noqa: TRY004
         told |= known
         command = told.get("command")
         if not isinstance(command, list) or not command or not all(_is_word(word) for word in command):
-            raise ValueError("command must be a list of one or more texts without NUL")
+            raise ValueError("command must be a list of one or more strings without NUL")
         sizes = [told.get("rows", ROWS), told.get("columns", COLUMNS)]
         if not all(type(size) is int and 0 <= size <= 0xFFFF for size in sizes):
             raise ValueError("rows and columns must be numbers from 0 to 65535")
         term = told.get("term", "")
         if not _is_word(term) or len(term) > TERM_MAX:
-            raise ValueError(f"term must be a text of at most {TERM_MAX} characters")
+            raise ValueError(f"term must be a string of at most {TERM_MAX} characters")
         return cls(
             task=check_name(str(told.get("task", "")), "task"),
             container=check_name(str(told.get("container", "")), "container"),

@@ -96,7 +96,7 @@ class Sessions:
                 self.look_again()
                 ended = await converse(stream, self._start, wanted)
         except Exception as error:
-            ended = "a fault of the agent"
+            ended = "an internal error of the agent"
             self._log.error("exec.bug", session=session, exc_info=error)
         finally:
             del self._open[session]

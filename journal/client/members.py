@@ -72,7 +72,7 @@ async def leader_status(router: Router, timeout_s: float | None) -> NodeStatus:
             except Unavailable:
                 if router.closed:
                     raise
-    raise Unavailable(f"no leader answered within {limit:g} s; the last trouble: {router.trouble}")
+    raise Unavailable(f"no leader answered within {limit:g} s; last error: {router.trouble}")
 
 
 async def change_members(
@@ -108,5 +108,5 @@ async def change_members(
                 raise NotSent("this client is closed")
             await trio.sleep(backoff.next_s())
     raise Unavailable(
-        f"the change was not made within {limit:g} s, or that is not known; the last trouble: {trouble}"
+        f"the change was not made within {limit:g} s, or that is not known; last error: {trouble}"
     )

@@ -42,7 +42,7 @@ class Reach:
     def trouble(self) -> str:
         """Return how long it has been away and why, "" while it is there."""
         if self.why:
-            return f"the journal has been away for {self._away_s():.0f} s: {self.why}"
+            return f"the journal has been unreachable for {self._away_s():.0f} s: {self.why}"
         return "" if self.is_known else "the journal has not answered yet"
 
     async def run(self, journal: Journal) -> None:

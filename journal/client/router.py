@@ -248,9 +248,9 @@ class Router:
             if isinstance(error, NotTrusted):
                 raise NotTrusted(str(error)) from error
             raise WrongCluster(
-                f"another cluster is at {endpoint}: {error}. What this program knows is of the old one's"
-                " history, and nothing of the two was mixed. To follow the cluster that is there, start the"
-                " program anew"
+                f"another cluster is at {endpoint}: {error}. This program's state comes from the old one's"
+                " history, and nothing of the two was mixed. To follow the cluster that is there, restart the"
+                " program"
             ) from error
 
     def learn_members(self, applied: Slot, endpoints: Sequence[str]) -> None:
@@ -441,5 +441,5 @@ class Router:
             raise error
         within = "" if timeout_s is None else f" within {timeout_s:g} s"
         raise Unavailable(
-            f"no node answered{within}; the last trouble: {error or f'{endpoint} had not answered yet'}"
+            f"no node answered{within}; last error: {error or f'{endpoint} had not answered yet'}"
         ) from error

@@ -308,14 +308,14 @@ class Submitter:
         message = pending.message
         trouble = (message.error if message is not None else None) or self._router.trouble
         if self._abandon(pending):
-            why = f"its deadline passed; the last trouble: {trouble or 'no answer came'}"
+            why = f"its deadline passed; last error: {trouble or 'no answer came'}"
             pending.result = OfferUnknown(OfferId(self.client, pending.sequence), why)
         elif isinstance(trouble, Overloaded):
             pending.result = Overloaded(trouble.limit, trouble.value, trouble.retry_after_ms)
         else:
             pending.result = Unavailable(
                 "the offer could not be submitted before its deadline, and will not be committed;"
-                f" the last trouble: {trouble or 'its turn did not come'}"
+                f" last error: {trouble or 'its turn did not come'}"
             )
         self._count_down(waiter)
 

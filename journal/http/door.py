@@ -71,7 +71,7 @@ class Door:
             return f"the certificate of {who.short} was revoked"
         if caller.is_secret or self._access.may_be_plain(host_of(caller.address)):
             return ""
-        return "This port speaks HTTPS only: its URLs begin with https."
+        return "This port serves HTTPS only: use an https URL."
 
     def _newest(self) -> ssl.SSLContext:
         context = self._credentials.server_context()

@@ -177,7 +177,7 @@ class HttpServer:
             await connection.refuse(self._refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, why))
             return False
         except trio.TooSlowError:
-            why = "The request did not come to its end in time."
+            why = "The request was not complete in time."
             await connection.refuse(self._refusal(HTTPStatus.REQUEST_TIMEOUT, why))
             return False
         if request is None or connection.is_evicted:
@@ -197,7 +197,7 @@ class HttpServer:
             reply = await self._respond(request)
         except Exception as error:
             self._log.error("http.bug", path=request.path, exc_info=error)
-            why = "a fault of this process; its log has the details"
+            why = "internal error of this process; its log has the details"
             reply = self._refusal(HTTPStatus.INTERNAL_SERVER_ERROR, why)
         if reply.upgrade is not None:
             await connection.hand_over(reply, reply.upgrade)

@@ -81,7 +81,7 @@ class Identities:
         if peer not in members:
             if peer in newest.retired:
                 raise WrongCluster(
-                    f"node {peer} was removed from the cluster; to come back it needs an empty folder and"
+                    f"node {peer} was removed from the cluster; to come back it needs an empty directory and"
                     " a new number: `synod member add NEW=HOST:PORT`"
                 )
             reply(peer)

@@ -197,7 +197,10 @@ class Members:
         def recorded(_result: Revision | JournalError) -> None:
             self._changing_members = False
 
-        self._logger.info("members.moved", reason="they were while nobody ran: the journal is told")
+        self._logger.info(
+            "members.moved",
+            reason="addresses changed while the nodes were stopped: recording that in the journal",
+        )
         self._command(pack_membership(core.newest_membership[1].pack()), recorded)
 
     # -- the end ----------------------------------------------------------------------
@@ -209,7 +212,11 @@ class Members:
             pending.reply(error)
         settling, self._settling = self._settling, None
         if settling is not None:
-            settling[0](Unavailable("the change is made, but who left may be needed still: ask once more"))
+            settling[0](
+                Unavailable(
+                    "the change is committed, but the removed node may still be needed: repeat the request"
+                )
+            )
 
     def fail(self, error: JournalError) -> None:
         """Answer everybody who waits."""

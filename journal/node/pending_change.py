@@ -38,7 +38,7 @@ class PendingChange:
         if isinstance(self.change, Promote):
             learner = self.change.node
             if learner not in heard or not progress[learner].chosen:
-                return f"learner {learner} was not heard from of late"
+                return f"learner {learner} has not been heard from recently"
             lag = chosen - progress[learner].chosen
             if lag > window_slots_max:
                 return f"learner {learner} is {lag} slots behind: promote it when it caught up"

@@ -186,7 +186,7 @@ class SnapshotHost:
             self._asked[key] = SnapshotAsk(view, after), partial(self._answer_client, reply)
             self._is_asked.set()
             if earlier is not None:
-                earlier[1](SnapshotRefused(view, False, "it was asked for again meanwhile"), None)
+                earlier[1](SnapshotRefused(view, False, "it was requested again meanwhile"), None)
 
         if after:
             ask()

@@ -40,9 +40,9 @@ class _Lossy:
 def configure(*, level: str = "info", form: str = "kv", stream: TextIO | None = None) -> None:
     """Set up the process's logs. Raises ValueError on an unknown level or form."""
     if level not in LEVELS:
-        raise ValueError(f"log level {level!r} is none of {', '.join(LEVELS)}")
+        raise ValueError(f"log level {level!r} is not one of {', '.join(LEVELS)}")
     if form not in FORMATS:
-        raise ValueError(f"log format {form!r} is none of {', '.join(FORMATS)}")
+        raise ValueError(f"log format {form!r} is not one of {', '.join(FORMATS)}")
     try:
         file, problem = None if stream else logfile.from_environment(os.environ), ""
     except ValueError as error:

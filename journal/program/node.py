@@ -93,7 +93,7 @@ THREAD_SWITCH_S = 0.0005
 the usual 5 ms a busy leader's batches came to the disk that much later (docs/performance.md)."""
 
 REJOIN = (
-    "look at the disk before you start node {node} again. If it comes back with the same words, its data is"
+    "check the disk before you start node {node} again. If the same error recurs, its data is"
     " lost, and with it its vote: `synod member remove {node}`, then let a new node with a new number and an"
     " empty folder join (docs/members.md)"
 )
@@ -101,7 +101,7 @@ REJOIN = (
 
 UNREADABLE = (
     "nothing of the entry was folded, and nothing is lost: start the version of this program that folded it"
-    " elsewhere; where none did, keep the folders and report it"
+    " elsewhere; where none did, keep the data directories and report it"
 )
 
 
@@ -236,7 +236,7 @@ async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: Filteri
     try:
         if needs_rebuild(storage):
             raise damage  # found again where it had just been rebuilt
-        log.error("space.damaged", reason=str(damage), action="it is folded anew from the log")
+        log.error("space.damaged", reason=str(damage), action="it is rebuilt from the log")
         await mark(storage)
     finally:
         storage.close()
@@ -394,7 +394,7 @@ def _first_membership(identity: Identity, options: NodeOptions, log: FilteringBo
     if told is not None and told != first:
         log.warning(
             "node.members_ignored",
-            reason="the folder keeps the first members, and the journal every change since",
+            reason="the data directory keeps the first members, and the journal every change since",
             first=",".join(f"{member.node}={member.endpoint}" for member in first.voters),
         )
     return first

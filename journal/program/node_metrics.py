@@ -47,7 +47,7 @@ class NodeMetrics:
         yield family
         yield gauge("synod_has_leader", "1 if the node knows a leader.", status.leader is not None)
         yield gauge("synod_is_leader", "1 if the node leads.", status.role == "leader")
-        yield gauge("synod_ready", "1 if /readyz says so.", not node.not_ready())
+        yield gauge("synod_ready", "1 if /readyz succeeds.", not node.not_ready())
         yield counter(
             "synod_leader_changes", "How often another leader became known.", counters.leader_changes
         )
@@ -62,7 +62,7 @@ class NodeMetrics:
         ends_s = status.identity_ends_s
         yield gauge_by(
             "synod_identity_left_seconds",
-            "Until the certificate ends by which it speaks TLS.",
+            "Until the node's certificate expires.",
             "identity",
             {f"node/{status.node}": ends_s - time.time()} if ends_s else {},
         )
@@ -120,7 +120,7 @@ class NodeMetrics:
         )
         yield counter_by(
             "synod_reads",
-            "Reads served (and first looks of tails), by consistency.",
+            "Reads served (and initial snapshots of tails), by consistency.",
             "consistency",
             counters.reads,
         )
@@ -133,19 +133,19 @@ class NodeMetrics:
         links = {str(node): link for node, link in self._node.links().items()}
         yield gauge_by(
             "synod_peer_connected",
-            "1 if the stream to the peer stands.",
+            "1 if the stream to the peer is connected.",
             "peer",
             {node: peer.connected for node, peer in peers.items()},
         )
         yield gauge_by(
             "synod_peer_lag_slots",
-            "How far the peer is behind this node, as far as it has said.",
+            "How far the peer is behind this node, by its last report.",
             "peer",
             {node: peer.lag for node, peer in peers.items()},
         )
         yield gauge_by(
             "synod_peer_silence_seconds",
-            "Since the peer last said anything.",
+            "Since the last message from the peer.",
             "peer",
             {node: peer.heard_ago_s for node, peer in peers.items() if peer.heard_ago_s is not None},
         )
@@ -206,9 +206,9 @@ class NodeMetrics:
             "synod_leases_expired", "Leases expired by this node as leader.", counters.leases_expired
         )
         yield gauge("synod_history_bytes", "The history that is not compacted, about.", status.history_bytes)
-        yield gauge("synod_disk_used_bytes", "The data folder, about.", status.disk_bytes)
+        yield gauge("synod_disk_used_bytes", "Approximate size of the data directory.", status.disk_bytes)
         family = GaugeMetricFamily(
-            "synod_disk_free_bytes", "Left on the data folder's file system.", labels=()
+            "synod_disk_free_bytes", "Left on the data directory's file system.", labels=()
         )
         if status.disk_free_bytes is not None:
             family.add_metric((), status.disk_free_bytes)

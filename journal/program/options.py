@@ -89,7 +89,7 @@ class NodeOptions:
         if self.roles not in ROLES_MODES:
             raise ValueError(f"roles are {' or '.join(ROLES_MODES)}, not {self.roles!r}")
         if self.rejoin and not self.contacts():
-            raise ValueError("a node that is to rejoin by itself must be told the other members")
+            raise ValueError("a node that is to rejoin by itself needs the list of the other members")
         if self.join and self.node in self.members:
             raise ValueError(
                 f"node {self.node} is to join: the members must be those that it joins, not itself"
@@ -97,7 +97,7 @@ class NodeOptions:
         if self.create and self.node not in self.members:
             raise ValueError(f"node {self.node} is not among the members {sorted(self.members)}")
         if self.join and not self.members:
-            raise ValueError("a node that joins must be told the present members")
+            raise ValueError("a node that joins needs the list of current members")
         return membership_of(self.members)
 
     def contacts(self) -> dict[int, str]:

@@ -95,8 +95,8 @@ def begin(plan: Plan, members: Iterable[Member]) -> Plan:
     ours = [member for member in known if member.endpoint == plan.endpoint]
     if not ours:
         raise NotExpected(
-            f"node {plan.node} at {plan.endpoint} is no member of the cluster any more, so it does not"
-            " rejoin: to let it in, `synod member add NEW=HOST:PORT`"
+            f"node {plan.node} at {plan.endpoint} is no longer a member of the cluster, so it does not"
+            " rejoin: to add it again, `synod member add NEW=HOST:PORT`"
         )
     number = NodeId(max(plan.node, *(member.node for member in known)) + 1)
     return replace(plan, number=number, voted=any(member.voter for member in ours))

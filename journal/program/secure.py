@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 IDENTITY = "identity"
 """The folder within a process's own one that is looked for where none is named."""
-OPEN_TO_ALL = "it speaks plain: whoever reaches its ports may read, change and delete everything"
+OPEN_TO_ALL = "it serves plaintext: anyone who reaches its ports may read, change and delete everything"
 GIVE_IDENTITY = "give it an identity: docs/security.md"
 
 
@@ -48,7 +48,7 @@ def node_access(
     if mode is Tls.OFF:
         return None
     if identity is None:
-        raise ValueError(f"--tls {mode} needs an identity: name its folder by --identity")
+        raise ValueError(f"--tls {mode} needs an identity: give its directory with --identity")
     credentials = Credentials(identity)
     who, expected = credentials.identity, Identity(cluster, Role.NODE, str(node))
     signs = Keyring(identity).is_there and (who.cluster, who.role) == (cluster, Role.NODE)

@@ -136,27 +136,27 @@ class Watched:
             list(self._info),
             {tuple(self._info.values()): 1},
         )
-        yield gauge("synod_ready", "1 if /readyz says so.", not self.not_ready())
+        yield gauge("synod_ready", "1 if /readyz succeeds.", not self.not_ready())
         yield gauge(
             "synod_clock_agrees", "1 while its clock agrees with the journal's.", not self.clock.problem()
         )
         yield gauge("synod_uptime_seconds", "Since the process started.", now - self._started)
         yield gauge("synod_journal_reachable", "1 while the journal answers.", self.reach.is_there)
-        yield counter("synod_journal_losses", "How often the journal was away.", self.reach.losses)
+        yield counter("synod_journal_losses", "How often the journal became unreachable.", self.reach.losses)
         known = self.replica()
         seen = max(known, self._journal.seen if self._journal else 0)
         yield gauge("synod_replica_revision", "Up to where the process knows the journal.", known)
         yield gauge("synod_replica_lag_revisions", "How far the journal is ahead of that.", seen - known)
         yield gauge_by(
             "synod_loop_silence_seconds",
-            "Since a loop of the process last came round without a fault.",
+            "Since a control loop last completed a pass without an error.",
             "loop",
             {name: now - at for name, at in self._rounds.items()},
         )
         own = self.credentials
         yield gauge_by(
             "synod_identity_left_seconds",
-            "Until the certificate ends by which the process speaks TLS.",
+            "Until the process's certificate expires.",
             "identity",
             {own.identity.short: own.expires_at - time.time()} if own is not None else {},
         )

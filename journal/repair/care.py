@@ -166,7 +166,7 @@ class DiskCare:
             self._tell(error, "it is written again")
             return self._log_store.writes_for(Effects(accepted=whole))
         if self.repair.noticed(slot):
-            self._tell(error, "the peers are asked for it")
+            self._tell(error, "it is fetched from the peers")
         return []
 
     def _tell(self, error: RecordDamaged, what: str) -> None:

@@ -133,7 +133,7 @@ class Course:
             f"node {node} {OLD_COPY}: node {by} knows it further on (at batch {lacking.batches}, here it is"
             f" at {synced}). It has forgotten what it promised since, and never votes again as node {node}:"
             f" let it rejoin under a new number, by `synod member replace {node} NEW=HOST:PORT` or --rejoin."
-            " If there is no leader, leave its folder as it is, and ask `synod quorum`"
+            " If there is no leader, leave its directory as it is, and ask `synod quorum`"
         )
 
     # -- the others --------------------------------------------------------------------

@@ -119,7 +119,7 @@ def _members(members: Iterable[pb.SetMember], where: str) -> list[int | str]:
             case "text":
                 found.append(member.text)
             case _:
-                raise OfferInvalid(f"{where}.members[{index}]", "must be an integer or a text")
+                raise OfferInvalid(f"{where}.members[{index}]", "must be an integer or a string")
     return found
 
 

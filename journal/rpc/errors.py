@@ -255,7 +255,7 @@ def trailers(error: JournalError, *, taken_in: bool = False) -> tuple[tuple[str,
 
 def _why_not_connected(text: str) -> str:
     if "http1.x server" in text:
-        return "what answers there speaks HTTP/1, so it is no port of a node's for gRPC"
+        return "the server there speaks HTTP/1, so this is not a node's gRPC port"
     why = _WHY_NOT_CONNECTED.search(text)
     return why[1] if why else text
 
@@ -281,7 +281,7 @@ def error_of_call(
     if status.name == Status.RESOURCE_EXHAUSTED.name:
         return InvalidRequest("message", text)
     if status.name == Status.UNIMPLEMENTED.name:
-        return WrongCluster(f"what answers at {endpoint} is not a node of a journal: {text}")
+        return WrongCluster(f"the server at {endpoint} is not a node of a journal: {text}")
     if status.name == Status.UNAVAILABLE.name and text.startswith(_NOT_CONNECTED):
         return NotSent(f"{endpoint}: {_why_not_connected(text)}")
     return Unavailable(f"{endpoint}: {text} ({status.name})")

@@ -62,7 +62,9 @@ def find_access(identity: str | Path | Credentials | None = None, tls: str | Non
     if tls == "off" or (tls != "require" and not identity):
         return None
     if not identity:
-        raise InvalidRequest("tls", f"{tls!r} needs an identity: name its folder, or set {IDENTITY_VARIABLE}")
+        raise InvalidRequest(
+            "tls", f"{tls!r} needs an identity: give its directory, or set {IDENTITY_VARIABLE}"
+        )
     from journal.security.credentials import Credentials, Tls
 
     read = identity if isinstance(identity, Credentials) else Credentials(identity)

@@ -73,7 +73,7 @@ class Authority:
         """Raises ``ValueError``."""
         key = serialization.load_pem_private_key(data, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ValueError("an authority's key is one of an elliptic curve")  # noqa: TRY004
+            raise ValueError("a CA's key must be an elliptic-curve key")  # noqa: TRY004
         own, *endorsed = x509.load_pem_x509_certificates(data)
         return cls(key, own, b"".join(each.public_bytes(serialization.Encoding.PEM) for each in endorsed))
 

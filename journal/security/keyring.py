@@ -42,9 +42,7 @@ class Keyring:
         except (OSError, ValueError) as error:
             raise CredentialsUnusable(f"{folder} cannot be read: {error}") from None
         if not read:
-            raise CredentialsUnusable(
-                f"{folder} holds no authority: only nodes have it, and who ran `synod init`"
-            )
+            raise CredentialsUnusable(f"{folder} holds no CA key: only nodes have it")
         read.sort(key=lambda authority: authority.certificate.serial_number)
         return {authority.fingerprint: authority for authority in read}
 

@@ -29,7 +29,7 @@ class Caller(NamedTuple):
     """Of its certificate."""
 
     def __str__(self) -> str:
-        return self.identity.short if self.identity is not None else f"nobody known at {self.address}"
+        return self.identity.short if self.identity is not None else f"an anonymous caller at {self.address}"
 
 
 NOBODY = Caller()

@@ -146,4 +146,6 @@ def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
     try:
         yield json.loads(value)
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        raise InvalidRequest(place.decode(), f"holds {value[:60]!r}, which is no such record") from None
+        raise InvalidRequest(
+            place.decode(), f"holds {value[:60]!r}, which is not a record of this kind"
+        ) from None

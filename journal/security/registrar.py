@@ -53,7 +53,7 @@ class Registrar:
         wanted = fingerprint_of(trusted[index])
         found = self.keyring.authorities().get(wanted)
         if found is None:
-            raise Unavailable(f"this node has not taken over the key of the authority {wanted[:16]} yet")
+            raise Unavailable(f"this node has not received the key of the CA {wanted[:16]} yet")
         return found
 
     def grant(
@@ -108,11 +108,11 @@ class Registrar:
         try:
             shown = x509.load_pem_x509_certificate(certificate)
             if shown.serial_number != serial:
-                raise InvalidRequest("certificate", "is not the one that the connection was made by")
+                raise InvalidRequest("certificate", "is not the one that this connection uses")
             for fingerprint, authority in self.keyring.authorities().items():
                 if _is_by(shown, authority):
                     return hosts_in(certificate), fingerprint
-            raise InvalidRequest("certificate", "is by no authority that this node has")
+            raise InvalidRequest("certificate", "was not issued by a CA that this node knows")
         except (ValueError, x509.ExtensionNotFound) as error:
             raise InvalidRequest("certificate", f"cannot be read: {error}") from None
 

@@ -136,16 +136,16 @@ class Vault:
         """
         self._refresh()
         if len(sealed) < 2 or sealed[0] != _FORM:
-            raise InvalidRequest("sealed", "is nothing that a vault sealed")
+            raise InvalidRequest("sealed", "is not valid ciphertext")
         end = 2 + sealed[1]
         key = sealed[2:end].decode("ascii", "replace")
         cipher = self._keys.get(key)
         if cipher is None:
-            raise VaultClosed(f"it was sealed by the key {key!r}, which {self._path} has not")
+            raise VaultClosed(f"it was encrypted with the key {key!r}, which {self._path} has not")
         try:
             return cipher.decrypt(sealed[end : end + _NONCE_BYTES], sealed[end + _NONCE_BYTES :], name)
         except (InvalidTag, ValueError):
-            raise InvalidRequest("sealed", f"was not sealed for {name!r}, or is damaged") from None
+            raise InvalidRequest("sealed", f"was not encrypted for {name!r}, or is damaged") from None
 
     def _refresh(self) -> None:
         try:

@@ -78,14 +78,14 @@ def read_end(file: BinaryIO) -> End:
         at = file.tell()
         head = file.read(_BLOCK.size)
         if len(head) < _BLOCK.size:
-            raise SnapshotDamaged(at, "it ends without an end")
+            raise SnapshotDamaged(at, "it is truncated: the trailer is missing")
         length, checksum, kind = _BLOCK.unpack(head)
         if kind != KIND_END:
             file.seek(file.tell() + length)
             continue
         payload = file.read(min(length, BLOCK_BYTES_MAX))
         if crc32(payload, crc32(bytes([kind]))) != checksum:
-            raise SnapshotDamaged(at, "its end does not have the checksum that it says")
+            raise SnapshotDamaged(at, "its trailer's checksum is wrong")
         try:
             return End.unpack(payload)
         except ProtocolViolation as error:
@@ -140,12 +140,12 @@ class Reader:
         if digest.count != end.records:
             raise ProtocolViolation(f"it should hold {end.records} records, but holds {digest.count}")
         if digest.digest() != end.digest:
-            raise ProtocolViolation("its records do not have the checksum that it ends with")
+            raise ProtocolViolation("its records do not match the checksum in its trailer")
         header = self.header
         if (header.slot, header.revision, header.chain) != (end.slot, end.revision, end.chain):
-            raise ProtocolViolation("its header is not of the same state as its end")
+            raise ProtocolViolation("its header and its trailer describe different states")
         if self._read(1):
-            raise ProtocolViolation("something follows its end")
+            raise ProtocolViolation("there is data after its trailer")
         self.end = end
 
     def _block(self) -> tuple[int, bytes]:

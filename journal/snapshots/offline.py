@@ -115,8 +115,8 @@ def _borrow(folder: Path, copy: Path) -> None:
     """Make ``copy`` hold what ``folder`` does. Raises ``DataFolderError`` where it is no data, or in use."""
     if not (folder / "CURRENT").exists():
         nodes = sorted(path.parent.name for path in folder.glob("*/CURRENT")) if folder.is_dir() else []
-        inside = f"; in it are folders of nodes: {', '.join(nodes)}" if nodes else ""
-        raise DataFolderError(f"{folder} is not the data folder of a node{inside}")
+        inside = f"; it contains nodes' directories: {', '.join(nodes)}" if nodes else ""
+        raise DataFolderError(f"{folder} is not the data directory of a node{inside}")
     copy.mkdir()
     with _locked(folder):
         for path in sorted(folder.iterdir()):
@@ -161,7 +161,7 @@ async def _open(folder: Path, copy: Path) -> _Opened:
         synced = storage.synced
         identity = read_identity(storage, str(folder))
         if identity is None:
-            raise DataFolderError(f"{folder} holds no identity: it is not a node's data folder")
+            raise DataFolderError(f"{folder} holds no identity: it is not a node's data directory")
         if needs_rebuild(storage):
             await rebuild(storage, Limits())
         if storage.get(TRANSFER) is not None:
@@ -207,7 +207,7 @@ async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) 
         except RecordDamaged as error:
             if not is_of_space(error):
                 raise
-            on_progress(f"{best.path}: the space is damaged, and folded anew")
+            on_progress(f"{best.path}: the space is damaged, and is rebuilt from the log")
             await mark(storage)
             folded, stood = await rebuild(storage, Limits())
             if folded < stood:  # the log does not reach back so far
@@ -261,7 +261,7 @@ async def _write(
 ) -> tuple[Header, int, int]:
     limits, state = Limits(), read_state(storage)
     if state is None:
-        raise DataFolderError("none of the folders holds a state: nothing was ever committed there")
+        raise DataFolderError("none of the directories holds a state: nothing was ever committed there")
     header = Header(
         FORMAT,
         identity.cluster,

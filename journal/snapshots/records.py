@@ -174,7 +174,7 @@ class End(NamedTuple):
                 tuple((Slot(first), Membership.unpack(packed)) for first, packed in memberships),
             )
         except (ValueError, TypeError) as error:
-            raise ProtocolViolation(f"the end of a snapshot does not decode: {error}") from error
+            raise ProtocolViolation(f"the trailer of a snapshot does not decode: {error}") from error
 
 
 def make_chunk(view: int, after: bytes, records: bytes, end: bytes) -> SnapshotChunk:

@@ -88,7 +88,7 @@ async def restore(
     """
     for path in folders.values():
         if path.exists() and any(path.iterdir()):
-            raise DataFolderError(f"{path} is not empty: restore into a new folder")
+            raise DataFolderError(f"{path} is not empty: restore into a new directory")
     with reading(file) as reader:
         header = reader.header
     if cluster == header.cluster:

@@ -159,7 +159,7 @@ async def verify(path: Path, on_progress: OnProgress = lambda _text: None) -> Re
 
 def _is_file(path: Path) -> bool:
     if path.is_dir() and not (path / "CURRENT").exists():
-        raise DataFolderError(f"{path} holds no data: it is neither a node's folder nor a snapshot")
+        raise DataFolderError(f"{path} holds no data: it is neither a node's directory nor a snapshot")
     return not path.is_dir()
 
 

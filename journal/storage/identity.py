@@ -75,7 +75,7 @@ async def open_folder(
     is_new = not (path / "CURRENT").exists()
     if is_new and not create:
         raise DataLost(
-            f"{path} holds no data. If node {node} is new, create the folder; if it had data, it has lost"
+            f"{path} holds no data. If node {node} is new, create the directory; if it had data, it has lost"
             " its promises and must not vote under its old id: add it as a new node instead"
             f" (`synod member replace {node} NEW=HOST:PORT`, or start it with --rejoin)"
         )
@@ -118,7 +118,7 @@ async def claim(
     identity = read_identity(storage, name)
     if identity is None:
         if next(iter(storage.iterate(b"", None)), None) is not None:
-            raise DataFolderError(f"{name} holds records but no identity: it is not a node's data folder")
+            raise DataFolderError(f"{name} holds records but no identity: it is not a node's data directory")
         if not create:
             raise DataLost(f"{name} is empty: node {node} has lost its data, or was never created")
         fresh = secrets.token_bytes(INCARNATION_BYTES)

@@ -71,7 +71,7 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
         if number in newest.retired:
             raise DataFolderError(f"node {number} was removed from the cluster; its members are {members}")
         raise DataFolderError(
-            f"node {number} is no member as far as {folder} knows: {members}. If it joined while this node"
+            f"node {number} is not a member as far as {folder} knows: {members}. If it joined while this node"
             " was away, leave it out here"
         )
     for number in sorted(newest.endpoints().keys() - now.keys()):

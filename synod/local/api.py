@@ -66,7 +66,7 @@ def health(endpoint: str, timeout_s: float, trusted: Path | None = None) -> str:
     except OSError as error:
         return str(error) or type(error).__name__
     if not status:
-        return "what answers there does not speak HTTP"
+        return "the server there does not speak HTTP"
     text = said.decode("utf-8", "replace").strip()
     return "ok" if status == b"200" and not text.startswith("degraded") else text
 

@@ -177,7 +177,7 @@ class LocalCluster(ClusterPlan):
                 return alive.pid
             if plan.gone:
                 raise LocalClusterError(
-                    f"the container instance of agent {agent} was removed: that is for good"
+                    f"the container instance of agent {agent} was removed: that is permanent"
                 )
             plan.cpu = cpu if cpu is not None else plan.cpu
             plan.memory = memory if memory is not None else plan.memory
@@ -494,7 +494,7 @@ class LocalCluster(ClusterPlan):
                 wait_paused(ref, STOP_PATIENCE_S)
             if sig in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):
                 if wait_ended([ref], self._children, STOP_PATIENCE_S):
-                    raise LocalClusterError(f"{name} (pid {ref.pid}) did not end after {sig.name}")
+                    raise LocalClusterError(f"{name} (pid {ref.pid}) did not exit after {sig.name}")
                 state.running.pop(name, None)
                 self._file.write(state)
 

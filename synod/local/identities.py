@@ -27,7 +27,7 @@ def provide(folder: Path, who: Identity, hosts: Iterable[str] = ()) -> None:
     signer = _signer(folder.parent)
     if signer is None:
         if who.role is not Role.NODE:
-            raise CredentialsUnusable(f"no node in {folder.parent} has the authority's key: start one first")
+            raise CredentialsUnusable(f"no node in {folder.parent} has the CA's key: start one first")
         Vault.make(folder)
         Keyring(folder).take_in([Authority.new(who.cluster).pack()])
         signer = Registrar(folder)

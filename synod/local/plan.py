@@ -101,7 +101,9 @@ class ClusterPlan:
         try:
             cluster._log_folder.mkdir(parents=True, exist_ok=True)
         except OSError as error:
-            raise LocalClusterError(f"cannot make the folder {cluster.folder}: {error.strerror}") from error
+            raise LocalClusterError(
+                f"cannot create the directory {cluster.folder}: {error.strerror}"
+            ) from error
         with cluster._file.locked():
             if cluster._file.path.exists():
                 raise LocalClusterError(

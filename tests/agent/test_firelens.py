@@ -106,7 +106,7 @@ def test_what_cannot_be_routed_is_refused(tmp_path: Path) -> None:
         configured(with_router(local_task("x", image="i"), "syslog"), tmp_path, "router")
     logs = LogConfiguration(log_driver="awsfirelens", options={"Name": "x\n[OUTPUT]"})
     sneaky = replace(local.container("main"), log_configuration=logs)
-    with pytest.raises(Unfit, match="has a line end"):
+    with pytest.raises(Unfit, match="contains a line break"):
         configured(
             of_task(local, container_definitions=(sneaky, local.container("router"))), tmp_path, "router"
         )

@@ -59,7 +59,7 @@ def test_only_line_ends_end_the_lines_of_an_environment_file() -> None:
         ),
         (
             "arn:aws:s3:::other/a.env",
-            "with key a.env from bucket other: this agent has no folder of that name",
+            "with key a.env from bucket other: this agent has no directory of that name",
         ),
         (f"{BUCKET}/latin.env", "with key latin.env from bucket settings: it is not UTF-8"),
         (f"{BUCKET}/wide.env", "with key wide.env from bucket settings: it is not UTF-8"),

@@ -42,10 +42,10 @@ async def test_each_container_is_given_gpus_of_its_own(docker: Dockerd, tmp_path
         local = here.task("true", **needs("1"))
         await here.agent(gpus_total=4).start(local, "main")
         state = await runtime.inspect(local.id, "main")
-        assert state.reason == "CannotCreateContainerError: 1 GPUs are asked for, and 0 of 4 are free here"
+        assert state.reason == "CannotCreateContainerError: 1 GPUs are requested, and 0 of 4 are free here"
 
 
 def test_all_is_what_is_left_and_at_least_one() -> None:
     assert gpus.pick(None, 3, {"1"}) == ("0", "2")
-    with pytest.raises(Unfit, match="all GPUs are asked for, and 0 of 1 are free here"):
+    with pytest.raises(Unfit, match="all GPUs are requested, and 0 of 1 are free here"):
         gpus.pick(None, 1, {"0"})

@@ -274,7 +274,7 @@ async def test_strangers_and_nonsense_are_refused_in_words(tmp_path: Path) -> No
                     async with there.start(there.identity(role, name))(there.wanted("true")):
                         pass
             assert [each["who"] for each in there.audited("refused")][:2] == ["agent/i-1", "scheduler/s"]
-            with pytest.raises(AgentAway, match="i-2 was meant, but agent/i-1 answers there"):
+            with pytest.raises(AgentAway, match="i-2 was expected, but agent/i-1 answers there"):
                 async with there.start(instance="i-2")(there.wanted("true")):
                     pass
             there.task = "t2"
@@ -282,13 +282,13 @@ async def test_strangers_and_nonsense_are_refused_in_words(tmp_path: Path) -> No
                 async with there.start()(there.wanted("true")):
                     pass
             for body, why in (
-                (b"{", "the body is no JSON"),
-                (b"[]", "no JSON object"),
+                (b"{", "the body is not valid JSON"),
+                (b"[]", "not a JSON object"),
                 (b"{}", "command must be a list"),
                 (b'{"command": ["a\\u0000"]}', "without NUL"),
                 (b'{"command": ["a"], "rows": -1}', "rows and columns must be numbers"),
                 (b'{"command": ["a"], "rows": true}', "rows and columns must be numbers"),
-                (b'{"command": ["a"], "term": 5}', "term must be a text"),
+                (b'{"command": ["a"], "term": 5}', "term must be a string"),
                 (b'{"command": ["a"], "task": "../x"}', "task"),
             ):
                 answer = await ask(there, there.operator, body, *upgrade)
@@ -311,7 +311,7 @@ async def test_logs_are_asked_of_the_very_agent_and_plain_where_that_may_be(tmp_
     async with serving(beside_processes(tmp_path), tmp_path, "t1", Tls.ALLOW) as there:
         address, known = there.address, Access(there.operator, Tls.REQUIRE)
         assert await ask(known) == await ask(None) == "lines\n"
-        with pytest.raises(AgentAway, match="i-2 was meant, but agent/i-1 answers"):
+        with pytest.raises(AgentAway, match="i-2 was expected, but agent/i-1 answers"):
             await ask(known, "i-2")
         assert "may not do this" in await ask(None, path=PATH), "who came plain reads logs, and runs nothing"
         assert "reader/r may not do this" in await ask(Access(there.identity("reader", "r"), Tls.REQUIRE))
@@ -319,9 +319,9 @@ async def test_logs_are_asked_of_the_very_agent_and_plain_where_that_may_be(tmp_
         address = there.address
         assert await ask(Access(there.operator, Tls.ALLOW)) == "lines\n"
         assert await ask(Access(there.operator, Tls.LOCAL)) == "lines\n"
-        with pytest.raises(AgentAway, match="it speaks plain only"):
+        with pytest.raises(AgentAway, match="it has no TLS"):
             await ask(known)
-        with pytest.raises(AgentAway, match="it speaks plain only"):
+        with pytest.raises(AgentAway, match="it has no TLS"):
             await there.run("true")
 
 

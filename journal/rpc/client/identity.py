@@ -201,8 +201,8 @@ def _known(endpoint: str, fingerprint: str) -> bytes:
         if fingerprint_of(pem) == fingerprint:
             return pem
     raise NotJoined(
-        f"{endpoint} is not of the cluster that the token is of, so it was not told the token."
-        " Or the cluster's authority was exchanged since: then make another token"
+        f"{endpoint} does not belong to the token's cluster, so the token was not sent."
+        " Or the cluster's CA was rotated since: then create another token"
     )
 
 
@@ -228,10 +228,10 @@ def _call(endpoint: str, context: ssl.SSLContext, method: Method, request: Messa
         ):
             return call_on(Line(secret, deadline), endpoint, method, request, (), CALL_S)
     except ssl.SSLCertVerificationError as error:
-        raise NotJoined(f"{endpoint} is no node of this cluster: {error.verify_message}") from None
+        raise NotJoined(f"{endpoint} is not a node of this cluster: {error.verify_message}") from None
     except (ssl.SSLError, ConnectionResetError) as error:
         why = getattr(error, "reason", None) or error.strerror
-        raise NotSent(f"{endpoint} speaks no TLS, or not with this certificate: {why}") from None
+        raise NotSent(f"{endpoint} has no TLS, or does not accept this certificate: {why}") from None
     except OSError as error:
         raise NotSent(f"{endpoint}: {error.strerror or error}") from None
 

@@ -75,7 +75,7 @@ def call_on(
             if data is None:
                 reply.closed("the connection was closed")
             elif data.startswith(b"HTTP/1"):
-                why = "what answers there speaks HTTP/1, so it is no port of a node's for gRPC"
+                why = "the server there speaks HTTP/1, so this is not a node's gRPC port"
                 raise Unavailable(f"{endpoint}: {why}")
             else:
                 caller.data_received(data)
@@ -88,7 +88,7 @@ def call_on(
         try:
             return method.decode_reply(reply.messages[0])
         except DecodeError:
-            failure = Failure(Status.UNAVAILABLE, "what answers there is no node: its reply does not decode")
+            failure = Failure(Status.UNAVAILABLE, "the server there is not a node: its reply does not decode")
     raise error_of(failure or Failure(Status.UNAVAILABLE, "the reply has no message"), endpoint)
 
 

@@ -165,7 +165,7 @@ class End:
             if not flags & frames.ACK:
                 self._write(frames.frame(frames.PING, frames.ACK, 0, payload))
         elif kind == frames.PUSH_PROMISE:
-            raise Http2Error(Code.PROTOCOL_ERROR, "a promise that nobody asked for")
+            raise Http2Error(Code.PROTOCOL_ERROR, "an unexpected PUSH_PROMISE")
         elif kind == frames.GOAWAY:
             _check_is_of_connection(stream)
             if len(payload) < 8:
@@ -259,4 +259,4 @@ class End:
 
 def _check_is_of_connection(stream: int) -> None:
     if stream:
-        raise Http2Error(Code.PROTOCOL_ERROR, f"what is said of a whole connection came on stream {stream}")
+        raise Http2Error(Code.PROTOCOL_ERROR, f"a connection-level frame came on stream {stream}")

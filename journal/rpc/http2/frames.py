@@ -184,7 +184,7 @@ def is_one_message(data: bytes) -> bool:
 def plain(data: bytes | memoryview) -> bytes:
     """Return the message of ``data``, which is one with its prefix. Raises ``Http2Error``."""
     if data[0]:
-        raise Http2Error(Code.INTERNAL_ERROR, "the message is compressed, which nobody asked for")
+        raise Http2Error(Code.INTERNAL_ERROR, "the message is compressed, but no encoding was declared")
     return bytes(data[MESSAGE_PREFIX_BYTES:])
 
 

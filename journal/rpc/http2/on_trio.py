@@ -123,7 +123,7 @@ class Socket:
         except NotTrusted as error:
             self._distrust, self._why = error, str(error)
         except Exception:
-            _log.exception("a fault of the client")
+            _log.exception("internal error of the client")
         finally:
             self.close()
             self._settled.set()

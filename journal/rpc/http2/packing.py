@@ -42,12 +42,10 @@ def unpacked(encoding: str, data: bytes | memoryview, bytes_max: int) -> bytes:
     except zlib.error as error:
         raise NotUnpacked(_INTERNAL, f"a message is not in {encoding}: {error}") from None
     if len(message) > bytes_max:
-        why = f"a message unpacks to more than the {bytes_max} bytes that are taken"
+        why = f"a message unpacks to more than the {bytes_max} bytes that are allowed"
         raise NotUnpacked(_RESOURCE_EXHAUSTED, why)
     if not unpacker.eof or unpacker.unused_data:
-        raise NotUnpacked(
-            _INTERNAL, f"a message is not in {encoding}: it ends too early, or goes on behind its end"
-        )
+        raise NotUnpacked(_INTERNAL, f"a message is not in {encoding}: it is truncated, or has trailing data")
     return message
 
 

@@ -300,7 +300,7 @@ class Connection(End, asyncio.Protocol):
 
     def _refuse_size(self, call: Call, length: int) -> None:
         most = self._acceptor.request_bytes_max
-        why = f"the message has {length} bytes, more than the {most} that are taken"
+        why = f"the message has {length} bytes, more than the {most} that are allowed"
         call.abandon(_RESOURCE_EXHAUSTED, why)
 
     # -- headers ----------------------------------------------------------------------------------

@@ -26,7 +26,9 @@ class SpeaksPlain(Exception):
 
     def __init__(self, address: str, is_sure: bool) -> None:
         """``address``: where that is, of IP. ``is_sure``: it said something else; else it only hung up."""
-        super().__init__("it speaks plain" if is_sure else "it hung up at the first word of TLS")
+        super().__init__(
+            "it has no TLS" if is_sure else "it closed the connection at the start of the TLS handshake"
+        )
         self.address = address
         self.is_sure = is_sure
 
@@ -35,9 +37,9 @@ class SpeaksPlain(Exception):
         if access.may_be_plain(self.address):
             return
         if not self.is_sure:  # a node that ends does so, too
-            raise NotSent(f"{endpoint}: {self}, as nodes do that speak plain only")
+            raise NotSent(f"{endpoint}: {self}, as nodes without TLS do")
         raise NotTrusted(
-            f"{endpoint}: the node there speaks plain only, which --tls {access.tls} refuses. Give it an"
+            f"{endpoint}: the node there has no TLS, which --tls {access.tls} refuses. Give it an"
             " identity, or say --tls allow until it has one"
         )
 
@@ -87,7 +89,7 @@ class Tunnel(Seal):
         reason = error.reason or ""
         if isinstance(error, ssl.SSLCertVerificationError):
             if error.verify_code == _HOSTNAME_MISMATCH:
-                return "what answers there is no node: its certificate is of another role"
+                return "the server there is not a node: its certificate is of another role"
             return f"its certificate is not trusted by {self._who}: {error.verify_message}"
         if "ALERT" in reason and any(word in reason for word in _ABOUT_CERTIFICATES):
             return f"it does not accept the certificate of {self._who}: {reason.lower().replace('_', ' ')}"

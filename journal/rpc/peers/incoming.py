@@ -108,7 +108,7 @@ class Incoming:
         try:
             self._take(px.Parcel.FromString(data))
         except DecodeError:
-            self.end(ProtocolViolation(f"node {self._sender} sent what is no parcel"))
+            self.end(ProtocolViolation(f"node {self._sender} sent a message that does not decode"))
         except Exception as error:  # a bug is logged by who runs ``receive``, as on a stream by gRPC
             self.end(error)
 

@@ -187,9 +187,9 @@ class Listener:
         for connection in list(self._connections):
             connection.end_unfinished()
             if connection.trusted_until < soon:
-                connection.leave(f"the certificate of {connection.caller} ends: come again with a new one")
+                connection.leave(f"the certificate of {connection.caller} expires: reconnect with a new one")
             elif is_rotated and connection.caller.is_secret:
-                connection.leave("the authority was rotated: come again with a certificate by the new one")
+                connection.leave("the CA was rotated: reconnect with a certificate from the new one")
         self._strangers.end_old()
         self._expiry = self._edge.loop.call_later(REQUEST_S, self._expire)
 
@@ -418,4 +418,4 @@ class Listener:
 
     def _bug(self, call: Call) -> None:
         self._edge.log.exception("rpc.bug")
-        call.fail(_INTERNAL, "a fault of the node; its log has the details")
+        call.fail(_INTERNAL, "internal error of the node; its log has the details")

@@ -221,7 +221,9 @@ class Edge:
             raise asyncio.CancelledError from None
         except Exception:
             self.log.exception("rpc.bug")
-            await context.abort(grpc.StatusCode.INTERNAL, "a fault of the node; its log has the details")
+            await context.abort(
+                grpc.StatusCode.INTERNAL, "internal error of the node; its log has the details"
+            )
             raise
 
     def refused(self, error: JournalError) -> None:

@@ -132,7 +132,7 @@ class IdentityService:
 
     async def _join(self, request: pb.JoinRequest, caller: Caller) -> pb.Granted:
         if not caller.is_secret:
-            raise PermissionDenied("whoever joins must come by TLS")
+            raise PermissionDenied("joining requires TLS")
         digest, asker = digest_of(request.secret), hashlib.sha256(request.public_key).hexdigest()
         kept = self._registrar.keyring.token(digest)
         if kept is not None:  # of `synod init`: there may be no majority yet to ask
@@ -207,7 +207,7 @@ class IdentityService:
     async def renew(self, request: pb.RenewRequest, caller: Caller) -> pb.Granted:
         who = caller.identity
         if who is None or not caller.is_secret:
-            raise PermissionDenied("whoever renews a certificate must come by it")
+            raise PermissionDenied("renewing a certificate requires connecting with it")
         if who.cluster != self._node.config.cluster:
             raise PermissionDenied(f"{who} is of another cluster")
         hosts, authority = self._registrar.read(request.certificate, caller.serial)
@@ -280,7 +280,7 @@ class IdentityService:
         """Revoke whoever has not renewed."""
         late = self._waits_for(authorities)
         if not authorities.signs:
-            raise ChangeRefused(f"the new authority cannot sign for all yet: it waits for {', '.join(late)}")
+            raise ChangeRefused(f"the new CA cannot sign for all yet: it waits for {', '.join(late)}")
         for start in range(0, len(late), _PAGE_KEYS):
             revoked = [
                 Put(revoked_key(who), pack_revoked(max(new_serial(), self._newest_of(who) + 1)))
@@ -361,4 +361,4 @@ class IdentityService:
             lambda reply: self._node.submit(data, reply, Caller(own))
         )
         if isinstance(verdicts[0], Rejected):
-            raise Unavailable(f"somebody else was faster: {verdicts[0]}")
+            raise Unavailable(f"a concurrent change came first: {verdicts[0]}")

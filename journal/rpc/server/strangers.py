@@ -70,4 +70,4 @@ class Strangers:
         since = time.monotonic() - STRANGER_S
         for connection, stranger in list(self._found.items()):
             if stranger.since < since:
-                cast(Connection, connection).leave("whoever shows no identity may not stay")
+                cast(Connection, connection).leave("connections without an identity are closed")

@@ -51,7 +51,8 @@ class VaultService:
     def _opened(self) -> Vault:
         if self._folder is None:
             raise VaultClosed(
-                "this node has no identity folder, and so no keys to seal secrets: `synod init` makes it"
+                "this node has no identity directory, and so no keys to encrypt secrets:"
+                " `synod init` creates it"
             )
         if self._vault is None:
             self._vault = Vault(self._folder)

@@ -57,7 +57,7 @@ async def test_refusals_come_at_once(autojump_clock: MockClock) -> None:
         with pytest.raises(InvalidRequest, match="node 9 is not a member"):
             await journal.change_members(Remove(NodeId(9)))
         await journal.change_members(AddLearner(NodeId(4), endpoint_of(4)))
-        with pytest.raises(ChangeRefused, match="learner 4 was not heard from of late"):
+        with pytest.raises(ChangeRefused, match="learner 4 has not been heard from recently"):
             await journal.change_members(Promote(NodeId(4)))
         assert trio.current_time() - began < 5
 

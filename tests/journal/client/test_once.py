@@ -204,5 +204,5 @@ def test_a_redirect_does_not_hide_the_limit_that_the_leader_named(monkeypatch):
         now[0] += 1
         raise Overloaded("disk_reserve_bytes", 1, 200) if endpoint == "a" else NotLeader(1, "a")
 
-    with pytest.raises(Unavailable, match="the last trouble: disk_reserve_bytes"):
+    with pytest.raises(Unavailable, match="last error: disk_reserve_bytes"):
         _Tries(["a", "b", "c"], 3).until_answered(call)

@@ -117,7 +117,7 @@ async def test_whoever_followed_the_old_cluster_ends_and_says_why(autojump_clock
                                 told += (await tail.__anext__()).commits
                         values = {change.value for commit in told for change in commit.changes}
                         assert b"new" not in values
-                        with pytest.raises(WrongCluster, match="start the program anew"):
+                        with pytest.raises(WrongCluster, match="restart the program"):
                             replica.get(b"cfg/0")
                         with pytest.raises(WrongCluster):
                             list(replica.scan())

@@ -34,7 +34,7 @@ async def test_it_says_once_that_the_journal_is_away_and_once_that_it_is_back(
                 node.up = False
             await trio.sleep(SILENCE_S + 2 * PATIENCE_S)
             assert events(logs) == ["journal.away"]
-            assert reach.trouble().startswith("the journal has been away for ")
+            assert reach.trouble().startswith("the journal has been unreachable for ")
             delayed(get_logger(), journal, "report.delayed", Unavailable("no node"))
             await trio.sleep(600)
             assert [log["event"] for log in logs if log["log_level"] != "debug"] == ["journal.away"]

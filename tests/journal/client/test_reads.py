@@ -181,7 +181,7 @@ async def test_a_node_that_says_nothing_is_named(autojump_clock: object) -> None
     for node in cluster.nodes.values():
         node.silent = True
     async with client(cluster) as journal:
-        with pytest.raises(Unavailable, match=r"within 0.5 s; the last trouble: n\d:1 had not answered yet"):
+        with pytest.raises(Unavailable, match=r"within 0.5 s; last error: n\d:1 had not answered yet"):
             await journal.get(b"a", timeout_s=0.5)
 
 

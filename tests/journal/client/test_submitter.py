@@ -456,7 +456,7 @@ async def test_an_offer_that_was_never_sent_is_definitely_not_committed(autojump
     cluster = FakeCluster()
     cluster.lead(None)
     async with client(cluster) as journal:
-        with pytest.raises(Unavailable, match="will not be committed; the last trouble: this node is not"):
+        with pytest.raises(Unavailable, match="will not be committed; last error: this node is not"):
             await journal.offer(put(b"a"), timeout_s=1.0)
         assert trio.current_time() == pytest.approx(1.0, abs=0.02)
         cluster.lead("n2:1")

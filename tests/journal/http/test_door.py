@@ -56,10 +56,14 @@ async def test_one_port_speaks_both_and_knows_who_comes(tmp_path: Path) -> None:
     server = made(tmp_path / "api", authority, "api", hosts=["127.0.0.1"])
     client = made(tmp_path / "me", authority, "operator", "ann")
     async with serving(Door(Access(server, Tls.ALLOW))) as port:
-        assert "nobody known at 127.0.0.1:" in (plain := await plainly(port)) and "secret: False" in plain
+        assert (
+            "an anonymous caller at 127.0.0.1:" in (plain := await plainly(port)) and "secret: False" in plain
+        )
         assert "operator/ann, secret: True" in await secretly(port, client.client_context())
         nobody = ssl.create_default_context(cafile=str(tmp_path / "api" / "trusted.pem"))
-        assert "nobody known" in (reply := await secretly(port, nobody, "127.0.0.1")) and "True" in reply
+        assert (
+            "an anonymous caller" in (reply := await secretly(port, nobody, "127.0.0.1")) and "True" in reply
+        )
         stranger = made(tmp_path / "s", Authority.new("prod"), "operator", "ann", trusted=[authority])
         with pytest.raises(trio.BrokenResourceError) as refused:
             await secretly(port, stranger.client_context())
@@ -80,7 +84,7 @@ async def test_where_plain_ends_it_is_told_why(tmp_path: Path) -> None:
     server = made(tmp_path, Authority.new("prod"), "api")
     async with serving(Door(Access(server, Tls.REQUIRE))) as port:
         reply = await plainly(port)
-        assert reply.startswith("HTTP/1.1 400 ") and "speaks HTTPS only" in reply
+        assert reply.startswith("HTTP/1.1 400 ") and "serves HTTPS only" in reply
     async with serving(Door(Access(server, Tls.LOCAL))) as port:
         assert (await plainly(port)).startswith("HTTP/1.1 200 ")
 

@@ -64,7 +64,7 @@ async def fine(_request: Request) -> Reply:
         (
             request("/bug"),
             "HTTP/1.1 500 Internal Server Error",
-            "a fault of this process; its log has the details\n",
+            "internal error of this process; its log has the details\n",
         ),
         ("GET /ok HTTP/1.0\n\n", "HTTP/1.1 200 OK", "fine\n"),
         ("\x00\x01\x02\n\n", "HTTP/1.1 400 Bad Request", "This is not HTTP/1.1 as it should be.\n"),

@@ -273,7 +273,7 @@ async def test_changes_that_make_no_sense_are_refused(autojump_clock: MockClock)
                 await call(leader.change_members, what)
         await call(leader.change_members, AddLearner(NodeId(4), endpoint_of(4)))
         await trio.sleep(1)
-        with pytest.raises(ChangeRefused, match="learner 4 was not heard from"):  # it never came up
+        with pytest.raises(ChangeRefused, match="learner 4 has not been heard from"):  # it never came up
             await change_now(cluster, Promote(NodeId(4)))
 
 

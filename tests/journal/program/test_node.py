@@ -190,7 +190,7 @@ def test_options_give_a_valid_configuration(tmp_path: Path) -> None:
     for node, more, why in (
         (2, {"members": {1: "h:1"}, "create": True}, "not among"),
         (1, {"members": {1: "h:1"}, "join": True}, "not itself"),
-        (1, {"join": True}, "must be told the present members"),
+        (1, {"join": True}, "needs the list of current members"),
         (1, {"members": {1: "h:1"}, "join": True, "create": True}, "not both"),
     ):
         with pytest.raises(ValueError, match=why):

@@ -271,7 +271,7 @@ def test_who_was_removed_stays_away_and_says_why(rejoining: Callable[..., Chaos]
     c.cluster.start_node(lost)
     until(lambda: c.cluster.exit_code(f"node-{lost}") is not None, "it ends")
     assert c.cluster.exit_code(f"node-{lost}") == 1
-    assert "is no member of the cluster any more" in log(c, lost)
+    assert "is no longer a member of the cluster" in log(c, lost)
     assert not (c.cluster.node_folder(lost) / "CURRENT").exists()
 
 

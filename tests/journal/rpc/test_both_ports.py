@@ -224,7 +224,7 @@ async def test_the_guard_judges_each_request_by_who_makes_it() -> None:
                     assert method is not methods.SUBMIT or reply.results[0].id == 7
                 else:
                     assert outcome.code is grpc.StatusCode.PERMISSION_DENIED
-                    assert "nobody known at 127.0.0.1:" in outcome.text
+                    assert "an anonymous caller at 127.0.0.1:" in outcome.text
 
 
 @guest

@@ -127,7 +127,7 @@ def test_a_node_that_is_not_there_is_said_in_few_words() -> None:
     new = f"{said}something new"
     for details, words in (
         (refused, "Connection refused"),
-        (web, "what answers there speaks HTTP/1, so it is no port of a node's for gRPC"),
+        (web, "the server there speaks HTTP/1, so this is not a node's gRPC port"),
         (new, new),
     ):
         error = error_of_call(grpc.StatusCode.UNAVAILABLE, details, None, "host:1")

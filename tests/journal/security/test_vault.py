@@ -23,7 +23,7 @@ def test_what_is_sealed_opens_for_its_record_only(tmp_path: Path) -> None:
     assert vault.seal(NAME, DATA) != sealed, "equal secrets must not show that they are"
     assert Vault(tmp_path / "identity").open(NAME, sealed) == DATA
     assert vault.open(NAME, vault.seal(NAME, b"")) == b""
-    with pytest.raises(InvalidRequest, match="not sealed for b'secret/2/value', or is damaged"):
+    with pytest.raises(InvalidRequest, match="not encrypted for b'secret/2/value', or is damaged"):
         vault.open(b"secret/2/value", sealed)
     assert stat.S_IMODE((tmp_path / "identity" / SEALING).stat().st_mode) == 0o600
 
@@ -49,7 +49,7 @@ def test_a_new_key_seals_and_the_old_ones_open(tmp_path: Path) -> None:
     assert added.encode() in after and added.encode() not in before
     assert one.open(NAME, before) == one.open(NAME, after) == DATA
     assert other.open(NAME, before) == DATA
-    with pytest.raises(VaultClosed, match=f"sealed by the key '{added}'"):
+    with pytest.raises(VaultClosed, match=f"encrypted with the key '{added}'"):
         other.open(NAME, after)
     Vault.install(tmp_path / "2", one.pack())  # a vault that is open takes the new file
     assert other.open(NAME, after) == DATA

@@ -81,7 +81,7 @@ def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> N
     refused: list[tuple[type[JournalError], str, tuple[Path, ...]]] = [
         (
             DataFolderError,
-            "is not the data folder of a node; in it are folders of nodes: again, ",
+            "is not the data directory of a node; it contains nodes' directories: again, ",
             (tmp_path,),
         ),
         (DataFolderError, "both of node 1", (one, Path(shutil.copytree(one, tmp_path / "again")))),

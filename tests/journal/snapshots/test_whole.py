@@ -270,7 +270,7 @@ def test_every_flipped_bit_and_every_cut_of_a_file_is_noticed(tmp_path: Path) ->
         with pytest.raises(SnapshotDamaged):
             read_all(path)
     path.write_bytes(data + b"\0")
-    with pytest.raises(SnapshotDamaged, match="something follows"):
+    with pytest.raises(SnapshotDamaged, match="data after its trailer"):
         read_all(path)
 
 

@@ -62,7 +62,7 @@ async def test_a_database_of_something_else_is_refused(tmp_path: Path) -> None:
     foreign = LevelDBStorage(tmp_path / "db")
     await foreign.write([(b"x", b"y")], sync=True)
     foreign.close()
-    with pytest.raises(DataFolderError, match="not a node's data folder"):
+    with pytest.raises(DataFolderError, match="not a node's data directory"):
         await open_folder(tmp_path / "db", cluster="c", node=ONE, create=True)
 
 

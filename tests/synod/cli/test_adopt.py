@@ -104,7 +104,7 @@ def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_p
             for name in ("scheduler-1", "api"):
                 wait_for(f"{name} ends", lambda name=name: name not in old.running())
                 said = old.log(name).read_text()
-                assert old.exit_code(name) == 1 and "start the program anew" in said, said
+                assert old.exit_code(name) == 1 and "restart the program" in said, said
                 assert restored["cluster"] in said and old.cluster_id in said
             assert {ref.pid for ref in old.tasks()} == before
             adopted = synod("agent", "adopt", old.cluster_id, *here)

@@ -65,7 +65,7 @@ REFUSES = {
     "undelivered --rule alarm --drop": "there is no rule alarm",
     "ca issue reader ann --dir ann --node-dir .": "no identity can be used",
     "ca renew --identity nowhere": "no identity can be used",
-    f"join {TOKEN} --dir ann --endpoints {{node}}": "is not of the cluster that the token is of",
+    f"join {TOKEN} --dir ann --endpoints {{node}}": "does not belong to the token's cluster",
     "revoke reader/alcie": "did you mean reader/alice",
     "revoke alcie": "did you mean alice",
     "user rotate bbo --no-profile": "did you mean bob?",
@@ -74,7 +74,7 @@ REFUSES = {
     "user rm bob --key AKIA": "bob has no access key AKIA",
     "balancer --stop --dir nowhere": "is not a balancer's folder",
     "node --node 1 --dir nowhere --cluster c --listen {dead} --members 1={dead} --moved": "nowhere",
-    "systemd agent --endpoints {node} --dir /a --join-token junk": "it is no join token",
+    "systemd agent --endpoints {node} --dir /a --join-token junk": "it is not a join token",
     "console --endpoint-url http://{dead}": "no API listens",
 }
 """Commands that name something which does not exist, and what they say of it."""

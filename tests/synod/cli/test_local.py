@@ -367,7 +367,7 @@ def test_what_cannot_be_planned_is_refused(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="holds a cluster already"):
         LocalCluster.create(tmp_path / "c")
     (tmp_path / "file").write_text("")
-    with pytest.raises(LocalClusterError, match="cannot make the folder"):
+    with pytest.raises(LocalClusterError, match="cannot create the directory"):
         LocalCluster.create(tmp_path / "file" / "d")
     with pytest.raises(NoCluster):
         LocalCluster.load(tmp_path / "file" / "d")

@@ -80,9 +80,7 @@ def test_the_printed_commands_make_a_cluster_that_strangers_stay_out_of(machines
 
     assert "used already" in join(machines.commands["scheduler"][-1])
     other = machines.found("other", machines.folder / "other")
-    assert "is not of the cluster that the token is of" in join(
-        shlex.split(other["starts"][-1]["command"])[-1]
-    )
+    assert "does not belong to the token's cluster" in join(shlex.split(other["starts"][-1]["command"])[-1])
     old = synod("token", "create", "reader", "--minutes", "0.0001", "--json").json["token"]
     assert "was valid until" in join(old)
     plain = synod_alone("get", "a", *machines.target[:2])

@@ -294,7 +294,7 @@ def test_a_restored_cluster_is_secure_and_opens_what_was_sealed(
     assert synod("del", revoked_key("node/1").decode()).code == 0
     assert b"PRIVATE KEY" not in Path(file).read_bytes()
     restore = ("snapshot", "restore", file, "--dir", str(tmp_path / "new"), "--members", f"1={at}")
-    assert "holds no authority" in synod(*restore, "--keys", str(secure.identity())).err
+    assert "holds no CA key" in synod(*restore, "--keys", str(secure.identity())).err
     told = synod(*restore, "--keys", str(secure.identity("node-1")), "--json").json
     with synod_process(*told["commands"][0].split()[1:]) as node:
         try:

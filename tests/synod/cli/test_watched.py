@@ -73,13 +73,13 @@ def test_each_program_says_once_that_the_journal_is_away_and_once_that_it_is_bac
     pids = whole.running()
     whole.kill_node(1)
     for said in until_ready(whole, 503).values():
-        assert re.match(r"the journal has been away for \d+ s: no node answered", said)
+        assert re.match(r"the journal has been unreachable for \d+ s: no node answered", said)
     for http in whole.programs().values():
         assert fetch(http, "/livez") == (200, "ok\n"), "nobody gets the journal back by being killed"
         assert value(families(fetch(http, "/metrics")[1]), "synod_journal_reachable") == 0
     shown = synod("status", "--dir", str(whole.folder), "--json").json["programs"]
     assert [(one["program"], one["pid"]) for one in shown] == [(name, pids[name]) for name in PROGRAMS]
-    assert all("the journal has been away" in one["health"] for one in shown)
+    assert all("the journal has been unreachable" in one["health"] for one in shown)
 
     whole.start_node(1)
     until_ready(whole, 200)

@@ -64,7 +64,7 @@ def test_who_is_not_trusted_learns_why_and_is_not_asked_to_try_again(tmp_path):
     old = timedelta(seconds=-60)
     cases = [
         (made(tmp_path / "other", foreign, "node", "1"), agent, r"is not trusted by agent/a1"),
-        (made(tmp_path / "false", authority), agent, r"no node: its certificate is of another role"),
+        (made(tmp_path / "false", authority), agent, r"not a node: its certificate is of another role"),
         (made(tmp_path / "late", authority, "node", "1", old), agent, r"is not trusted .*expired"),
         (
             node,
@@ -110,7 +110,7 @@ def test_a_node_that_speaks_plain_only_is_spoken_to_where_that_is_allowed(tmp_pa
                     await connector.aclose()
                 connector = SecureConnector(Access(agent, Tls.REQUIRE))
                 there = await connector.connect(endpoint)
-                with pytest.raises(NotTrusted, match=r"speaks plain only.*--tls allow"):
+                with pytest.raises(NotTrusted, match=r"has no TLS.*--tls allow"):
                     await there.status()
                 await connector.aclose()
 

@@ -76,7 +76,7 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             (refused,) = one.log.named("peer.refused")
             assert "speaks TLS only (--tls require)" in refused["reason"]
             (refused,) = four.log.named("peer.refused")
-            assert "speaks plain only, which --tls require refuses" in refused["reason"]
+            assert "has no TLS, which --tls require refuses" in refused["reason"]
             for sender in (one, two, three):
                 for to in (1, 2, 3):
                     send(sender.transport, to, learn(to))

@@ -188,7 +188,7 @@ def test_certificates_are_exchanged_while_offers_come_and_none_is_lost(tmp_path,
                 async with trio.open_nursery() as offers:
                     for number in range(50):
                         if number == 10 * round_:
-                            connection.leave("come again")
+                            connection.leave("reconnect with")
                         offers.start_soon(offer, there)
                         await trio.lowlevel.checkpoint()
                 revision += 50

@@ -110,7 +110,9 @@ async def test_what_is_no_good_is_refused_with_the_reason(tmp_path):
     async with founded(tmp_path / "node-1") as here, founded(tmp_path / "other") as other:
         with pytest.raises(PermissionDenied, match="was valid until"):
             await joined(here, tmp_path / "a", await tokened(here, life_s=0))
-        with pytest.raises(NotJoined, match="is not of the cluster that the token is of, so it was not told"):
+        with pytest.raises(
+            NotJoined, match="does not belong to the token's cluster, so the token was not sent"
+        ):
             await joined(here, tmp_path / "a", other.tokens["agent"])
         unknown, _kept = new_token(Role.AGENT, "", (), here.tokens["agent"].fingerprint)
         with pytest.raises(InvalidRequest, match="no join token that is known here"):
@@ -136,7 +138,7 @@ async def test_a_false_node_is_not_told_the_secret(tmp_path):
             [listener] = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
             at = f"127.0.0.1:{listener.socket.getsockname()[1]}"
             authority = (tmp_path / "taken" / "trusted.pem").read_bytes()
-            with pytest.raises(NotJoined, match="no node of this cluster"):
+            with pytest.raises(NotJoined, match="not a node of this cluster"):
                 await trio.to_thread.run_sync(
                     client._call, at, client._context(authority), methods.JOIN, pb.JoinRequest(secret=b"s")
                 )
@@ -166,7 +168,7 @@ async def test_a_certificate_is_renewed_by_the_present_one(tmp_path):
         assert "web.example" in str(agent._certificate["subjectAltName"])
         shown = issue(here.home, "agent", "other", ["bank.example"], tmp_path / "other", timedelta(days=1))
         request = pb.RenewRequest(certificate=(shown.folder / "identity.pem").read_bytes())
-        with pytest.raises(InvalidRequest, match="not the one that the connection was made by"):
+        with pytest.raises(InvalidRequest, match="not the one that this connection uses"):
             await trio.to_thread.run_sync(
                 client._call, here.at, agent.client_context(), methods.RENEW, request
             )
