@@ -130,7 +130,7 @@ def test_a_node_that_only_hangs_up_is_not_spoken_to_plain(tmp_path):
         async with tcp_server(hang_up) as endpoint:
             connector = SecureConnector(access)
             there = await connector.connect(endpoint)
-            with pytest.raises(NotSent, match="hung up"):
+            with pytest.raises(NotSent, match="closed the connection"):
                 await there.status()
             with pytest.raises(NotSent, match="hung up"):
                 await trio.to_thread.run_sync(ask, endpoint, STATUS, pb.StatusRequest(), (), 5.0, access)
