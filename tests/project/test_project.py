@@ -33,7 +33,7 @@ PLANTED = {
 """One breach of each contract; that of purity goes through another module."""
 
 BROKEN = {
-    "The rooms of the journal": ("journal.paxos.core -> journal.space",),
+    "The journal's packages": ("journal.paxos.core -> journal.space",),
     "The agent's packages": ("agent.host.size -> agent.client",),
     "Imports go one way": ("journal.types -> cluster", "schedulers.placement.place -> agent"),
     "The modules that decide": ("journal.limits -> journal.planted",),
