@@ -1,14 +1,17 @@
-"""The front door: AWS's services at one address, as boto3 and aws-cli speak to them.
+"""The API: AWS's services at one address, as boto3 and aws-cli speak to them.
 
-Where to look:
+From the bottom up (``pyproject.toml`` enforces the order):
 
-* ``aws``: the protocols, and nothing of any service.
-* ``ecs``, ``sts``: a package a service. ``services``: which there are.
-* ``gate``: who is heard; ``users``: whose a key is; ``iam``: what they may do; ``limits``: how much.
-* ``browsers``: requests of other sites' pages; ``audit``: what is noted; ``routes``: paths of no service.
-* ``calls``: what a service is, and what its handlers are given.
-* ``live``: the cluster's state in this process, and the rules of reading your own writes.
-* ``app``: from a request to its answer; ``main``: the program; ``settings``, ``metrics``, ``reset``.
+* ``aws``: the protocols, and the kit that all services share: errors, tags, pages, declared parameters.
+* ``auth``: authentication, policies, rate limits and the audit log.
+* ``core``: what a service is, and the way from a request to its response. It names no service.
+* One package for each AWS service: ``ec2``, ``ecs``, ``elbv2``, ``events``, ``logs``, ``scheduler``,
+  ``secretsmanager``, ``servicediscovery``, ``sqs``, ``ssm``, ``sts``.
+* Routes that belong to no AWS service: ``stream`` (events), ``console``.
+* ``services`` lists the services and routes; ``main`` is the program, with its ``metrics``.
+* ``blox``: the same program, serving Blox's API instead.
 
-The process is stateless: any number of them may run, and any may end at any time.
+``calls`` and ``present_services`` are released import paths.
+
+The process is stateless: any number of them may run, and any may exit at any time.
 """

@@ -75,6 +75,13 @@ def declared_by(handler: Callable[..., Any]) -> Declared | None:
     return getattr(handler, "parameters", None)
 
 
+def members_of(shape: Any) -> Mapping[str, Any]:
+    """Return the shapes that a declaration of ``shape`` names: its members, or those of its items."""
+    while shape is not None and shape.type_name in ("list", "map"):
+        shape = shape.member if shape.type_name == "list" else shape.value
+    return shape.members if shape is not None and shape.type_name == "structure" else {}
+
+
 def undeclared(declared: Declared, shape: Any, value: Any, where: str = "") -> Iterator[str]:
     """Yield the paths in ``value``, which fits ``shape``, that are not declared. Null and [] say nothing."""
     if shape.type_name == "list":

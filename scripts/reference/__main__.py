@@ -3,9 +3,9 @@
     python scripts/reference            # write the pages
     python scripts/reference --check    # exit 1, with a diff, where they are not what the code says
 
-``reference.md`` is made by ``operators``. ``client-reference.md`` is made here, from the docstrings of the
-client's modules. These are parsed, not imported: signatures stand on the page as they were written. What has
-no docstring is not on it.
+``reference.md`` is made by ``operators``, ``aws-services.md`` by ``aws``. ``client-reference.md`` is made
+here, from the docstrings of the client's modules. These are parsed, not imported: signatures stand on the
+page as they were written. What has no docstring is not on it.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple, TypeGuard
 
+from scripts.reference.aws import aws_services
 from scripts.reference.operators import reference
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -205,7 +206,8 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="compare only")
     is_check = parser.parse_args().check
     stale = 0
-    for name, made in (("client-reference.md", page()), ("reference.md", reference())):
+    pages = {"client-reference.md": page(), "reference.md": reference(), "aws-services.md": aws_services()}
+    for name, made in pages.items():
         path = ROOT / "docs" / name
         if not is_check:
             path.write_text(made, encoding="utf-8")

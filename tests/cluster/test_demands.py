@@ -132,3 +132,10 @@ def test_an_inference_accelerator_is_a_resource_of_its_type() -> None:
         needs(("InferenceAccelerator", "device_1"))
     with pytest.raises(RecordInvalid, match="two containers ask for ALL of GPU"):
         needs(("GPU", "ALL"), ("GPU", "ALL"))
+
+
+@pytest.mark.parametrize("mode", ["SHARED", "ISOLATED_SANDBOX", "CONFIDENTIAL_SANDBOX"])
+def test_a_task_that_asks_for_a_sandbox_does_not_run_without_one(mode: str) -> None:
+    demands = demands_of(definition(trustedExecutionConfiguration={"isolationMode": mode}))
+    expected = [] if mode == "SHARED" else [f"does not support the isolationMode {mode}"]
+    assert [demand.refusal(INSTANCES["x86"]) for demand in demands] == expected

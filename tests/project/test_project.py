@@ -27,6 +27,7 @@ PLANTED = {
     "journal/client/planted.py": "import grpc",
     "journal/node/node.py": "import plyvel",
     "agent/host/size.py": "import agent.client",
+    "api/core/settings.py": "import api.sts",
     "journal/planted.py": "import socket",
     "journal/paxos/core.py": "import journal.space",
 }
@@ -35,6 +36,7 @@ PLANTED = {
 BROKEN = {
     "The journal's packages": ("journal.paxos.core -> journal.space",),
     "The agent's packages": ("agent.host.size -> agent.client",),
+    "The API's packages": ("api.core.settings -> api.sts",),
     "Imports go one way": ("journal.types -> cluster", "schedulers.placement.place -> agent"),
     "The modules that decide": ("journal.limits -> journal.planted",),
     "Only journal.rpc knows": ("journal.client.planted -> grpc",),

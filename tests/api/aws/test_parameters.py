@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from botocore.loaders import Loader
+from botocore.model import ServiceModel
 
+from api.aws import model as models
 from api.aws.model import load
-from api.aws.parameters import Declared, Exemption, acts_on, declared_by
+from api.aws.parameters import Declared, Exemption, acts_on, declared_by, members_of
 from api.core.calls import Service
 from api.services import SERVICES
-
-
-def members_of(shape: Any) -> dict[str, Any]:
-    while shape is not None and shape.type_name in ("list", "map"):
-        shape = shape.member if shape.type_name == "list" else shape.value
-    return dict(shape.members) if shape is not None and shape.type_name == "structure" else {}
+from tests.agent.world import world
+from tests.api import virtual
+from tests.api.virtual import Client, Failed, api_process
 
 
 def mismatches(declared: Declared, shapes: list[Any], where: str) -> Iterator[str]:
@@ -66,3 +66,36 @@ def test_groups_and_dots_name_the_same_members() -> None:
 def test_a_contradictory_declaration_fails_at_import(names: str, stored: str) -> None:
     with pytest.raises(AssertionError):
         acts_on(names, stored=stored)
+
+
+async def test_what_a_newer_botocore_adds_is_refused_by_name(tmp_path, monkeypatch, autojump_clock) -> None:
+    newer = Loader().load_service_model("ecs", "service-2")
+    for shape in ("ListTasksRequest", "PortMapping", "EphemeralStorage"):
+        newer["shapes"][shape]["members"]["novelty"] = {"shape": "String"}
+    monkeypatch.setattr(virtual, "_model", lambda _name: ServiceModel(newer, "ecs"))
+    monkeypatch.setattr(
+        "api.core.app.load",
+        lambda name, version: models._model(name, newer) if name == "ecs" else load(name, version),
+    )
+    async with world(tmp_path) as here, api_process(here) as app:
+        ecs = Client(app, "ecs")
+        await ecs("CreateCluster")
+        with pytest.raises(Failed, match="InvalidParameterException: The parameter novelty is not supported"):
+            await ecs("ListTasks", novelty="a filter")
+
+        container = {"name": "main", "image": "x", "memory": 4}
+        ports = [{"containerPort": 80}, {"containerPort": 81, "novelty": "a protection"}]
+        with pytest.raises(
+            Failed, match=r"containerDefinitions\[0\]\.portMappings\[1\]\.novelty is not supp"
+        ):
+            await ecs(
+                "RegisterTaskDefinition",
+                family="a",
+                containerDefinitions=[{**container, "portMappings": ports}],
+            )
+        assert (await ecs("ListTaskDefinitions"))["taskDefinitionArns"] == []
+
+        stored = {"sizeInGiB": 21, "novelty": "inside what is stored only"}
+        await ecs(
+            "RegisterTaskDefinition", family="a", containerDefinitions=[container], ephemeralStorage=stored
+        )

@@ -1,0 +1,71 @@
+"""``docs/aws-services.md``: the services, their calls, and the parameters that take no effect."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from botocore.loaders import Loader
+
+from api.aws.model import load
+from api.aws.parameters import Declared, Exemption, declared_by, members_of
+from api.core.calls import Service
+from api.services import SERVICES
+
+INTRODUCTION = """# AWS services
+
+The services and calls that `synod api` serves. `make reference` writes this page from the handlers. For how
+to connect, start at [the ECS API](ecs-api.md).
+
+A call that is not listed is refused as unsupported. Every parameter of a listed call takes effect, unless a
+table below says otherwise:
+
+- **stored only**: it is kept with the resource, and described where AWS describes it. It does nothing else.
+- **no meaning here**: it is accepted and has no effect, for the reason given.
+- **refused**: a call that uses the feature fails. A value that turns it off may be accepted.
+
+A parameter that AWS has added since this version of Synod is refused by name, whichever botocore is
+installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
+[ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](names.md),
+[secrets](secrets.md), [queues](queues.md), [events](events.md) and [schedules](schedules.md).
+"""
+KINDS = {"stored": "stored only", "ignored": "no meaning here", "refused": "refused"}
+
+
+def aws_services() -> str:
+    """Return the whole page."""
+    titled = [(_title(service), service) for service in SERVICES]
+    lines = [INTRODUCTION, "| service | calls |", "|---|---|"]
+    lines += [f"| {title} (`{it.name}`) | {', '.join(sorted(it.handlers))} |" for title, it in titled]
+    for title, service in titled:
+        if rows := list(_rows(service)):
+            lines += ["", f"## {title}", "", "| calls | parameters | effect |", "|---|---|---|", *rows]
+    return "\n".join(lines) + "\n"
+
+
+def _title(service: Service[Any]) -> str:
+    return str(Loader().load_service_model(service.name, "service-2")["metadata"]["serviceId"])
+
+
+def _rows(service: Service[Any]) -> Iterator[str]:
+    """Yield one row for the parameters that have the same exemption in the same calls."""
+    operations = load(service.name, service.version).operations
+    calls: dict[tuple[str, Exemption], list[str]] = defaultdict(list)
+    for name, handler in sorted(service.handlers.items()):
+        for exempt in _exempt(declared_by(handler) or {}, operations[name].input):
+            calls[exempt].append(name)
+    paths: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for (path, (kind, reason)), names in calls.items():
+        paths[", ".join(names), KINDS[kind] + (reason and f": {reason}")].append(f"`{path}`")
+    for (called, effect), found in sorted(paths.items()):
+        yield f"| {called} | {', '.join(sorted(found))} | {effect} |"
+
+
+def _exempt(declared: Declared, shape: Any, where: str = "") -> Iterator[tuple[str, Exemption]]:
+    for name, member in members_of(shape).items():
+        inner = declared.get(name, {})
+        if isinstance(inner, Exemption):
+            yield where + name, inner
+        else:
+            yield from _exempt(inner, member, f"{where}{name}.")
