@@ -103,7 +103,10 @@ def undeclared(declared: Declared, shape: Any, value: Any, where: str = "") -> I
 
 
 def refuse_undeclared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> None:
-    """Raise ``ApiError`` for the first parameter that ``handler`` would ignore without saying so."""
+    """Raise ``ApiError`` for the first parameter that ``handler`` would ignore without saying so.
+
+    A test makes declarations mandatory in Synod. Handlers written against release 0.2.0 have none.
+    """
     declared = declared_by(handler)
     if declared is not None and (path := next(undeclared(declared, shape, params), None)):
         raise invalid(f"The parameter {path} is not supported by this version of Synod.")

@@ -12,6 +12,7 @@ from api.aws.errors import ApiError, invalid
 from api.core.app import App
 from api.core.routes import Route, Visit
 from api.ecs.arns import EcsArns
+from cluster.arn import name_in
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
 
@@ -21,8 +22,6 @@ BASE = "/v1/"
 
 Call = tuple[str, str, Callable[..., Awaitable[Reply]]]
 """A method, a pattern of the path behind ``BASE``, and what gets the visit and the pattern's groups."""
-
-_CLUSTER = re.compile(r"(?:arn:aws:ecs:[\w-]+:\d{12}:cluster/)?([\w-]{1,255})", re.ASCII)
 
 
 def port(app: App, calls: Sequence[Call]) -> Respond:
@@ -82,7 +81,7 @@ def filters(visit: Visit, known: Collection[str], unsupported: str) -> dict[str,
 
 def cluster_named(given: str) -> str:
     """Return the name of a cluster that is given by name or ARN. Raises ``ApiError``."""
-    found = _CLUSTER.fullmatch(given)
-    if found is None:
+    name = name_in(given, "ecs", "cluster/") or given
+    if not re.fullmatch(r"[\w-]{1,255}", name, re.ASCII):
         raise invalid("Invalid cluster ARN or name")
-    return found[1]
+    return name

@@ -166,7 +166,7 @@ class Terminals:
                 terminal.ended = str(error)
             except Exception as error:  # a bug ends this terminal, not the process
                 visit.api.log.error("api.bug", exc_info=error)
-                terminal.ended = "An unexpected fault of this server."
+                terminal.ended = "Internal error."
             terminal.tell()
             await trio.sleep_forever()  # its last screen is still to be fetched
         del self._open[name]

@@ -56,7 +56,7 @@ def explained() -> Iterator[None]:
     except (RevisionCompacted, RevisionInFuture) as error:
         raise ApiError("NoSuchRevision", f"{str(error).capitalize()}.", status=HTTPStatus.NOT_FOUND) from None
     except JournalError as error:
-        raise server(f"The journal does not answer: {error}") from None
+        raise server(f"The journal is unavailable: {error}") from None
 
 
 def answer(said: Json) -> Reply:

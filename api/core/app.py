@@ -189,10 +189,10 @@ class App:
         except SpaceFull as error:
             raise server(f"The journal has no room: {error}") from None
         except JournalError as error:
-            raise server(f"The journal does not answer: {error}") from None
+            raise server(f"The journal is unavailable: {error}") from None
         except Exception as error:
             self.api.log.error("api.bug", request=request_id, exc_info=error)
-            raise server(f"An unexpected fault of this server (request {request_id}).") from None
+            raise server(f"Internal error (request {request_id}).") from None
         finally:
             self.inflight -= 1
 

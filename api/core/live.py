@@ -55,7 +55,7 @@ class LiveState:
         self._wanted.set()
         await question.answered.wait()
         if question.trouble:
-            raise server(f"The journal does not answer: {question.trouble}")
+            raise server(f"The journal is unavailable: {question.trouble}")
         return await self.reached(question.revision)
 
     async def run(self) -> None:

@@ -1,4 +1,4 @@
-"""Tasks: describe, list, stop, protect. Running them is in ``running``."""
+"""Tasks: describe, list, stop, protect. Running them is in ``run_task``."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid, server
+from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Handler
 from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, shown_action
@@ -36,7 +36,6 @@ from cluster.records.balancing import (
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
 from cluster.state import ClusterState
-from journal.errors import JournalError
 from journal.offers import Delete, Put
 
 LISTENERS_MAX = 50
@@ -122,8 +121,6 @@ async def check_certificates(call: Call) -> None:
             found = await store.locate(call.api.journal, name)
         except SecretMissing:
             found = None
-        except JournalError as error:
-            raise server(f"The journal does not answer: {error}") from None
         if found is None:
             how = "name a secret that holds the certificate and its key as PEM"
             raise ApiError("CertificateNotFound", f"Certificate '{name[:300]}' not found: {how}")

@@ -191,7 +191,7 @@ class Hub:
             window.error = str(errors.exceptions[0])
         except* Exception as errors:
             self._log.error("api.bug", exc_info=errors)
-            window.error = "an unexpected fault of this server"
+            window.error = "internal error"
         finally:
             self.windows.remove(window)
             window.release_readers()

@@ -37,7 +37,7 @@ def aws_services() -> str:
     """Return the whole page."""
     titled = [(_title(service), service) for service in SERVICES]
     lines = [INTRODUCTION, "| service | calls |", "|---|---|"]
-    lines += [f"| {title} (`{it.name}`) | {', '.join(sorted(it.handlers))} |" for title, it in titled]
+    lines += [f"| {title} (`{it.name}`) | {', '.join(_served(it))} |" for title, it in titled]
     for title, service in titled:
         if rows := list(_rows(service)):
             lines += ["", f"## {title}", "", "| calls | parameters | effect |", "|---|---|---|", *rows]
@@ -48,12 +48,20 @@ def _title(service: Service[Any]) -> str:
     return str(Loader().load_service_model(service.name, "service-2")["metadata"]["serviceId"])
 
 
+def _served(service: Service[Any]) -> Iterator[str]:
+    """Yield the operations, except those whose handler only explains why it refuses."""
+    for name, handler in sorted(service.handlers.items()):
+        declared = declared_by(handler)
+        if not declared or any(each != Exemption("refused") for each in declared.values()):
+            yield name
+
+
 def _rows(service: Service[Any]) -> Iterator[str]:
     """Yield one row for the parameters that have the same exemption in the same calls."""
     operations = load(service.name, service.version).operations
     calls: dict[tuple[str, Exemption], list[str]] = defaultdict(list)
-    for name, handler in sorted(service.handlers.items()):
-        for exempt in _exempt(declared_by(handler) or {}, operations[name].input):
+    for name in _served(service):
+        for exempt in _exempt(declared_by(service.handlers[name]) or {}, operations[name].input):
             calls[exempt].append(name)
     paths: dict[tuple[str, str], list[str]] = defaultdict(list)
     for (path, (kind, reason)), names in calls.items():

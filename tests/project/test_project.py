@@ -16,7 +16,6 @@ from scripts.circles import circles, imports_of
 from scripts.purity import breaches, pure_files
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("journal", "cluster", "schedulers", "agent", "synod")
 CONFIG = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 PLANTED = {
@@ -45,7 +44,7 @@ BROKEN = {
 
 
 def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
-    for package in PACKAGES:
+    for package in EVERYTHING:
         shutil.copytree(
             ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__", "*.so")
         )

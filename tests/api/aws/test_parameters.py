@@ -45,9 +45,9 @@ def test_declarations_cover_the_model_and_name_nothing_else(service: Service[Any
     found = []
     for operations in sharing.values():
         declared = declared_by(service.handlers[operations[0]])
-        if declared is not None:
-            inputs = [model.operations[operation].input for operation in operations]
-            found += mismatches(declared, inputs, f"{operations[0]}: ")
+        assert declared is not None, f"{operations}: a handler must declare its parameters with @acts_on"
+        inputs = [model.operations[operation].input for operation in operations]
+        found += mismatches(declared, inputs, f"{operations[0]}: ")
     assert not found, "\n".join(found)
 
 
