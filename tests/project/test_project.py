@@ -44,7 +44,7 @@ BROKEN = {
 
 
 def test_each_import_contract_catches_a_planted_import(tmp_path: Path) -> None:
-    for package in EVERYTHING:
+    for package in CONFIG["tool"]["importlinter"]["root_packages"]:
         shutil.copytree(
             ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__", "*.so")
         )
