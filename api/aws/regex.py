@@ -52,6 +52,11 @@ def allows(pattern: str, value: str, budget: Budget) -> bool:
         raise PatternInvalid(_TOO_DEEP) from None
 
 
+def searching(pattern: str) -> Program:
+    """Return a program whose matches end wherever ``pattern`` is found. Raises ``PatternInvalid``."""
+    return _program(pattern, math.inf, ANYTHING)
+
+
 @cache
 def of_model(pattern: str) -> Program | None:
     """Return a model's pattern, ready to match; None where it is in a dialect that Python does not read."""
@@ -61,10 +66,10 @@ def of_model(pattern: str) -> Program | None:
         return None
 
 
-def _program(pattern: str, length: float) -> Program:
+def _program(pattern: str, length: float, *before: Part) -> Program:
     try:
         tree = _parser.parse(pattern)
-        return _Translator(length).program(tree, tree.state.flags)
+        return _Translator(length).program(tree, tree.state.flags, *before)
     except RecursionError:
         raise PatternInvalid(_TOO_DEEP) from None
     except (re.error, OverflowError, ValueError) as error:

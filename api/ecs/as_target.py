@@ -20,11 +20,13 @@ from api.ecs.run_task import COUNT_MAX, constraints_of, strategy_of, wanted_task
 from cluster.records import QueuedRun
 
 ECS_PARAMETERS = """
-    TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags EnableExecuteCommand PropagateTags
-    ReferenceId PlacementConstraints(type expression) PlacementStrategy(type field)
+    TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
+    PlacementConstraints(type expression) PlacementStrategy(type field)
 """
 """The members of ``EcsParameters`` that take effect, besides ``Tags``, whose form depends on the service."""
-ECS_PARAMETERS_STORED = "NetworkConfiguration PlatformVersion CapacityProviderStrategy"
+ECS_PARAMETERS_STORED = """
+    NetworkConfiguration PlatformVersion CapacityProviderStrategy EnableExecuteCommand ReferenceId
+"""
 
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 

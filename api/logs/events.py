@@ -20,10 +20,13 @@ from api.logs.contents import Contents
 from api.logs.groups import PAGE_MAX, find, name_of, not_found, reader_of
 from api.logs.patterns import matcher
 from api.logs.streams import LogStream
+from cluster.query.automaton import WORK_MAX, Budget
 
 SEARCHED_BYTES_MAX = 8 << 20
 """Of one page of FilterLogEvents, each line counted with ``LINE_COST_BYTES`` more."""
 LINE_COST_BYTES = 200
+SEARCHED_STEPS_MAX = WORK_MAX // 4
+"""Of regular expressions, after which a page ends. The rest of the budget is for its last line."""
 FIRST_LINES_MIN = 8
 """The first read of each stream is about its share of a page; each further one is twice as long."""
 LATE_MS = 1000
@@ -167,7 +170,8 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     whose agent is away is reported as not searched completely.
     """
     group = name_of(call)
-    fits = matcher(call.get("filterPattern", ""))
+    budget = Budget()
+    fits = matcher(call.get("filterPattern", ""), budget)
     names, prefix = call.get("logStreamNames"), call.get("logStreamNamePrefix", "")
     if names is not None and prefix:
         raise invalid("logStreamNames and logStreamNamePrefix are mutually exclusive parameters.")
@@ -199,9 +203,10 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
         async with aclosing(merged(list(sources.values()), reader, lambda: call.state)) as lines:
             async for number, line in lines:
                 stream, event = chosen[number], _event(line)
-                is_hit = fits(event["message"])
+                is_spent = searched >= SEARCHED_BYTES_MAX or (searched and budget.spent >= SEARCHED_STEPS_MAX)
+                is_hit = not is_spent and fits(event["message"])
                 is_full = len(events) == wanted.size or (events and size + len(line.data) > BYTES_MAX)
-                if (is_hit and is_full) or searched >= SEARCHED_BYTES_MAX:
+                if (is_hit and is_full) or is_spent:
                     token = wanted.next(True, str(position))
                     break
                 searched += len(line.data) + LINE_COST_BYTES

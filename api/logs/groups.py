@@ -219,8 +219,6 @@ def _name_filter(call: Call[Arns]) -> Callable[[str], bool]:
     names = {_named_by(identifier) for identifier in call.get("logGroupIdentifiers", ())}
     if prefix and part:
         raise invalid("LogGroup name prefix and LogGroup name pattern are mutually exclusive parameters.")
-    if names and (prefix or part or call.get("logGroupClass")):
-        raise invalid("logGroupIdentifiers cannot be combined with a name prefix, a name pattern or a class.")
     accounts = call.get("includeLinkedAccounts") and call.get("accountIdentifiers")
     if accounts and call.arns.account not in accounts:
         return lambda _: False

@@ -160,6 +160,16 @@ def test_more_than_a_tasks_own_files_hold_is_kept(ecs: Ecs, logs: Any) -> None:
     assert [len(page["events"]) for page in pages] == [0, 0, 0, 1], "a page searches only so much"
 
 
+def test_a_regular_expression_searches_a_bounded_part_in_each_page(ecs: Ecs, logs: Any) -> None:
+    task, _ = logged(ecs, "search", "seq -f '%01000g' 2500")
+    wait_for(ecs, task, "STOPPED")
+    paginator = logs.get_paginator("filter_log_events")
+    pages = list(paginator.paginate(logGroupName="search", filterPattern="%[1-9]00$%"))
+    found = [int(event["message"]) for page in pages for event in page["events"]]
+    assert found == [number for number in range(100, 2501, 100) if number % 1000]
+    assert len(pages) > 4
+
+
 def test_lines_are_joined_or_the_pattern_is_refused(ecs: Ecs, logs: Any) -> None:
     script = r"printf 'INFO a\nERROR b\n  at x\n  at y\nINFO c\n'"
     task, stream = logged(ecs, "trace", script, **{"awslogs-multiline-pattern": "^(INFO|ERROR)"})
@@ -219,6 +229,7 @@ def test_a_groups_parameters_take_effect_or_are_refused(logs: Any, tasks: list[s
     assert names(logGroupIdentifiers=[GROUP, arn, "none"]) == [GROUP, "cold"]
     assert "cold" in names(includeLinkedAccounts=True, accountIdentifiers=[arn.split(":")[4]])
     assert names(includeLinkedAccounts=True, accountIdentifiers=["9" * 12]) == []
+    assert names(logGroupIdentifiers=[GROUP, arn], logGroupNamePrefix="co") == ["cold"]
     logs.create_log_group(logGroupName="keyed", kmsKeyId="key")
     assert logs.describe_log_groups(logGroupNamePrefix="keyed")["logGroups"][0]["kmsKeyId"] == "key"
 
@@ -280,13 +291,17 @@ def test_the_cli_of_aws_reads_them(served: Served, tasks: list[str]) -> None:
         ("GET -200", False),
         ('-"/x y" GET', True),
         ('"\\"quoted\\""', True),
+        (r"%^GET /. b \d{3}%", True),
+        ("%^200%", False),
+        ("?%G.T% ?x", True),
+        ("GET -%2[0-9]+%", False),
     ],
 )
 def test_a_pattern_of_words(pattern: str, fits: bool) -> None:
     assert matcher(pattern)('GET /a b 200 "quoted"') is fits
 
 
-@pytest.mark.parametrize("pattern", ["{ $.level = 1 }", "[a, b]", "%x%", "?%ERR.R% ?x", '"open', 'a"b'])
+@pytest.mark.parametrize("pattern", ["{ $.level = 1 }", "[a, b]", "%x(%", r"%(a)\1%", '"open', 'a"b'])
 def test_other_patterns_are_refused(pattern: str) -> None:
     with pytest.raises(ApiError, match="Invalid filter pattern"):
         matcher(pattern)
