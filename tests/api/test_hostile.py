@@ -128,7 +128,7 @@ GOOD: dict[str, dict[str, Any]] = {
         "Mode": "OFF",
         "ResourceArn": arn("scheduler", "schedule-group/web"),
     },
-    "secretsmanager": {"SecretString": "web", "SecretIdList": "web"},
+    "secretsmanager": {"SecretString": "web", "SecretIdList": "web", "Key": "web"},
     "servicediscovery": {"NamespaceName": "web", "Attributes": {"AWS_INSTANCE_IPV4": "127.0.0.1"}},
     "sqs": {"QueueUrl": QUEUE},
     "ssm": {"Type": "String", "Path": "/", "ResourceType": "Parameter", "Overwrite": True},
