@@ -8,6 +8,7 @@ import trio
 
 from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
 from api.auth.policy.builtin import Builtin
+from api.commands.route import Commands
 from api.console.by_key import Inside
 from api.console.routes import console_routes
 from api.core.calls import Api, Service
@@ -33,4 +34,5 @@ BUILTIN = Builtin(service.permissions for service in SERVICES)
 
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
-    return [stream.route, *Inside().routes, *console_routes(api.journal, feed, background)]
+    commands = Commands(feed, stream.hub, background)
+    return [stream.route, commands.route, *Inside().routes, *console_routes(api.journal, feed, background)]

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from cluster import keys, offers
-from cluster.feed import ClusterFeed
+from cluster.feed import Feed
 from cluster.health import Health, State, task_health, tasks_health
 from cluster.records import (
     ContainerDefinition,
@@ -286,7 +286,7 @@ async def _updated(
 
 async def ensure_definition(
     journal: Journal,
-    feed: ClusterFeed,
+    feed: Feed,
     family: str,
     *,
     cpu: int,

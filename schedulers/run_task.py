@@ -16,7 +16,7 @@ from typing import Protocol
 import trio
 
 from cluster import offers
-from cluster.feed import ClusterFeed, Feed
+from cluster.feed import Feed
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ensure_definition
 from cluster.records import (
@@ -177,7 +177,7 @@ def family_of_command(command: Sequence[str]) -> str:
 
 async def define_command(
     journal: Journal,
-    feed: ClusterFeed,
+    feed: Feed,
     command: Sequence[str],
     *,
     cpu: int,
@@ -215,7 +215,7 @@ async def define_command(
 
 async def run_command(
     journal: Journal,
-    feed: ClusterFeed,
+    feed: Feed,
     command: Sequence[str],
     *,
     cpu: int,
@@ -263,7 +263,7 @@ async def run_command(
 
 
 async def wait_tasks(
-    feed: ClusterFeed, cluster: str, tasks: Sequence[str], *, stopped: bool = True
+    feed: Feed, cluster: str, tasks: Sequence[str], *, stopped: bool = True
 ) -> list[TaskView]:
     """Return the tasks, in the order asked for, once all have stopped (or run, ``stopped=False``).
 

@@ -5,9 +5,12 @@ UpdateService has no parameter for digests, so this is a route of its own, with 
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from api.auth.policy.needs import Need
 from api.aws.errors import invalid
 from api.console import wire
 from api.console.rows import Json
@@ -42,18 +45,29 @@ async def respond(visit: Visit) -> Json:
         back = await _previous(visit, view)
         definition, digests = back.task_definition, back.image_digests
     if is_change:
-        params = {
-            "cluster": view.cluster,
-            "service": name,
-            "taskDefinition": definition,
-            "forceNewDeployment": True,
-        }
         call: Call[Any] = Call(
-            api=visit.api, operation=UPDATE, params=params, arns=viewer.arns, here="", who=visit.who
+            api=visit.api, operation="", params={}, arns=viewer.arns, here="", who=visit.who
         )
-        visit.require(*[await exactly(call, need) for need in RIGHTS[UPDATE](call)])
-        await checking_logs(partial(update_service, image_digests=digests))(call)
+
+        async def require(needs: Iterable[Need]) -> None:
+            visit.require(*[await exactly(call, need) for need in needs])
+
+        await redeploy(call, view, definition, digests, require)
     return {"definition": definition, "isSame": definition == view.service.task_definition}
+
+
+async def redeploy(
+    call: Call[Any],
+    view: ServiceView,
+    definition: str,
+    digests: Mapping[str, str],
+    require: Callable[[Iterable[Need]], Awaitable[None]],
+) -> None:
+    """Deploy a task definition with these image digests, if ``require`` allows that UpdateService."""
+    params = {"cluster": view.cluster, "service": view.name, "taskDefinition": definition}
+    call = replace(call, operation=UPDATE, params={**params, "forceNewDeployment": True})
+    await require(RIGHTS[UPDATE](call))
+    await checking_logs(partial(update_service, image_digests=digests))(call)
 
 
 async def _previous(visit: Visit, view: ServiceView) -> Deployment:

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from email.utils import formatdate
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -32,6 +33,7 @@ from api.aws.errors import (
     malformed,
     server,
     throttled,
+    unknown_operation,
     unsupported,
 )
 from api.aws.model import Model, Operation, load
@@ -91,6 +93,15 @@ class App:
             reply, {"x-amzn-requestid": request_id, "date": sent_at, "x-content-type-options": "nosniff"}
         )
 
+    async def invoke(
+        self, request: Request, who: Principal, service: str, operation: str, params: Mapping[str, Any]
+    ) -> Mapping[str, Any]:
+        """Run an operation by name, on behalf of a request that was already admitted. Raises ``ApiError``."""
+        for model in self._models:
+            if model.name == service and operation in model.operations:
+                return await self._run(request, who, model, model.operations[operation], params, spend=False)
+        raise unknown_operation(f"There is no operation {service[:60]}:{operation[:60]}.")
+
     async def _page(self, path: str) -> Reply:
         if path in ("/", "/livez"):
             return text("ok")
@@ -142,7 +153,10 @@ class App:
             with self._bounded(request_id):
                 if not route.is_public:
                     who = await self._identify(request, Asked(JSON))
-                visit = Visit(api=self._api_of(who), request=request, who=who, audit=self.audit)
+                invoke = partial(self.invoke, request, who)
+                visit = Visit(
+                    api=self._api_of(who), request=request, who=who, audit=self.audit, invoke=invoke
+                )
                 with self.gate.share(who):
                     if not route.is_local:
                         await self.gate.spend(request, who)
@@ -209,7 +223,14 @@ class App:
         return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
 
     async def _run(
-        self, request: Request, who: Principal, model: Model, operation: Operation, params: Mapping[str, Any]
+        self,
+        request: Request,
+        who: Principal,
+        model: Model,
+        operation: Operation,
+        params: Mapping[str, Any],
+        *,
+        spend: bool = True,
     ) -> Mapping[str, Any]:
         """Check an operation's parameters and the caller's rights, and run it."""
         service, settings, signed = self._by_name[model.name], self.api.settings, requests.credential(request)
@@ -239,7 +260,8 @@ class App:
                 needs = [await resolve(call, need) for need in needs]
             who.require(needs, settings.account)
             self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
-            await self.gate.spend(request, who, operation)
+            if spend:
+                await self.gate.spend(request, who, operation)
         said = await handler(call)
         return answer(operation.output, said) if operation.output is not None else {}
 

@@ -6,8 +6,9 @@ audited. The handler says what it needs with ``visit.require``, or filters what 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import trio
 
@@ -29,6 +30,8 @@ class Visit:
     request: Request
     who: Principal
     audit: ApiAudit = field(default_factory=ApiAudit)
+    invoke: Callable[[str, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]] | None = None
+    """Runs an AWS operation as the caller, given the service, the operation and its parameters."""
 
     def may(self, need: Need) -> bool:
         return self.who.may(need)

@@ -40,7 +40,7 @@ class Stream:
     def __init__(self, hub: Hub) -> None:
         self.readers = 0
         self.route = Route(PATH, self._respond)
-        self._hub = hub
+        self.hub = hub
         self._by_user: Counter[str] = Counter()
 
     async def _respond(self, visit: Visit) -> Reply:
@@ -48,13 +48,13 @@ class Stream:
             raise ApiError("MethodNotAllowed", "Events are read with GET.", status=405)
         wanted, after, follows = _asked(visit.request)
         if wanted.cluster:
-            visit.require(to_read(self._hub.arns, wanted.cluster))
+            visit.require(to_read(self.hub.arns, wanted.cluster))
         present = Position((await visit.api.live.latest()).revision)
         if after is not None:
             await self._check(visit, after, present)
         self._admit(visit)
         start, is_sse = after or present, SSE in visit.request.headers.get("accept", "")
-        may_read = cache(lambda cluster: visit.may(to_read(self._hub.arns, cluster)))
+        may_read = cache(lambda cluster: visit.may(to_read(self.hub.arns, cluster)))
         pieces = self._pieces(
             visit.who.name,
             start,
@@ -77,7 +77,7 @@ class Stream:
     async def _check(self, visit: Visit, after: Position, present: Position) -> None:
         if after > present:
             raise invalid(f"after: revision {after} is in the future: the journal is at {present}.")
-        if not self._hub.holds(after):
+        if not self.hub.holds(after):
             first = await earliest(visit.api.journal, after.complete)
             if first > after.complete:
                 why = f"The events after {after} are compacted: the history starts after {first}."
@@ -96,7 +96,7 @@ class Stream:
         sent_at = trio.current_time()
         try:
             while end is None or position < end:
-                events, position = await self._hub.after(position, follows=end is None)
+                events, position = await self.hub.after(position, follows=end is None)
                 position = min(position, end or position)
                 shown = [event for event in events if event.position <= position and passes(event)]
                 if shown or trio.current_time() - sent_at >= HEARTBEAT_S / 2:

@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from cluster import keys, offers
-from cluster.feed import ClusterFeed
+from cluster.feed import Feed
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun, TaskDefinition
 from cluster.state import At, ClusterState
 from journal.client import Journal, OfferRejected
@@ -30,7 +30,7 @@ class AttributeInvalid(ValueError):
 
 async def queue_command(
     journal: Journal,
-    feed: ClusterFeed,
+    feed: Feed,
     command: Sequence[str],
     *,
     rng: random.Random,
@@ -95,7 +95,7 @@ async def enqueue(
 
 
 async def wait_placed(
-    feed: ClusterFeed, cluster: str, runs: Mapping[str, int], tell: Callable[[str], None]
+    feed: Feed, cluster: str, runs: Mapping[str, int], tell: Callable[[str], None]
 ) -> RunResult:
     """Wait until every task of the runs has a place, or its run was taken out of the queue."""
     wanted = {task_id(name, number): name for name, count in runs.items() for number in range(count)}

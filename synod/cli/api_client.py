@@ -25,6 +25,7 @@ class KeyTarget(NamedTuple):
     url: str
     settings: dict[str, str]
     timeout_s: float
+    as_json: bool = False
 
 
 def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -48,7 +49,7 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
             if profile:
                 raise misuse(f"the profile {profile} names no API: add --endpoint-url https://HOST:8400")
             return direct(**options)
-        target = KeyTarget(check_url(url).rstrip("/"), settings, options["timeout_s"])
+        target = KeyTarget(check_url(url).rstrip("/"), settings, options["timeout_s"], options["as_json"])
         return command(
             target, **{name: value for name, value in options.items() if name not in Target._fields}
         )

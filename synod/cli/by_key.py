@@ -1,37 +1,117 @@
-"""``synod exec`` and ``synod logs`` through the API, signed with an access key (``api.console.by_key``)."""
+"""Requests to the API that are signed with an access key: commands' calls, ``exec`` and ``logs``."""
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import ssl
+import time
 import uuid
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
 
+import click
 import httpx
 import trio
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from agent.client.follow import Piece, Selection
-from agent.client.sessions import session_on
-from agent.client.terminal import sit_at
-from agent.net.keepalive import notice_loss
-from agent.sessions.command import CannotRun, Command, Wanted
+from api.aws.errors import UNKNOWN
+from api.commands import PATH, READS
 from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
-from synod.cli.failures import UNAVAILABLE, CommandFailed
-from synod.cli.merged_logs import print_piece
+from synod.cli.common import PATIENCE_S
+from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, RemoteFailure, api_failure, misuse
+from synod.cli.reader import check_read
+
+if TYPE_CHECKING:
+    from agent.client.follow import Selection
+    from agent.sessions.command import Wanted
 
 SILENT_S_MAX = 120.0
 """The API says something after each round of asking agents."""
 
 
+def call_api(
+    api: KeyTarget,
+    service: str,
+    operation: str,
+    params: dict[str, Any],
+    on_part: Callable[[dict[str, Any]], None],
+    *,
+    forever: bool,
+    prints: bool,
+) -> dict[str, Any]:
+    """The transport of ``synod.cli.client.call``. ``api.commands.route`` describes the protocol."""
+    text, is_read = json.dumps(params), operation.startswith(READS)
+    method, query, body = ("GET", {"params": text}, b"") if is_read else ("POST", {}, text.encode())
+    path, headers = _signed(api, method, f"{PATH}{service}/{operation}", query, body)
+    patience_s = SILENT_S_MAX if forever else api.timeout_s + PATIENCE_S
+    deadline = math.inf if forever else time.monotonic() + patience_s
+    options: dict[str, Any] = {
+        "verify": _trust(api),
+        "timeout": httpx.Timeout(api.timeout_s, read=patience_s),
+    }
+    try:
+        with httpx.stream(
+            method, api.url + path, headers=headers, content=body, trust_env=False, **options
+        ) as reply:
+            for line in reply.iter_lines():
+                if (result := _received(api, reply.status_code, line, on_part)) is not None:
+                    return result
+                if prints:
+                    check_read()
+                if time.monotonic() > deadline:
+                    raise httpx.ReadTimeout(f"not done within {api.timeout_s:g} s")
+    except httpx.RemoteProtocolError:
+        pass
+    except httpx.HTTPError as error:
+        raise _away(api, error) from None
+    why = f"the API at {api.url} ended the response early: it stopped, or your permissions changed"
+    raise CommandFailed(why, code=UNAVAILABLE)
+
+
+def _received(
+    api: KeyTarget, status: int, line: str, on_part: Callable[[dict[str, Any]], None]
+) -> dict[str, Any] | None:
+    """Act on one line of a response; return the result if it holds that."""
+    try:
+        message = json.loads(line)
+    except ValueError:
+        message = None
+    match message:
+        case {"result": dict(result)}:
+            return result
+        case {"part": dict(part)}:
+            on_part(part)
+        case {"note": str(note)}:
+            click.echo(note, err=True)
+        case {"classes": [str(), *_] as classes, "message": str(text), "hint": str(hint)}:
+            raise RemoteFailure(list(classes), text, hint)
+        case {"__type": str(code), "message": str(text)} if code != UNKNOWN:
+            raise api_failure(code, text, message.get("status", status))
+        case dict() if status == httpx.codes.OK:
+            pass  # a heartbeat
+        case _ if status == httpx.codes.REQUEST_ENTITY_TOO_LARGE:
+            raise misuse("the request is too large for the API")
+        case _:
+            why = f"the API at {api.url} did not run this command: {status} {line[:200]}"
+            exit_code = UNAVAILABLE if status >= httpx.codes.INTERNAL_SERVER_ERROR else FAILED
+            raise CommandFailed(why, code=exit_code, hint="Is it Synod's API, and as new as this command?")
+    return None
+
+
 async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
     """Run a command with this process's input and output; return its exit code."""
+    from agent.client.sessions import session_on
+    from agent.client.terminal import sit_at
+    from agent.net.keepalive import notice_loss
+    from agent.sessions.command import CannotRun, Command
+
     url, trust = urlsplit(api.url), _trust(api)
     query = {"cluster": cluster, "id": wanted.task, "container": wanted.container or None}
     path, headers = _signed(api, "POST", EXEC_PATH, query, wanted.pack())
@@ -61,6 +141,9 @@ async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
 
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:
     """Print the lines of the task or service ``name``."""
+    from agent.client.follow import Piece
+    from synod.cli.merged_logs import print_piece
+
     query = {
         "cluster": cluster,
         "id" if selection.is_one_task else "service": name,

@@ -7,7 +7,7 @@ import functools
 import math
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -16,6 +16,7 @@ import click
 from synod.cli.failures import UNAVAILABLE, CommandFailed, unwrap
 
 if TYPE_CHECKING:
+    from cluster.feed import ClusterFeed
     from journal.client import Journal
     from journal.once import Once
     from synod.local import LocalCluster
@@ -54,6 +55,7 @@ def timeout_option(
 
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+wait_option = click.option("--wait", is_flag=True, help="Wait until the change is complete.")
 dir_option = click.option(
     "--dir",
     "folder",
@@ -288,6 +290,25 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
         return trio.run(main)
     except BaseExceptionGroup as group:
         raise unwrap(group) from None
+
+
+@contextlib.asynccontextmanager
+async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFeed]:
+    """Open the cluster's state within the target's timeout."""
+    import trio
+
+    from cluster.feed import follow
+
+    async with contextlib.AsyncExitStack() as stack:
+        with trio.move_on_after(target.timeout_s) as scope:
+            feed = await stack.enter_async_context(follow(journal))
+        if scope.cancelled_caught:
+            raise CommandFailed(
+                f"the journal did not answer within {target.timeout_s:g} s",
+                code=UNAVAILABLE,
+                hint="`synod status` shows which nodes run and whether they have a leader.",
+            )
+        yield feed
 
 
 @contextlib.contextmanager

@@ -32,6 +32,33 @@ def misuse(message: str, hint: str = "") -> CommandFailed:
     return CommandFailed(message, code=MISUSE, hint=hint)
 
 
+def api_failure(code: str, message: str, status: int) -> CommandFailed:
+    """Return an error of the API as a command's."""
+    from api.aws.errors import DENIED, REFUSALS, THROTTLED
+
+    if code in REFUSALS:
+        return CommandFailed(message, hint=_cluster_hint() if code == DENIED else "")
+    is_temporary = status >= 500 or code == THROTTLED
+    return CommandFailed(message, code=UNAVAILABLE if is_temporary else REJECTED)
+
+
+def _cluster_hint() -> str:
+    context = click.get_current_context(silent=True)
+    is_default = context is not None and context.params.get("cluster_name") == "default"
+    return "This was for the cluster `default`. Name your team's with --cluster-name." if is_default else ""
+
+
+class RemoteFailure(CommandFailed):
+    """An error that was raised in the API's process. ``classes``: the names of its class and its bases."""
+
+    def __init__(self, classes: list[str], message: str, hint: str) -> None:
+        code = next((_CODES[name] for name in classes if name in _CODES), FAILED)
+        if code != UNAVAILABLE:  # those hints are for operators
+            hint = hint or next((_HINTS[name] for name in classes if name in _HINTS), "")
+        super().__init__(message, code=code, hint=hint)
+        self.kind = classes[0]
+
+
 def code_of(error: BaseException) -> int | None:
     """Return the exit code of an expected fault; None for a bug of ours."""
     match error:
@@ -54,6 +81,7 @@ def _code_of_library_error(error: BaseException) -> int | None:
             "cluster",
             "schedulers",
             "agent",
+            "api",
             "synod",
             "trio",
         ):
@@ -64,6 +92,8 @@ def _code_of_library_error(error: BaseException) -> int | None:
 
 
 _CODES = {
+    "Misused": MISUSE,
+    "Rejected": REJECTED,
     "IdentityNotFound": MISUSE,
     "InvalidRequest": MISUSE,
     "CredentialsUnusable": MISUSE,
@@ -103,7 +133,9 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
         message = "interrupted"
     hint = getattr(error, "hint", "") or _hint(error)
     if as_json:
-        fault: dict[str, Any] = {"kind": type(error).__name__, "code": code, "message": message}
+        kind = error.kind if isinstance(error, RemoteFailure) else type(error).__name__
+        kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # as released
+        fault: dict[str, Any] = {"kind": kind, "code": code, "message": message}
         if hint:
             fault["hint"] = hint
         click.echo(json.dumps({"error": fault}), err=True)
@@ -114,7 +146,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
 
 
 _HINTS = {
-    "NoCluster": "Start one with `synod up`, or name a running one with --endpoints or --dir.",
+    "NoCluster": "Start one with `synod up`, or name a running one with --endpoints or --dir. To use an"
+    " access key, set AWS_PROFILE or AWS_ENDPOINT_URL (docs/users.md lists the commands that take one).",
     "ChangeRefused": "Nothing was changed. `synod member list` shows who is a member, and how each is.",
     "NotCaughtUp": "Run the command again: it goes on from where things are.",
     "Unavailable": "`synod status` shows which nodes run and whether they have a leader.",

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import click
 
 from synod.cli.api_client import KeyTarget, target_or_key_options
-from synod.cli.common import Target, examples, print_from, until_interrupted, with_journal
+from synod.cli.common import Target, examples, open_feed, print_from, until_interrupted, with_journal
 from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
 from synod.cli.output import emit_bytes
-from synod.cli.tasks import cluster_name_option, open_feed
+from synod.cli.tasks import cluster_name_option
 
 if TYPE_CHECKING:
     from agent.client.places import Place

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import asdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from synod.cli.common import Target, examples, load_local, target_options, with_journal
-from synod.cli.console import open_console, wait_option
-from synod.cli.doubts import warn_no_scheduler
+from synod.cli.common import Target, examples, load_local, target_options, wait_option
 from synod.cli.failures import REJECTED, CommandFailed
 from synod.cli.output import emit_json, table
 from synod.cli.tasks import SHOWN_INSTANCE, SHOWN_TASK, away, cluster_name_option
 
 if TYPE_CHECKING:
-    from journal.client import Journal
-    from synod.admin.fleet import InstanceRow
-    from synod.cli.console import Console
+    from api.commands.session import Session
+    from cluster.state import ClusterState, InstanceView
+
+T = TypeVar("T")
 
 
 @click.group(
@@ -42,15 +40,11 @@ def instance() -> None:
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
     """List the instances: how each is, and what is left on it."""
 
-    async def show(journal: Journal) -> None:
-        from synod.admin.fleet import instance_row
+    async def show(_session: Session, state: ClusterState) -> None:
+        views = [view for view in state.instances(cluster_name) if everything or view.status != "INACTIVE"]
+        _show(state, cluster_name, views, target.as_json)
 
-        async with open_console(journal, target, cluster_name) as console:
-            call = console.call()
-            rows = [instance_row(call, view) for view in console.state.instances(cluster_name)]
-            _show(console, [row for row in rows if everything or row.status != "INACTIVE"], target.as_json)
-
-    with_journal(target, show)
+    _with_state(target, cluster_name, show)
 
 
 @instance.command(epilog=examples("synod instance drain 3f2a 77b0 --wait"))
@@ -65,22 +59,19 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
     until these are moved: `synod volume move`. With --wait, exit code 2 when only those are left.
     """
 
-    async def act(console: Console, ids: Sequence[str]) -> None:
-        from api.ecs.instances import update_container_instances_state
-        from synod.admin.fleet import lone_tasks
+    async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         from synod.admin.volume_rows import cannot_leave
 
-        for each in ids:
-            await console.do(update_container_instances_state, containerInstances=[each], status="DRAINING")
-        await warn_no_scheduler(console.journal)
-        lone = [task for each in ids for task in lone_tasks(console.state.tasks(cluster_name, instance=each))]
-        if lone:
+        await _set_status(session, cluster_name, ids, "DRAINING")
+        await session.warn_no_scheduler()
+        tasks = [task for each in ids for task in state.tasks(cluster_name, instance=each)]
+        if lone := [task for task in tasks if not task.stopped and not task.task.service]:
             named = " ".join(task.id[:SHOWN_TASK] for task in lone)
             click.echo(f"synod: no service moves these: synod stop {named}", err=True)
-        for line in (line for each in ids for line in cannot_leave(console.state, cluster_name, each)):
+        for line in (line for each in ids for line in cannot_leave(state, cluster_name, each)):
             click.echo(f"synod: {line}", err=True)
         if wait:
-            await _until_drained(console, ids)
+            await _until_drained(session, cluster_name, ids)
 
     _change(target, cluster_name, instances, act, forever=wait)
 
@@ -92,13 +83,12 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
 def activate(target: Target, instances: tuple[str, ...], cluster_name: str) -> None:
     """Let tasks be placed on instances that were drained."""
 
-    async def act(console: Console, ids: Sequence[str]) -> None:
-        from api.ecs.instances import update_container_instances_state
-
-        for each in ids:
-            await console.do(update_container_instances_state, containerInstances=[each], status="ACTIVE")
-
-    _change(target, cluster_name, instances, act)
+    _change(
+        target,
+        cluster_name,
+        instances,
+        lambda session, _, ids: _set_status(session, cluster_name, ids, "ACTIVE"),
+    )
 
 
 @instance.command(epilog=examples("synod instance drain 3f2a --wait && synod instance remove 3f2a"))
@@ -113,12 +103,11 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
     Exit code 2 where one has tasks or pinned volumes.
     """
 
-    async def act(console: Console, ids: Sequence[str]) -> None:
-        from api.ecs.instances import deregister_container_instance
+    async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
         from synod.admin.volume_rows import volume_rows
 
         for each in ids:
-            tasks = console.state.counts(cluster_name, instance=each).live
+            tasks = state.counts(cluster_name, instance=each).live
             if tasks and not force:
                 raise CommandFailed(
                     f"container instance {each[:SHOWN_INSTANCE]} has {tasks} task{'s' if tasks > 1 else ''}",
@@ -126,7 +115,7 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
                     hint=f"`synod instance drain {each[:SHOWN_INSTANCE]} --wait` first; --force stops them.",
                 )
         for each in ids:
-            names = [row.name for row in volume_rows(console.state, cluster_name) if row.instance == each]
+            names = [row.name for row in volume_rows(state, cluster_name) if row.instance == each]
             held = f"container instance {each[:SHOWN_INSTANCE]} has the data of volume {', '.join(names)}"
             if names and not force:
                 hint = "`synod volume move` or `synod volume rm` first; --force leaves the data behind."
@@ -134,9 +123,11 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
             if names:
                 click.echo(f"synod: {held}; tasks that need it will wait", err=True)
         for each in ids:
-            await console.do(deregister_container_instance, containerInstance=each, force=force)
+            params = {"cluster": cluster_name, "containerInstance": each, "force": force}
+            await session.call("ecs", "DeregisterContainerInstance", params)
         if wait:
-            await _until_empty(console, ids)
+            feed = await session.feed()
+            await feed.until(lambda now: not any(now.counts(cluster_name, instance=it).live for it in ids))
 
     removed = _change(target, cluster_name, instances, act, forever=wait)
     if target.folder is not None:
@@ -150,40 +141,62 @@ def _change(
     target: Target,
     cluster_name: str,
     names: Sequence[str],
-    act: Callable[[Console, Sequence[str]], Awaitable[None]],
+    act: Callable[[Session, ClusterState, Sequence[str]], Awaitable[None]],
     *,
     forever: bool = False,
 ) -> list[str]:
     """Find the instances, all of them before any is touched; change them, and show them as they are then."""
 
-    async def run(journal: Journal) -> list[str]:
+    async def run(session: Session, state: ClusterState) -> list[str]:
         from cluster.ops import find_instance
-        from synod.admin.fleet import instance_row
 
-        async with open_console(journal, target, cluster_name) as console:
-            ids = list(dict.fromkeys(find_instance(console.state, cluster_name, name).id for name in names))
-            for each in ids:
-                view = console.state.instance(cluster_name, each)
-                if view is not None and view.record.status == "INACTIVE":
-                    raise CommandFailed(
-                        f"container instance {each} was removed: that is for good", code=REJECTED
-                    )
-            await act(console, ids)
-            views = [console.state.instance(cluster_name, each) for each in ids]
-            call = console.call()
-            _show(console, [instance_row(call, view) for view in views if view], target.as_json)
-            return ids
+        views = {view.id: view for view in (find_instance(state, cluster_name, name) for name in names)}
+        for view in views.values():
+            if view.status == "INACTIVE":
+                raise CommandFailed(
+                    f"container instance {view.id} was removed: that is for good", code=REJECTED
+                )
+        await act(session, state, list(views))
+        changed = [now for each in views if (now := state.instance(cluster_name, each))]
+        _show(state, cluster_name, changed, target.as_json)
+        return list(views)
 
-    return with_journal(target, run, forever=forever)
+    return _with_state(target, cluster_name, run, forever=forever)
 
 
-async def _until_drained(console: Console, ids: Sequence[str]) -> None:
-    """Wait until the instances are empty. Raises ``CommandFailed`` once all is gone that can leave."""
+def _with_state(
+    target: Target,
+    cluster: str,
+    use: Callable[[Session, ClusterState], Awaitable[T]],
+    *,
+    forever: bool = False,
+) -> T:
+    from cluster.ops import find_cluster
+    from synod.cli.in_process import with_session
+
+    async def run(session: Session) -> T:
+        state = (await session.feed()).state
+        find_cluster(state, cluster)
+        return await use(session, state)
+
+    return with_session(target, run, forever=forever)
+
+
+async def _set_status(session: Session, cluster: str, ids: Sequence[str], status: str) -> None:
+    for each in ids:
+        params = {"cluster": cluster, "containerInstances": [each], "status": status}
+        await session.call("ecs", "UpdateContainerInstancesState", params)
+
+
+async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
+    """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
     from synod.admin.volume_rows import is_drained
 
-    await console.until(lambda state: all(is_drained(state, console.cluster, each) for each in ids))
+    state = await (await session.feed()).until(
+        lambda now: all(is_drained(now, cluster, each) for each in ids)
+    )
     for each in ids:
-        if console.state.counts(console.cluster, instance=each).live:
+        if state.counts(cluster, instance=each).live:
             raise CommandFailed(
                 f"container instance {each[:SHOWN_INSTANCE]} still runs tasks with pinned volumes",
                 code=REJECTED,
@@ -191,28 +204,43 @@ async def _until_drained(console: Console, ids: Sequence[str]) -> None:
             )
 
 
-async def _until_empty(console: Console, ids: Sequence[str]) -> None:
-    await console.until(
-        lambda state: not any(state.counts(console.cluster, instance=each).live for each in ids)
-    )
-
-
-def _show(console: Console, rows: Sequence[InstanceRow], as_json: bool) -> None:
+def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:
+    rows = [_row(state, view) for view in views]
     if as_json:
-        found = [asdict(row) for row in rows]
-        emit_json({"cluster": console.cluster, "revision": console.state.revision, "instances": found})
+        emit_json({"cluster": cluster, "revision": state.revision, "instances": rows})
         return
     columns = ("instance", "host", "status", "agent", "tasks", "cpu left", "memory left")
     cells = [
         (
-            row.instance[:SHOWN_INSTANCE],
-            row.host or "-",
-            row.status,
-            away(not row.agent_connected, row.agent_away_since).removeprefix("agent ") or "ok",
-            row.running + row.pending + row.stopping,
-            f"{row.cpu_left} of {row.cpu}",
-            f"{row.memory_left} of {row.memory}",
+            row["instance"][:SHOWN_INSTANCE],
+            row["host"] or "-",
+            row["status"],
+            away(not row["agent_connected"], row["agent_away_since"]).removeprefix("agent ") or "ok",
+            row["running"] + row["pending"] + row["stopping"],
+            f"{row['cpu_left']} of {row['cpu']}",
+            f"{row['memory_left']} of {row['memory']}",
         )
         for row in rows
     ]
     table(columns, cells, right=("tasks", "cpu left", "memory left"))
+
+
+def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
+    record = view.record
+    left = view.capacity.record if view.capacity else record.capacity()
+    tasks = state.counts(view.cluster, instance=view.id)
+    return {
+        "instance": view.id,
+        "host": record.host,
+        "status": str(record.status),
+        "agent_connected": view.connected,
+        "agent_away_since": view.away_since,
+        "running": tasks.running,
+        "pending": tasks.pending,
+        "stopping": tasks.stopping,
+        "cpu": record.cpu,
+        "cpu_left": left.cpu,
+        "memory": record.memory,
+        "memory_left": left.memory,
+        "attributes": dict(view.attributes),
+    }

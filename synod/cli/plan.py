@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from synod.cli.common import Target, examples, target_options, with_journal
-from synod.cli.doubts import warn_unknown_cluster
+from synod.cli.common import Target, examples, target_options
 from synod.cli.failures import DONE, REJECTED, misuse
 from synod.cli.output import emit_json, table
 from synod.cli.tasks import (
@@ -17,16 +16,14 @@ from synod.cli.tasks import (
     cluster_name_option,
     constraint_option,
     numbers,
-    open_feed,
     pairs,
-    placement_of,
     strategy_option,
 )
 
 if TYPE_CHECKING:
+    from api.commands.session import Session
     from cluster.feasible import Need
     from cluster.state import ClusterState
-    from journal.client import Journal
     from schedulers.dry_run import DryRun
 
 REASONS_SHOWN_MAX = 20
@@ -59,18 +56,19 @@ def plan(target: Target, definition: str | None, cluster_name: str, **options: A
     without a place, each instance's reasons are shown, and the least that would let one more in.
     Exit code 2 where some have no place.
     """
+    from synod.cli.in_process import with_session
 
-    async def show(journal: Journal) -> int:
-        async with open_feed(journal, target) as feed:
-            warn_unknown_cluster(feed.state, cluster_name)
-            return _plan(target, feed.state, definition, cluster_name, options)
+    async def show(session: Session) -> int:
+        await session.warn_unknown_cluster(cluster_name)
+        return _plan(target, (await session.feed()).state, definition, cluster_name, options)
 
-    return with_journal(target, show)
+    return with_session(target, show)
 
 
 def _plan(
     target: Target, state: ClusterState, definition: str | None, cluster: str, options: dict[str, Any]
 ) -> int:
+    from api.commands.tasks import placement_of
     from cluster.query import QueryInvalid
     from schedulers.dry_run import dry_run
     from schedulers.placement import Request, StrategyInvalid

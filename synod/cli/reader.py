@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
 import trio
@@ -24,6 +25,15 @@ async def while_read(use: Callable[[], Awaitable[T]]) -> T:
         nursery.cancel_scope.cancel()
         return value
     raise BrokenPipeError
+
+
+def check_read() -> None:
+    """Raise ``BrokenPipeError`` if nobody reads standard output any more."""
+    watched = select.poll()
+    with suppress(OSError, ValueError):  # it has no descriptor
+        watched.register(sys.stdout.fileno(), 0)
+    if any(events & (select.POLLERR | select.POLLHUP) for _, events in watched.poll(0)):
+        raise BrokenPipeError
 
 
 async def _until_unread(printing: trio.CancelScope) -> None:

@@ -6,10 +6,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from synod.cli.common import Target, examples, print_from, target_options
+from synod.cli.common import Target, examples, open_feed, print_from, target_options
 from synod.cli.failures import misuse
 from synod.cli.output import emit_json, json_list, table
-from synod.cli.tasks import open_feed
 
 if TYPE_CHECKING:
     from journal.client import Journal

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from synod.cli.common import Target, examples, target_options, with_journal
+from synod.cli.common import Target, examples, open_feed, target_options, with_journal
 from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed, misuse
 from synod.cli.output import emit_json, table
-from synod.cli.tasks import SHOWN_INSTANCE, cluster_name_option, open_feed
+from synod.cli.tasks import SHOWN_INSTANCE, cluster_name_option
 
 if TYPE_CHECKING:
     from cluster.state import InstanceView

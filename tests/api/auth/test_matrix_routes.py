@@ -9,14 +9,18 @@ import json
 import re
 from contextlib import aclosing
 from dataclasses import replace
+from inspect import signature
+from urllib.parse import quote
 from uuid import UUID
 
 import trio
 from botocore.awsrequest import AWSRequest
 
+from api import commands, ecs
 from api.auth.policy.principals import Attached, User, user_key
 from api.blox import daemon, state
 from api.blox.rest import port
+from api.commands.session import function_of
 from api.core.app import RESET
 from api.core.routes import Visit
 from api.ecs.arns import EcsArns
@@ -38,6 +42,8 @@ OTHERWISE = {
     ".*/balancers": {*READERS, "other"},
     ".*/(nodes|commits)": {"admin", "reader"},
     ".*/teams": WRITERS,  # the one user there is the team's
+    ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
+    ".*/synod/GetSecret": WRITERS,
     RESET: {"admin"},
 }
 FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"
@@ -74,6 +80,34 @@ async def deviations(asked):
     return found
 
 
+def of_commands(app, task):
+    """Yield a request for each operation of the command line."""
+    size = {"cpu": 1, "memory": 1, "count": 1, "environment": {}, "command": ["true"]}
+    given = {
+        **size,
+
+            "cluster": CLUSTER,
+            "name": f"{CLUSTER}-x",
+            "names": [f"{CLUSTER}-x"],
+            "tasks": [task],
+            "port": 80
+        ,
+        "stop_timeout_s": 1, "attributes": {}, "reason": "", "changes": {}, "stage": "A", "value": "eA==",
+        "expression": "@daily", "timezone": "UTC", "overlap": "allow", "deadline": 1, "enabled": True,
+        "region": "r", "account": "1", "runs": ["x"],
+    }
+    called = [
+        ("synod", name, {key: given[key] for key in signature(function_of(name)).parameters if key in given})
+        for name in commands.OPERATIONS
+    ]
+    for service, name, params in (*called, ("ecs", "StopTask", {"cluster": CLUSTER, "task": task})):
+        path, text = f"{commands.PATH}{service}/{name}", json.dumps(params)
+        if name.startswith(commands.READS):
+            yield app.respond, "GET", path, f"params={quote(text)}"
+        else:
+            yield app.respond, "POST", path, "", text.encode()
+
+
 def of_blox(app, hub, task):
     """Yield a request for each call, in an order in which the environment exists."""
     calls = [*state.calls(hub), *daemon.CALLS]
@@ -100,14 +134,15 @@ async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clo
         await api.journal.offer(Offer((Put(user_key("team"), User(policies=(USERS["team"],)).pack()),)))
         hub = Hub(api.journal, EcsArns(api.settings.region, api.settings.account), api.log)
         nursery.start_soon(hub.run)
-        app = replace(guarded(()), api=api, routes=routes(api, feed, Stream(hub), nursery))
+        app = replace(guarded((ecs.SERVICE,)), api=api, routes=routes(api, feed, Stream(hub), nursery))
         about = f"cluster={CLUSTER}&id={task}&ids={task}&terminal=x"
         asked = [
             (app.respond, method, route.path, "after=0" if route.path.endswith("/events") else about)
             for route in app.routes
             for method in ("GET", "POST")
+            if route.path != commands.PATH
         ]
-        asked += [(app.respond, "POST", RESET), *of_blox(app, hub, task)]
+        asked += [(app.respond, "POST", RESET), *of_blox(app, hub, task), *of_commands(app, task)]
         found = await deviations(asked)
         assert not found, str(found)
 

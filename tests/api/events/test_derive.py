@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from api.commands.events import event_row
 from api.stream.actions import action
 from api.stream.event import Type, iso
 from api.stream.reading import revision_before
@@ -90,7 +91,7 @@ async def test_the_life_of_a_service_reads_the_same_from_every_revision(autojump
     names = [one["eventName"] for one in details(events, Type.DEPLOYMENT)]
     assert names == ["SERVICE_DEPLOYMENT_IN_PROGRESS", "SERVICE_DEPLOYMENT_COMPLETED"]
     assert [one["eventName"] for one in details(events, Type.SERVICE)] == ["SERVICE_STEADY_STATE"] * 2
-    assert sum("RUNNING f:1; its instance is disconnected" in line(event) for event in events) == 2
+    assert sum("RUNNING f:1; its instance is disconnected" in line(event_row(event)) for event in events) == 2
 
 
 async def test_a_placement_failure_has_the_reason_that_run_task_gives(autojump_clock, tmp_path):
@@ -228,4 +229,4 @@ async def test_broken_records_stop_no_reader_and_text_stays_text(autojump_clock,
         for value in (b"junk", replace(odd, created_at=1e300).pack(), odd.pack()):
             await here.journal.put(keys.task("c", "i", "t"), value)
         (event,) = await here.events()
-    assert event.json.decode().isprintable() and line(event).isprintable()
+    assert event.json.decode().isprintable() and line(event_row(event)).isprintable()

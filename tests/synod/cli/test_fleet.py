@@ -96,7 +96,7 @@ def test_a_service_is_scaled_updated_rolled_back_and_removed(synod: Synod, fleet
     assert (row["service"], row["definition"], row["running"]) == ("web", "web:1", 2)
 
     kept = synod("service", "rm", "web")
-    assert kept.code == 2 and "web is to run 2 tasks" in kept.err and "--force" in kept.err
+    assert kept.code == 2 and "web has a desired count of 2" in kept.err and "--force" in kept.err
     assert synod("service", "rm", "web", "--force", "--wait").code == 0
     assert synod("service", "list", "--json").json["services"] == []
     assert [row["status"] for row in synod("service", "list", "--all", "--json").json["services"]] == [

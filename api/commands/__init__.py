@@ -1,0 +1,35 @@
+"""The cluster's side of the command line: the service ``synod``, for what no AWS operation carries.
+
+A command calls an operation by name (``synod.cli.client``). With nodes' endpoints the operation runs in the
+command's own process; with an access key, in an API process (``route``). Either way it is the same function,
+``async (Session, **parameters) -> JSON``: its signature declares its parameters, and it checks its own
+permissions. To add one, write the function and list it here.
+
+Modules are imported on first use, so that a command loads only what it needs.
+"""
+
+from __future__ import annotations
+
+SERVICE = "synod"
+PATH = "/_synod/commands/"
+"""Followed by ``SERVICE/OPERATION``."""
+READS = ("Describe", "Get", "List")
+"""Prefixes of the operations that change nothing. They are sent with GET, which costs no commit."""
+
+AWS_SERVICES = ("ecs", "elbv2")
+"""Those that commands call, by their package in ``api``."""
+OPERATIONS = {
+    operation: module
+    for module, operations in {
+        "tasks": ("ListTasks", "RunCommand", "StopTasks"),
+        "queue": ("ListQueue", "DequeueRuns"),
+        "services": ("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
+        "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
+        "schedules": ("ListSchedules", "ListRuns", "PutSchedule", "EnableSchedule", "DeleteSchedule"),
+        "events": ("ListEvents",),
+        "routes": ("ListRoutes",),
+        "expose": ("ExposeService",),
+    }.items()
+    for operation in operations
+}
+"""The module of each operation. ``ListTasks`` is its function ``list_tasks``."""

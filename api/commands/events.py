@@ -1,0 +1,80 @@
+"""The operation of ``synod events``. Unlike ``api.stream.route`` it can start at a time."""
+
+from __future__ import annotations
+
+from functools import cache
+
+import trio
+
+from api.commands.session import Json, Session, validating
+from api.ecs.arns import EcsArns
+from api.stream.event import Event, Filter, Position, Type
+from api.stream.hub import Hub
+from api.stream.reading import earliest, revision_before
+from cluster.records.events import PUBLISHED
+from journal.program.logs import get_logger
+
+
+async def list_events(
+    session: Session,
+    *,
+    region: str,
+    account: str,
+    cluster: str = "",
+    service: str = "",
+    types: tuple[Type, ...] = (),
+    after: str | None = None,
+    since_ms: int | None = None,
+    follow: bool = False,
+) -> Json:
+    """Send the events that the caller may see. An API process has a region and an account of its own."""
+    permissions, journal = session.permissions, session.journal
+
+    @cache
+    def is_visible(cluster: str) -> bool:
+        if not cluster:
+            return permissions.may("events:DescribeEventBus", "event-bus/default")
+        return permissions.may("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+
+    if cluster:
+        await permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+        await session.warn_unknown_cluster(cluster)
+    if service:
+        state = (await session.feed()).state
+        clusters = filter(is_visible, [cluster] if cluster else state.clusters)
+        session.warn_unknown(
+            "service", service, [it.name for each in clusters for it in state.services(each)]
+        )
+    position = await _start(session, after, since_ms)
+    end = Position(await journal.revision())
+    wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
+    async with trio.open_nursery() as nursery:
+        hub = session.hub or Hub(journal, EcsArns(region, account), get_logger())
+        if hub is not session.hub:
+            nursery.start_soon(hub.run)
+        while follow or position < end:
+            events, position = await hub.after(position, follows=follow)
+            if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
+                await session.send({"events": shown})
+        nursery.cancel_scope.cancel()
+    return {}
+
+
+async def _start(session: Session, after: str | None, since_ms: int | None) -> Position:
+    journal = session.journal
+    if after is not None:
+        with validating():
+            position = Position.read(after)
+        await journal.get(PUBLISHED, at=position.complete)  # raises if it is compacted or in the future
+        return position
+    if since_ms is None:
+        return Position(await journal.revision())
+    revision = await revision_before(journal, since_ms)
+    if 0 < revision == await earliest(journal):
+        session.note(f"The history up to revision {revision} is compacted.")
+    return Position(revision)
+
+
+def event_row(event: Event) -> Json:
+    fields = {name: getattr(event, name) for name in ("type", "time_ms", "cluster", "resource")}
+    return {**fields, "json": event.json.decode()}

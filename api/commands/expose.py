@@ -1,0 +1,384 @@
+"""The operation of ``synod expose``: a target group, a listener or rule, and the service's entry.
+
+Every step is idempotent, so an interrupted command is completed by running it again.
+
+Its listeners are on two load balancers that all teams share. There, the permission to change a route is the
+permission on the target group that it forwards to, and no route may take requests from another's group.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Annotated
+
+from api.aws.errors import invalid
+from api.commands.routes import list_routes, require_describe
+from api.commands.services import permitted_service
+from api.commands.session import Failed, Json, Misused, Session
+from api.core.quotas import share_refusal
+from api.ecs.balancing import GROUPS_MAX
+from api.elbv2.actions import check_form, conditions_of
+from api.elbv2.listeners import RULES_MAX, SSL_POLICY, check_certificates, checked
+from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
+from api.elbv2.targets import health_in
+from cluster import keys
+from cluster.records import (
+    Action,
+    Balancer,
+    Condition,
+    ForwardTo,
+    Listener,
+    LoadBalancer,
+    NetworkMode,
+    Rule,
+    TaskDefinition,
+)
+from cluster.records.balancing import DELAY_ATTRIBUTE
+from cluster.state import ClusterState, ServiceView
+from cluster.targets import balanced_services, group_of_arn, used_groups
+from journal.offers import Delete, Mutation
+
+DRAIN_S = 30
+PORTS = range(1, 65_536)
+SHARED = {"synod": "application", "synod-tcp": "network"}
+"""The load balancers of new listeners, and their types."""
+NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
+"""A listener's response to a request for which no service is exposed."""
+NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
+
+
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """Where a service is to be reached. None: unchanged, or the default."""
+
+    port: int
+    host: str | None = None
+    path: str | None = None
+    container_port: int | None = None
+    tcp: bool = False
+    grpc: bool = False
+    certificate: str | None = None
+    health_path: str | None = None
+    drain_s: int | None = None
+    sticky: bool | None = None
+
+    @property
+    def protocol(self) -> str:
+        plain, secure = ("TCP", "TLS") if self.tcp else ("HTTP", "HTTPS")
+        return secure if self.certificate else plain
+
+    @property
+    def routes_calls(self) -> bool:
+        """Say whether single gRPC calls are balanced, not whole connections."""
+        return self.grpc and not self.tcp
+
+    @property
+    def conditions(self) -> tuple[Condition, ...]:
+        fields = {"host-header": self.host and self.host.lower(), "path-pattern": self.path}
+        given = [{"Field": field, "Values": [value]} for field, value in fields.items() if value is not None]
+        return conditions_of(given) if given else ()
+
+
+async def expose_service(
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    port: Annotated[int, PORTS],
+    host: str | None = None,
+    path: str | None = None,
+    container_port: Annotated[int | None, PORTS] = None,
+    tcp: bool = False,
+    grpc: bool = False,
+    certificate: str | None = None,
+    health_path: str | None = None,
+    drain_s: Annotated[int | None, range(3_601)] = None,
+    sticky: bool | None = None,
+    remove: bool = False,
+    wait: bool = False,
+) -> Json:
+    """Route requests to a service, or ``remove`` that route. Returns the port's routes."""
+    if tcp and (host is not None or path is not None):
+        raise Misused("--host and --path are for HTTP, not for --tcp")
+    if tcp and grpc and health_path is not None:
+        raise Misused("--health-path cannot call a gRPC method with --tcp: leave one of them out")
+    if path is not None and not path.startswith(("/", "*")):
+        raise Misused("--path must begin with / or *")
+    wish = Exposure(port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky)
+    await require_describe(session)
+    view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
+    group = await (_withdraw if remove else _expose)(session, call, view, wish)
+    if group and not call.state.balancer_processes:
+        session.note(NO_BALANCER)
+    await session.warn_no_scheduler()
+    if group and wait:
+        awaited = group if view.service.desired_count else ""
+        await (await session.feed()).until(lambda state: _is_served(state, port, awaited))
+    return await list_routes(session, port=port)
+
+
+async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposure) -> str:
+    """Return the name of the service's target group."""
+    at = call.state.definition(view.service.task_definition)
+    if at is None or view.service.status != "ACTIVE":
+        raise invalid(f"service {view.name} is not ACTIVE")
+    container, port = _container_port(at.record, wish)
+    name = _group_name(view, container, port, wish)
+    entries = [each for each in view.service.load_balancers if group_of_arn(each.target_group_arn) != name]
+    if len(entries) >= GROUPS_MAX:
+        raise invalid(f"service {view.name} is in {GROUPS_MAX} target groups, which is the limit")
+    await _require(
+        session, call, wish, "CreateRule" if _listener(call, wish.port) else "CreateListener", name
+    )
+    balancer = _routed(session, call, wish, name).balancer  # refuses before anything is created
+    check_form(wish.health_path or "/", r"/[!-~]{0,1023}", "--health-path")
+    if wish.certificate:
+        listener = _listener(call, wish.port)
+        if listener is None or wish.certificate not in listener.certificates:
+            await session.permissions.require_secret(wish.certificate)
+        await check_certificates(
+            replace(call, params={"Certificates": [{"CertificateArn": wish.certificate}]})
+        )
+    arn = await _group(
+        session, call, wish, name, port, by_address=at.record.network_mode is NetworkMode.AWSVPC
+    )
+    if balancer in SHARED:
+        shared = Balancer(name=balancer, id=new_id(call), type=SHARED[balancer], created_at=call.now())
+        await change(call, lambda: ([] if balancer in call.state.balancers else [put(shared)], None))
+    await change(call, lambda: ([checked(call.state, _routed(session, call, wish, name))], None))
+    entry = LoadBalancer(target_group_arn=arn, container_name=container, container_port=port)
+    if entry not in view.service.load_balancers:
+        await _set_entries(session, view, [*entries, entry])
+    return name
+
+
+async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Exposure) -> None:
+    """Undo ``_expose``. A listener without routes is deleted, and so is a group that nothing forwards to."""
+    own = {group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers}
+
+    def decide() -> tuple[list[Mutation], str]:
+        listener = _listener(call, wish.port)
+        rule = _rule(listener, wish) if listener else None
+        groups = _groups(rule) if rule else []
+        if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
+            raise invalid(f"service {view.name} is not exposed at port {wish.port} with that host and path")
+        left = (
+            with_rule(listener, rule.id, None)
+            if rule.conditions
+            else replace(listener, default_actions=NOT_FOUND)
+        )
+        is_empty = not left.rules and left.default_actions == NOT_FOUND
+        return [Delete(keys.listener(left.id)) if is_empty else put(left)], groups[0]
+
+    await _require(session, call, wish, "DeleteRule", decide()[1])
+    name = await change(call, decide)
+    if name not in used_groups(call.state) and (at := call.state.target_groups.get(name)):
+        if view.service.status == "ACTIVE":
+            entries = [it for it in view.service.load_balancers if group_of_arn(it.target_group_arn) != name]
+            await _set_entries(session, view, entries)
+        await session.call("elbv2", "DeleteTargetGroup", {"TargetGroupArn": arn_of(call, at.record)})
+
+
+async def _require(session: Session, call: Call, wish: Exposure, action: str, group: str) -> None:
+    """Require an action on a target group, and on the port's listener unless that is shared."""
+    await session.permissions.require(f"{SERVICE}:{action}", _resource(call, group))
+    if (listener := _listener(call, wish.port)) and listener.balancer not in SHARED:
+        await session.permissions.require(f"{SERVICE}:{action}", arn_of(call, listener).split(":", 5)[-1])
+
+
+def _resource(call: Call, group: str) -> str:
+    at = call.state.target_groups.get(group)
+    return f"targetgroup/{group}/{at.record.id if at else '*'}"
+
+
+def _groups(rule: Rule) -> list[str]:
+    return [to.group for action in rule.actions for to in action.forward]
+
+
+async def _set_entries(session: Session, view: ServiceView, entries: list[LoadBalancer]) -> None:
+    params = {"cluster": view.cluster, "service": view.name, "loadBalancers": [it.to_map() for it in entries]}
+    await session.call("ecs", "UpdateService", params)
+
+
+def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, int]:
+    ports = [
+        (container.name, mapping.container_port)
+        for container in definition.container_definitions
+        for mapping in container.port_mappings
+        if mapping.container_port and mapping.protocol == "tcp"
+    ]
+    if not ports:
+        raise invalid(f"task definition {definition.name} has no TCP port: add portMappings to a container")
+    fitting = [pair for pair in ports if wish.container_port in (None, pair[1])]
+    if len(fitting) != 1:
+        listed = ", ".join(f"{port} ({name})" for name, port in ports)
+        raise invalid(f"choose one of the ports of {definition.name} with --container-port: {listed}")
+    return fitting[0]
+
+
+def _group_name(view: ServiceView, container: str, port: int, wish: Exposure) -> str:
+    readable = re.sub(r"[_-]+", "-", f"{view.cluster}-{view.name}")[:25]
+    kind = "grpc" if wish.routes_calls else wish.tcp
+    suffix = keys.uuid_of(f"{view.cluster} {view.name} {container} {port} {kind}")[:6]
+    return f"{readable}-{suffix}".lstrip("-")
+
+
+async def _group(
+    session: Session, call: Call, wish: Exposure, name: str, port: int, *, by_address: bool
+) -> str:
+    """Create or update the target group; return its ARN."""
+
+    async def elb(operation: str, **params: object) -> None:
+        await session.call("elbv2", operation, params)
+
+    if name not in call.state.target_groups:
+        await elb(
+            "CreateTargetGroup",
+            Name=name,
+            Protocol="TCP" if wish.tcp else "HTTP",
+            ProtocolVersion="GRPC" if wish.routes_calls else "HTTP1",
+            Port=port,
+            TargetType="ip" if by_address else "instance",
+            HealthCheckIntervalSeconds=10,
+            HealthyThresholdCount=2,
+            UnhealthyThresholdCount=3,
+            Matcher={"GrpcCode": "0-99"} if wish.routes_calls else {"HttpCode": "200-499"},
+        )
+    group = call.state.target_groups[name].record
+    arn = arn_of(call, group)
+    if wish.health_path:
+        await elb(
+            "ModifyTargetGroup",
+            TargetGroupArn=arn,
+            HealthCheckProtocol="HTTP",
+            HealthCheckPath=wish.health_path,
+            Matcher={"GrpcCode": "0"} if wish.routes_calls else {"HttpCode": "200-399"},
+        )
+    drain_s = group.attributes.get(DELAY_ATTRIBUTE, DRAIN_S) if wish.drain_s is None else wish.drain_s
+    wished = {DELAY_ATTRIBUTE: drain_s, "stickiness.enabled": wish.sticky}
+    attributes = [
+        {"Key": key, "Value": str(value).lower()} for key, value in wished.items() if value is not None
+    ]
+    await elb("ModifyTargetGroupAttributes", TargetGroupArn=arn, Attributes=attributes)
+    return arn
+
+
+def _listener(call: Call, port: int) -> Listener | None:
+    return next((at.record for at in call.state.listeners.values() if at.record.port == port), None)
+
+
+def _rule(listener: Listener, wish: Exposure) -> Rule | None:
+    """Return the rule that has exactly these conditions."""
+    rules = (*listener.rules, default_rule(listener))
+    return next(
+        (one for one in rules if one.conditions == wish.conditions and one.actions != NOT_FOUND), None
+    )
+
+
+def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listener:
+    """Return the port's listener with the route to a group."""
+    listener = _listener(call, wish.port) or Listener(
+        id=new_id(call),
+        balancer="synod-tcp" if wish.tcp else "synod",
+        protocol=wish.protocol,
+        port=wish.port,
+        ssl_policy=SSL_POLICY if wish.certificate else "",
+        default_actions=NOT_FOUND,
+    )
+    if listener.protocol != wish.protocol:
+        raise invalid(f"port {wish.port} serves {listener.protocol}, not {wish.protocol}")
+    if wish.certificate and wish.certificate not in listener.certificates:
+        listener = replace(listener, certificates=(*listener.certificates, wish.certificate))
+    if wish.grpc and listener.protocol == "TLS":
+        listener = replace(listener, alpn_policy="HTTP2Preferred")
+    forward = (Action(forward=(ForwardTo(group=group),)),)
+    rule = _rule(listener, wish)
+    if rule is not None and rule.actions != forward and not _is_abandoned(call, rule):
+        taken = ", ".join(_groups(rule)) or "another action"
+        raise invalid(
+            f"these requests to port {wish.port} go to {taken}: use another --port, --host or --path"
+        )
+    if rule is None and wish.conditions:
+        owner, rules = call.api.teams.owner, listener.rules
+        if why := share_refusal(
+            owner(group), (owner("".join(_groups(it)[:1])) for it in rules), RULES_MAX, "rules"
+        ):
+            raise invalid(why)
+        # The more specific comes first: an exact host, then a pattern, then none; and the longer path.
+        rank = 3 if wish.host is None else 2 if set(wish.host) & set("*?") else 1
+        used = {each.priority for each in listener.rules}
+        free = (n for n in itertools.count(rank * 15_000 - 100 * len(wish.path or "")) if n not in used)
+        rule = Rule(id=new_id(call), priority=next(free), conditions=wish.conditions)
+        _check_overlap(session, call, listener, rule)
+    if rule is None or not wish.conditions:
+        return replace(listener, default_actions=forward)
+    return with_rule(listener, rule.id, replace(rule, actions=forward))
+
+
+def _check_overlap(session: Session, call: Call, listener: Listener, new: Rule) -> None:
+    """Refuse a rule that would take requests from a route which the caller may not change."""
+    action = f"{SERVICE}:ModifyRule"
+    if session.permissions.may(action, arn_of(call, listener).split(":", 5)[-1]):
+        return
+    for rule in overlapped(listener, new):
+        groups = _groups(rule)
+        if not (groups and all(session.permissions.may(action, _resource(call, it)) for it in groups)):
+            other = ", ".join(groups) or "another rule"
+            why = f"this route would take requests from {other}, which is not yours"
+            raise Failed(why, "Use a --host of your own, without wildcards, or another --port.")
+
+
+def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:
+    """Yield the rules that may lose requests to a new one.
+
+    A host name without wildcards goes to whoever claims it first: rules for any host yield to it.
+    """
+
+    def patterns(rule: Rule, field: str) -> list[str]:
+        return [value for each in rule.conditions if each.field == field for value in each.values]
+
+    def overlaps(rule: Rule, field: str) -> bool:
+        pairs = itertools.product(patterns(rule, field) or ["*"], patterns(new, field) or ["*"])
+        return any(_may_both_match(*pair) for pair in pairs)
+
+    hosts = patterns(new, "host-header")
+    is_exact = bool(hosts) and not set("".join(hosts)) & set("*?")
+    later = [rule for rule in listener.rules if rule.priority > new.priority]
+    for rule in (*later, default_rule(listener)):
+        yields = rule.actions == NOT_FOUND or (is_exact and not patterns(rule, "host-header"))
+        if not yields and overlaps(rule, "host-header") and overlaps(rule, "path-pattern"):
+            yield rule
+
+
+def _may_both_match(one: str, other: str) -> bool:
+    """Whether some text may match two patterns. It compares their literal ends, and errs towards yes."""
+    ours, theirs = re.split(r"[*?]", one.lower()), re.split(r"[*?]", other.lower())
+    if len(ours) == len(theirs) == 1:
+        return ours == theirs
+    starts = ours[0].startswith(theirs[0]) or theirs[0].startswith(ours[0])
+    return starts and (ours[-1].endswith(theirs[-1]) or theirs[-1].endswith(ours[-1]))
+
+
+def _is_abandoned(call: Call, rule: Rule) -> bool:
+    """Say whether a rule forwards only to groups without targets, as when their service was removed."""
+    groups, served = _groups(rule), balanced_services(call.state)
+    return bool(groups) and not any(name in served or call.state.registered_targets(name) for name in groups)
+
+
+def _is_served(state: ClusterState, port: int, group: str) -> bool:
+    """Say whether a request would be answered now. Raises ``Failed`` if waiting will not help."""
+    processes = [at.record for at in state.balancer_processes.values()]
+    for process in processes:
+        if any(why.startswith(f"port {port} ") for why in process.troubles):
+            raise Failed("; ".join(process.troubles))
+    health = list(health_in(state, group).values())
+    states = {each["State"] for each in health}
+    if "unhealthy" in states and "healthy" not in states:
+        why = next(each["Description"] for each in health if each["State"] == "unhealthy")
+        raise Failed(f"no task is healthy: {why}", "Is --health-path right?")
+    return (
+        bool(processes) and all(port in one.ports for one in processes) and (not group or "healthy" in states)
+    )

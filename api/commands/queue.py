@@ -1,0 +1,45 @@
+"""The operations of ``synod queue`` and ``unqueue``. Policies see a queued run as the tasks it will be."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from api.commands.session import Json, Session
+from cluster.ops import near
+from schedulers.queue.order import owner_of, turns
+from schedulers.queue.people import find_run, take_out
+from schedulers.queue.reconcile import why_waiting
+
+
+async def list_queue(session: Session, *, cluster: str) -> Json:
+    """Return the runs in the order of their next task, and the owner of each."""
+    await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+    await session.warn_unknown_cluster(cluster)
+    state = (await session.feed()).state
+    runs = state.queue(cluster)
+    order = list(dict.fromkeys(turns(runs, {})))
+    reasons = why_waiting(state, cluster, order)
+    return {
+        "revision": state.revision,
+        "runs": [
+            {"run": name, **replace(runs[name].record, reason=reasons[name]).to_map()} for name in order
+        ],
+        "owners": [owner_of(runs[name].record) for name in order],
+    }
+
+
+async def dequeue_runs(session: Session, *, cluster: str, runs: tuple[str, ...]) -> Json:
+    """Return the runs that were ``taken`` out of the queue, and why each of the others is ``missing``."""
+    await session.permissions.require("ecs:StopTask", f"task/{cluster}/*", cluster)
+    await session.warn_unknown_cluster(cluster)
+    waiting, taken, missing = dict((await session.feed()).state.queue(cluster)), [], {}
+    for text in dict.fromkeys(runs):
+        names = find_run(waiting, text) if text else []
+        if len(names) == 1 and await take_out(session.journal, cluster, names[0]):
+            taken.append(names[0])
+        elif len(names) > 1:
+            missing[text] = f"{text} matches {len(names)} runs of cluster {cluster}"
+        else:
+            others = near(text, (short for name in waiting if (short := name.rpartition("-")[2]) != text))
+            missing[text] = f"no run {text} waits in cluster {cluster}{others}"
+    return {"taken": taken, "missing": missing}

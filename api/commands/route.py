@@ -1,0 +1,181 @@
+"""Serves commands to callers with an access key: ``/_synod/commands/SERVICE/OPERATION``.
+
+The parameters are a JSON object: the body of a POST, or ``?params=`` of a GET. The response has one JSON
+object a line: any number of ``{"part": …}``, ``{"note": …}`` and ``{}`` (a heartbeat), then ``{"result": …}``
+or an error. An operation is cancelled when its caller disconnects or loses its permissions.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any
+
+import trio
+
+from api.auth.policy.needs import Need
+from api.aws.errors import REFUSALS, THROTTLED, ApiError, malformed, server
+from api.commands import PATH, READS
+from api.commands.session import Json, Permissions, Session
+from api.console.viewer import Viewer
+from api.core.calls import Call
+from api.core.routes import Route, Visit
+from api.ecs.arns import EcsArns
+from api.ecs.rights import to_read, to_run
+from api.secretsmanager.lookup import exactly
+from api.stream.hub import Hub
+from cluster.feed import SharedFeed
+from cluster.ops import ClusterError
+from journal.errors import JournalError
+from journal.http import Reply, Request
+
+RUNNING_MAX = 512
+RUNNING_OF_USER_MAX = 64
+BUFFERED_MAX = 32
+"""Lines that wait for a slow reader. Further parts block the operation; further notes are dropped."""
+HEARTBEAT_S = 2.0
+
+
+class Commands:
+    """The route of one process. Operations run in ``nursery``, since they may outlast a request's timeout."""
+
+    def __init__(self, feed: SharedFeed, hub: Hub, nursery: trio.Nursery) -> None:
+        self.route = Route(PATH, self._respond)
+        self._feed, self._hub, self._nursery = feed, hub, nursery
+        self._running: Counter[str] = Counter()
+
+    async def _respond(self, visit: Visit) -> Reply:
+        service, operation, params = _parse(visit.request)
+        user = visit.who.label
+        if self._running[user] >= RUNNING_OF_USER_MAX or self._running.total() >= RUNNING_MAX:
+            limits = f"{RUNNING_OF_USER_MAX} a user, {RUNNING_MAX} in all"
+            raise ApiError(THROTTLED, f"Too many commands are running: at most {limits}.")
+        session = _Remote(visit, self._feed, self._hub)
+        self._running[user] += 1
+        self._nursery.start_soon(self._run, session, service, operation, params)
+        try:
+            first = await session.next_line()
+        except BaseException:
+            session.scope.cancel()
+            raise
+        headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+        status = first.get("status", HTTPStatus.OK)
+        return Reply(_encode(first), status, "application/x-ndjson", headers, session, is_finite=True)
+
+    async def _run(self, session: _Remote, service: str, operation: str, params: Json) -> None:
+        visit = session.visit
+        try:
+            with session.scope, session.outgoing:
+                try:
+                    last: Json = {"result": await session.call(service, operation, params)}
+                except Exception as error:
+                    last = _failure(visit, error)
+                await session.outgoing.send(last)
+        finally:
+            self._running -= Counter([visit.who.label])
+
+
+def _parse(request: Request) -> tuple[str, str, Json]:
+    service, _, operation = request.path.removeprefix(PATH).partition("/")
+    method = "GET" if operation.startswith(READS) else "POST"
+    if request.method != method:
+        raise ApiError("MethodNotAllowed", f"Only {method}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
+    with suppress(ValueError, RecursionError):
+        params = json.loads(request.query.get("params", "{}") if method == "GET" else request.body)
+        if isinstance(params, dict):
+            return service, operation, params
+    raise malformed("The parameters must be a JSON object.")
+
+
+def _failure(visit: Visit, error: BaseException) -> Json:
+    """Return an error's line. By its ``classes`` the command finds the exit code, as for a local error."""
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, (ClusterError, JournalError)):
+        classes = [each.__name__ for each in type(error).__mro__]
+        return {"classes": classes, "message": str(error), "hint": getattr(error, "hint", ""), "status": 400}
+    if not isinstance(error, ApiError):
+        visit.api.log.error("api.bug", path=visit.request.path, exc_info=error)
+        error = server("Internal error: see the API's log.")
+    if error.code in REFUSALS:
+        visit.audit.refused(visit.request.caller, visit.who, visit.request.path, visit.who.key, str(error))
+    return {"__type": error.code, "message": error.message, "status": error.status}
+
+
+def _encode(line: Json) -> bytes:
+    return json.dumps(line).encode() + b"\n"
+
+
+class _Remote(Session, AsyncIterator[bytes]):
+    """The session of one request, and the stream of its response."""
+
+    def __init__(self, visit: Visit, feed: SharedFeed, hub: Hub) -> None:
+        arns = EcsArns(visit.api.settings.region, visit.api.settings.account)
+        self._call = Call(api=visit.api, operation="", params={}, arns=arns, here="", who=visit.who)
+        self._feed = feed
+        self.visit, self.journal, self.hub = visit, visit.api.journal, hub
+        self.permissions = _Policy(visit, self._call)
+        self.scope = trio.CancelScope()
+        self.outgoing, self._lines = trio.open_memory_channel[Json](BUFFERED_MAX)
+
+    async def feed(self) -> SharedFeed:
+        await self.visit.api.live.latest()
+        return self._feed
+
+    async def context(self) -> Call[Any]:
+        return self._call
+
+    async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
+        assert self.visit.invoke is not None
+        return await self.visit.invoke(service, operation, params)
+
+    async def send(self, part: Json) -> None:
+        await self.outgoing.send({"part": part})
+
+    def note(self, line: str) -> None:
+        with suppress(trio.WouldBlock):
+            self.outgoing.send_nowait({"note": line})
+
+    async def next_line(self) -> Json:
+        with trio.move_on_after(HEARTBEAT_S):
+            return await anext(self._lines)
+        return {}
+
+    async def __anext__(self) -> bytes:
+        return _encode(await self.next_line())
+
+    async def aclose(self) -> None:
+        self.scope.cancel()
+
+
+class _Policy(Permissions):
+    """What a user's policies allow."""
+
+    def __init__(self, visit: Visit, call: Call[Any]) -> None:
+        self._visit, self._call, self._arns = visit, call, call.arns
+
+    def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
+        return self._visit.may(self._need(action, resource, cluster))
+
+    async def require(self, action: str, resource: str = "*", cluster: str | None = None) -> None:
+        await self.require_all([self._need(action, resource, cluster)])
+
+    async def require_all(self, needs: Iterable[Need]) -> None:
+        self._visit.require(*[await exactly(self._call, need) for need in needs])
+
+    async def require_run(self, cluster: str, definition: str) -> None:
+        teams = self._call.api.teams.names()
+        await self.require_all(to_run(self._call.state, self._arns, cluster, definition, teams=teams))
+
+    async def require_secret(self, value_from: str) -> None:
+        await self.require_all(to_read(self._arns, value_from))
+
+    def visible(self, kind: str, cluster: str) -> Callable[[str], bool]:
+        return Viewer(self._visit.who, self._arns, cluster).sees(kind)
+
+    def _need(self, action: str, resource: str, cluster: str | None) -> Need:
+        arn = resource if resource == "*" else self._arns.arn(action.partition(":")[0], resource)
+        return Need(action, arn, {} if cluster is None else {"ecs:cluster": self._arns.cluster(cluster)})

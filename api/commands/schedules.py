@@ -1,0 +1,224 @@
+"""The operations of ``synod cron``.
+
+Its schedules belong to a cluster, and EventBridge Scheduler does not list them. Policies see one as
+``schedule/default/CLUSTER/NAME``, which is a team's like everything named ``CLUSTER/…``.
+"""
+
+from __future__ import annotations
+
+import datetime
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Annotated
+
+from api.commands.session import Failed, Json, Misused, Session, validating
+from api.commands.tasks import POSITIVE, permitted_family
+from cluster import keys, offers
+from cluster.ops import find_cluster, find_definition, near
+from cluster.records import Overlap, QueuedRun, Schedule
+from cluster.records.schedules import SCHEDULES_MAX
+from cluster.state import ClusterState, ScheduleView
+from cluster.update import change
+from journal.offers import Offer
+from journal.types import Revision
+from schedulers.queue.reconcile import why_waiting
+from schedulers.run_task import define_command, family_of_command
+from schedulers.schedule.decide import check_due, next_due
+from schedulers.schedule.fields import ExpressionInvalid
+from schedulers.schedule.zones import zone_of
+
+STARTED_BY_RULE = "events-rule/"
+
+
+async def list_schedules(session: Session, *, cluster: str) -> Json:
+    await session.permissions.require("ecs:ListTasks", cluster=cluster)
+    await session.permissions.require("scheduler:ListSchedules")
+    await session.warn_unknown_cluster(cluster)
+    state = (await session.feed()).state
+    rows = [_row(view, state) for view in state.schedules(cluster).values()]
+    return {"cluster": cluster, "revision": state.revision, "schedules": rows}
+
+
+async def list_runs(session: Session, *, cluster: str, name: str) -> Json:
+    """Return a schedule's last runs, newest first."""
+    state = await _permitted(session, "GetSchedule", cluster, name)
+    view, rows = _find(session, state, cluster, name), []
+    for run, at in reversed(view.runs.items()):
+        outcome, why = _outcome(state, view, run)
+        rows.append({"due": _time(view, at.record.due_at), "state": outcome, "why": why})
+    return {"schedule": name, "runs": rows}
+
+
+async def put_schedule(
+    session: Session,
+    *,
+    cluster: str,
+    expression: str,
+    timezone: str,
+    overlap: str,
+    deadline: Annotated[int, range(366 * 86_400 + 1)],
+    count: Annotated[int, range(1, 201)],
+    cpu: Annotated[int, POSITIVE],
+    memory: Annotated[int, POSITIVE],
+    environment: Mapping[str, str],
+    command: tuple[str, ...] = (),
+    definition: str = "",
+    name: str = "",
+) -> Json:
+    """Create a schedule of a command or a task definition. Only with a ``name`` does it update one."""
+    is_named, now = bool(name), time.time()
+    name = name or (family_of_command(command) if command else definition.partition(":")[0])
+    if overlap.upper() not in Overlap.__members__:
+        raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
+    run = QueuedRun(task_definition=definition, count=count, started_by=f"schedule/{name}")
+    schedule = Schedule(
+        expression=expression,
+        timezone=timezone,
+        run=run,
+        overlap=Overlap[overlap.upper()],
+        starting_deadline=deadline,
+        delete_after=expression.startswith("at("),
+        created_at=now,
+        changed_at=now,
+    )
+    with validating():
+        keys.check_name(name, "schedule")
+        check_due(schedule, zone_of)
+    feed = await session.feed()
+    action = "UpdateSchedule" if feed.state.schedule(cluster, name) else "CreateSchedule"
+    state = await _permitted(session, action, cluster, name)
+    with session.suggesting("ecs:ListClusters"):
+        find_cluster(state, cluster)
+    if command:
+        family = await permitted_family(session, cluster, command)
+        with validating():
+            registered = await define_command(
+                session.journal,
+                feed,
+                command,
+                cpu=cpu,
+                memory=memory,
+                environment=environment,
+                family=family,
+                wall=time.time,
+            )
+        schedule = replace(schedule, run=replace(run, task_definition=registered.name))
+    else:
+        await session.permissions.require_run(cluster, definition)
+        with session.suggesting("ecs:ListTaskDefinitions"):
+            status = find_definition(state, definition).status
+        if status != "ACTIVE":
+            raise Failed(f"task definition {definition} is not ACTIVE, so it cannot start tasks")
+    await change(session.journal, feed, lambda state: (_put(state, cluster, name, schedule, is_named), None))
+    row = _row(_find(session, feed.state, cluster, name))
+    await session.warn_no_scheduler()
+    return row
+
+
+def _put(state: ClusterState, cluster: str, name: str, schedule: Schedule, may_update: bool) -> Offer:
+    view = state.schedule(cluster, name)
+    if view is None or view.desired is None:
+        if state.schedule_count(cluster) >= SCHEDULES_MAX:
+            raise Failed(f"a cluster has at most {SCHEDULES_MAX} schedules")
+        return offers.put_schedule(cluster, name, schedule, Revision(0))
+    schedule = schedule.following(view.schedule)
+    if view.schedule.origin:
+        raise Failed(f"schedule {name} is EventBridge Scheduler's: use UpdateSchedule")
+    if not may_update and schedule != view.schedule:
+        hint = f"Choose another --name, or update that schedule with --name {name}."
+        raise Failed(f"there is a schedule {name} already", hint)
+    return offers.put_schedule(cluster, name, schedule, view.desired.revision)
+
+
+async def enable_schedule(session: Session, *, cluster: str, name: str, enabled: bool) -> Json:
+    def decide(state: ClusterState) -> tuple[Offer | None, bool]:
+        view = _find(session, state, cluster, name)
+        if view.schedule.enabled is enabled or view.desired is None:
+            return None, False
+        changed = replace(view.schedule, enabled=enabled, changed_at=time.time()).following(view.schedule)
+        return offers.put_schedule(cluster, name, changed, view.desired.revision), True
+
+    await _permitted(session, "UpdateSchedule", cluster, name)
+    is_changed = await change(session.journal, await session.feed(), decide)
+    if enabled:
+        await session.warn_no_scheduler()
+    return {"name": name, "paused": not enabled, "changed": is_changed}
+
+
+async def delete_schedule(session: Session, *, cluster: str, name: str) -> Json:
+    def decide(state: ClusterState) -> tuple[Offer | None, Json]:
+        view = state.schedule(cluster, name)
+        return offers.delete_schedule(view) if view else None, {"removed": name}
+
+    _find(session, await _permitted(session, "DeleteSchedule", cluster, name), cluster, name)
+    return await change(session.journal, await session.feed(), decide)
+
+
+async def _permitted(session: Session, action: str, cluster: str, name: str) -> ClusterState:
+    """Require an action on a schedule; and, to change one of Scheduler or of a rule, what those require."""
+    require = session.permissions.require
+    await require("ecs:ListTasks", cluster=cluster)  # team web's names would also match a cluster web-x
+    await require(f"scheduler:{action}", f"schedule/default/{cluster}/{name}", cluster)
+    state = (await session.feed()).state
+    if action != "GetSchedule" and (view := state.schedule(cluster, name)):
+        origin, run = view.schedule.origin, view.schedule.run
+        if origin:
+            await require(f"scheduler:{action}", f"schedule/{origin.group}/{origin.name}")
+        elif run and run.started_by.startswith(STARTED_BY_RULE):
+            await require("events:PutTargets", f"rule/{run.started_by.removeprefix(STARTED_BY_RULE)}")
+    return state
+
+
+def _find(session: Session, state: ClusterState, cluster: str, name: str) -> ScheduleView:
+    view = state.schedule(cluster, name)
+    if view is None:
+        may_list = session.permissions.may("scheduler:ListSchedules")
+        others = near(name, state.schedules(cluster)) if may_list else ""
+        raise Failed(f"cluster {cluster} has no schedule {name}{others}", "See `synod cron list`.")
+    return view
+
+
+def _row(view: ScheduleView, state: ClusterState | None = None) -> Json:
+    last = view.runs.keys()[-1] if view.runs else ""
+    outcome, why = _outcome(state, view, last) if last and state else ("", "")
+    if state and view.progress and outcome == "SKIPPED":  # perhaps because of one that still waits
+        earlier = (_outcome(state, view, run) for run in view.progress.record.open if run in view.runs)
+        why = next((f"{why}, and waits: {reason}" for status, reason in earlier if status == "WAITING"), why)
+    return {
+        "name": view.name,
+        "expression": view.schedule.expression,
+        "timezone": view.schedule.timezone,
+        "runs": view.schedule.target,
+        "next": _next(view),
+        "paused": not view.schedule.enabled,
+        "last": _time(view, view.runs[last].record.due_at) if last else "",
+        "became": outcome,
+        "why": why,
+        "missed": view.progress.record.missed if view.progress else 0,
+    }
+
+
+def _outcome(state: ClusterState, view: ScheduleView, name: str) -> tuple[str, str]:
+    """Return a run's state and the reason for it."""
+    run = view.runs[name].record
+    if reasons := why_waiting(state, view.cluster, [run.queued]):
+        return "WAITING", reasons[run.queued]
+    return str(run.state), run.reason
+
+
+def _next(view: ScheduleView) -> str:
+    try:
+        due_at = next_due(view, zone_of)
+    except ExpressionInvalid as error:
+        return str(error)
+    return _time(view, due_at) if due_at is not None else ""
+
+
+def _time(view: ScheduleView, moment: float) -> str:
+    """Format a time in the schedule's time zone."""
+    try:
+        zone = zone_of(view.schedule.timezone)
+    except ExpressionInvalid:
+        zone = datetime.UTC
+    return datetime.datetime.fromtimestamp(moment, zone).isoformat(" ", "seconds")

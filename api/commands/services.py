@@ -1,0 +1,213 @@
+"""The operations of ``synod service``. Changes are ECS's own; these add health, history and waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from api.commands.session import Json, Rejected, Session
+from api.core.calls import Call
+from api.ecs.present_services import counts, desired
+from cluster.health import service_health
+from cluster.ops import find_cluster, find_definition, find_service
+from cluster.records import RolloutState, ServiceStatus
+from cluster.rollback import NothingEarlier, digests_of, previous_release
+from cluster.state import ClusterState, Phase, ServiceView
+
+
+async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
+    await session.permissions.require("ecs:ListServices", cluster=cluster)
+    state, call = await _state(session, cluster), await session.context()
+    is_visible = session.permissions.visible("services", cluster)
+    views = [it for it in state.services(cluster) if include_inactive or not _is_inactive(it)]
+    return _listed(call, cluster, [view for view in views if is_visible(view.name)])
+
+
+async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
+    view, call = await permitted_service(session, cluster, name, "DescribeServices"), await session.context()
+    return {
+        **_described(call, view),
+        "tasks": [task.id for task in call.state.service_tasks(cluster, name)],
+        "events": [{"at": event.created_at, "message": event.message} for event in view.rollout.events],
+    }
+
+
+async def update_service(
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    changes: Mapping[str, Any],
+    wait: bool = False,
+    quiet: bool = False,
+) -> Json:
+    """Call ECS's UpdateService with ``changes``. Returns as ``_outcome``."""
+    await permitted_service(session, cluster, name, "UpdateService")
+    await session.call("ecs", "UpdateService", {**changes, "cluster": cluster, "service": name})
+    return await _outcome(session, cluster, name, wait, quiet)
+
+
+async def roll_back_service(
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    to: str | None = None,
+    wait: bool = False,
+    quiet: bool = False,
+) -> Json:
+    """Deploy an earlier task definition with the image digests that it ran with. Returns as ``_outcome``."""
+    from api.console.rollback import redeploy
+
+    view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
+    present = view.service.task_definition
+    if to is None:
+        try:
+            release = await previous_release(session.journal, view)
+        except NothingEarlier as error:
+            family = present.partition(":")[0]
+            known = ", ".join(at.record.name for at in call.state.revisions(family)[-5:])
+            hint = f"Name the task definition with --to; the latest of {family}: {known or 'none'}."
+            raise Rejected(str(error), hint) from None
+        definition, digests = release.task_definition, release.image_digests
+    else:
+        with session.suggesting("ecs:ListTaskDefinitions"):
+            definition = find_definition(call.state, to).name
+        digests = await digests_of(session.journal, view, definition)
+    if to is None or definition != present:
+        await redeploy(call, view, definition, digests, session.permissions.require_all)
+    if definition != present and not quiet:
+        session.note(f"{name} goes from {present} to {definition}")
+    return await _outcome(session, cluster, name, wait, quiet)
+
+
+async def delete_services(
+    session: Session, *, cluster: str, names: tuple[str, ...], force: bool = False, wait: bool = False
+) -> Json:
+    """Call ECS's DeleteService for each. None is deleted unless all can be."""
+    views = [
+        await permitted_service(session, cluster, name, "DeleteService") for name in dict.fromkeys(names)
+    ]
+    for view in views:
+        if view.service.is_replica and (count := view.service.desired_count) and not force:
+            hint = f"Run `synod service scale {view.name} 0` first, or stop its tasks with --force."
+            raise Rejected(f"service {view.name} has a desired count of {count}", hint)
+    for view in views:
+        await session.call("ecs", "DeleteService", {"cluster": cluster, "service": view.name, "force": force})
+    await session.warn_no_scheduler()
+
+    def remaining(state: ClusterState) -> list[ServiceView]:
+        return [now for view in views if (now := state.service(cluster, view.name))]
+
+    if wait:
+        await (await session.feed()).until(lambda state: all(map(_is_inactive, remaining(state))))
+    call = await session.context()
+    return _listed(call, cluster, remaining(call.state))
+
+
+async def permitted_service(session: Session, cluster: str, name: str, action: str) -> ServiceView:
+    """Return a service, once the caller is allowed an ECS action on it."""
+    await session.permissions.require(f"ecs:{action}", f"service/{cluster}/{name}", cluster)
+    state = await _state(session, cluster)
+    with session.suggesting("ecs:ListServices", cluster):
+        return find_service(state, cluster, name)
+
+
+async def _state(session: Session, cluster: str) -> ClusterState:
+    state = (await session.feed()).state
+    with session.suggesting("ecs:ListClusters"):
+        find_cluster(state, cluster)
+    return state
+
+
+def _is_inactive(view: ServiceView) -> bool:
+    return view.service.status is ServiceStatus.INACTIVE
+
+
+async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
+    """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``."""
+    await session.warn_no_scheduler()
+    feed, call = await session.feed(), await session.context()
+    view = find_service(feed.state, cluster, name)
+    deployment = view.service.primary.id if view.service.primary else ""
+    seen = {event.id for event in view.rollout.events}
+
+    def is_settled(state: ClusterState) -> bool:
+        now = state.service(cluster, name)
+        for event in reversed(now.rollout.events if now else ()):
+            if event.id not in seen and not quiet:
+                session.note(f"synod: {event.message}")
+            seen.add(event.id)
+        return now is None or bool(_failure(now, deployment)) or _is_rolled_out(call, now, deployment)
+
+    if wait:
+        view = find_service(await feed.until(is_settled), cluster, name)
+    return {"service": _described(call, view), "failure": _failure(view, deployment) if wait else ""}
+
+
+def _failure(view: ServiceView, deployment: str) -> str:
+    """Return why a deployment will never complete; empty if it still may."""
+    progress, primary = view.rollout.deployment(deployment), view.service.primary
+    if view.service.status is not ServiceStatus.ACTIVE:
+        return f"service {view.name} was deleted meanwhile"
+    if progress is not None and progress.rollout_state is RolloutState.FAILED:
+        return progress.rollout_state_reason or f"deployment {deployment} failed"
+    if primary is None or primary.id != deployment:
+        return f"another deployment of service {view.name} took its place"
+    return ""
+
+
+def _is_rolled_out(call: Call[Any], view: ServiceView, deployment: str) -> bool:
+    progress, tasks = view.rollout.deployment(deployment), call.state.service_tasks(view.cluster, view.name)
+    return (
+        progress is not None
+        and progress.rollout_state is RolloutState.COMPLETED
+        and len(tasks) == desired(call, view)
+        and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
+    )
+
+
+def _listed(call: Call[Any], cluster: str, views: list[ServiceView]) -> Json:
+    rows = [_row(call, view) for view in views]
+    return {"cluster": cluster, "revision": call.state.revision, "services": rows}
+
+
+def _described(call: Call[Any], view: ServiceView) -> Json:
+    return {"cluster": view.cluster, "revision": call.state.revision, **_row(call, view)}
+
+
+def _row(call: Call[Any], view: ServiceView) -> Json:
+    """Return a service with its deployments: the newest first, and older ones while they have tasks."""
+    record, tasks = view.service, counts(call, view)
+    deployments = []
+    for deployment in record.deployments:
+        progress = view.rollout.deployment(deployment.id)
+        running, pending = tasks.get(deployment.id, (0, 0))
+        if deployment == record.primary or running or pending:
+            deployments.append(
+                {
+                    "deployment": deployment.id,
+                    "definition": deployment.task_definition,
+                    "state": str(progress.rollout_state if progress else RolloutState.IN_PROGRESS),
+                    "reason": progress.rollout_state_reason if progress else "",
+                    "running": running,
+                    "pending": pending,
+                    "failed": progress.failed_tasks if progress else 0,
+                    "created_at": deployment.created_at,
+                }
+            )
+    health = service_health(call.state, view, desired(call, view))
+    return {
+        "service": view.name,
+        "status": str(record.status),
+        "strategy": str(record.scheduling_strategy),
+        "definition": record.task_definition,
+        "desired": desired(call, view),
+        "running": sum(running for running, _ in tasks.values()),
+        "pending": sum(pending for _, pending in tasks.values()),
+        "deployments": deployments,
+        "created_at": record.created_at,
+        "health": str(health.state),
+        "health_reason": health.reason,
+        "health_since": health.since,
+    }

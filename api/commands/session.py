@@ -1,0 +1,182 @@
+"""What an operation is given, and how it is found by name and called."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import MISSING, make_dataclass
+from functools import cache
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, get_type_hints
+
+from api.auth.policy.needs import Need
+from api.aws.errors import unknown_operation
+from api.commands import AWS_SERVICES, OPERATIONS, SERVICE
+from cluster.codec import Record, on_wire
+from cluster.keys import DEFAULT_CLUSTER
+from cluster.ops import ClusterError, near
+from journal.client import Journal
+
+if TYPE_CHECKING:
+    from api.core.calls import Call
+    from api.stream.hub import Hub
+    from cluster.feed import Feed
+
+Json = dict[str, Any]
+
+STATUS_TIMEOUT_S = 1.0
+
+
+class Failed(ClusterError):
+    """An expected failure of an operation. ``hint`` says what to do next."""
+
+    def __init__(self, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
+class Rejected(Failed):
+    """The cluster's state does not allow the change."""
+
+
+class Misused(Failed):
+    """A parameter is invalid."""
+
+
+class Permissions:
+    """Those of a caller with nodes' endpoints: everything, since the nodes enforce its certificate's role.
+
+    ``api.commands.route`` has those of a user. A resource is an ARN's part after the account.
+    """
+
+    def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
+        return True
+
+    async def require(self, action: str, resource: str = "*", cluster: str | None = None) -> None:
+        """Raise ``ApiError`` unless the action is allowed."""
+
+    async def require_all(self, needs: Iterable[Need]) -> None:
+        """The same for what an AWS operation needs."""
+
+    async def require_run(self, cluster: str, definition: str) -> None:
+        """Require what RunTask does, including the definition's role and secrets."""
+
+    async def require_secret(self, value_from: str) -> None:
+        """Require the permission to read a secret or a parameter."""
+
+    def visible(self, kind: str, cluster: str) -> Callable[[str], bool]:
+        """Return a filter of the ``tasks`` or ``services`` that may be described, by their id."""
+        return lambda _name: True
+
+
+class Session(ABC):
+    """One caller's access to the cluster."""
+
+    journal: Journal
+    permissions = Permissions()
+    hub: Hub | None = None
+    """The API process's shared readers of events."""
+
+    @abstractmethod
+    async def feed(self) -> Feed:
+        """Return the cluster's state, which includes every commit from before the call."""
+
+    @abstractmethod
+    async def context(self) -> Call[Any]:
+        """Return what the helper functions of the AWS services take."""
+
+    @abstractmethod
+    async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Run an AWS operation through the API's validation and authorization."""
+
+    @abstractmethod
+    async def send(self, part: Json) -> None:
+        """Send part of a long response. Waits while the reader is behind."""
+
+    @abstractmethod
+    def note(self, line: str) -> None:
+        """Have a line printed on the command's standard error."""
+
+    async def call(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Run an operation, ours or AWS's. Raises ``ApiError``, ``ClusterError`` and ``JournalError``."""
+        if service in AWS_SERVICES:
+            return await self.invoke(service, operation, params)
+        if service != SERVICE or operation not in OPERATIONS:
+            raise unknown_operation(f"This API has no operation {service[:60]}:{operation[:60]}.")
+        function = function_of(operation)
+        result: Json = await function(self, **_arguments(function, params))
+        return result
+
+    def warn_unknown(self, kind: str, name: str, known: Collection[str]) -> None:
+        """Warn of a name that nothing has now. It is not an error: it may have existed, or be about to."""
+        if name not in known:
+            self.note(f"synod: there is no {kind} {name}{near(name, known)}")
+
+    async def warn_unknown_cluster(self, name: str) -> None:
+        """An empty list must not pass for an idle cluster. ``default`` is created by its first agent."""
+        if name != DEFAULT_CLUSTER and self.permissions.may("ecs:ListClusters"):
+            self.warn_unknown("cluster", name, list((await self.feed()).state.clusters))
+
+    async def warn_no_scheduler(self) -> None:
+        """A change that needs a scheduler is stored even if none is running: say so."""
+        from cluster.processes import warnings
+        from journal.status import NodeStatus
+
+        replies = (await self.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
+        for alarm in warnings([each for each in replies if isinstance(each, NodeStatus)], time.time()):
+            if alarm.name == "no_scheduler":
+                self.note(f"synod: {alarm.text}")
+
+    @contextmanager
+    def suggesting(self, action: str, cluster: str | None = None) -> Iterator[None]:
+        """Cut the suggestions off a failed lookup, unless the caller may list them with ``action``."""
+        try:
+            yield
+        except ClusterError as error:
+            if self.permissions.may(action, cluster=cluster):
+                raise
+            raise type(error)(re.split(": |, nor ", str(error))[0]) from None
+
+
+@contextmanager
+def validating() -> Iterator[None]:
+    """Raise a ``ValueError``, such as that of a name, a query or a record, as ``Misused``."""
+    try:
+        yield
+    except ValueError as error:
+        raise Misused(str(error)) from None
+
+
+def function_of(operation: str) -> Any:
+    name = re.sub("(?<!^)(?=[A-Z])", "_", operation).lower()
+    return getattr(import_module(f"api.commands.{OPERATIONS[operation]}"), name)
+
+
+def _arguments(function: Any, params: Mapping[str, Any]) -> Json:
+    """Check parameters against a signature, in which ``Annotated[int, range(1, 11)]`` sets limits."""
+    record, ranges = _declared(function)
+    with validating():
+        parsed = record.from_map(dict(params))
+    if parsed.extra:
+        raise Misused(f"this API does not know the parameter {min(parsed.extra)[:60]}: is it older?")
+    arguments = {name: getattr(parsed, name) for name in ranges}
+    for name, value in arguments.items():
+        for allowed in ranges[name]:
+            if value is not None and value not in allowed:
+                raise Misused(f"{name}: expected {allowed[0]} to {allowed[-1]}, got {value}")
+    return arguments
+
+
+@cache
+def _declared(function: Any) -> tuple[type[Record], dict[str, tuple[range, ...]]]:
+    """Return a function's keyword parameters as a record, and the limits of each."""
+    types, annotated = get_type_hints(function), get_type_hints(function, include_extras=True)
+    _session, *parameters = inspect.signature(function).parameters.values()
+    defaults = {each.name: MISSING if each.default is each.empty else each.default for each in parameters}
+    fields = [(name, types[name], on_wire(name, default=default)) for name, default in defaults.items()]
+    record = make_dataclass("Parameters", fields, bases=(Record,), frozen=True, kw_only=True)
+    return record, {name: getattr(annotated[name], "__metadata__", ()) for name in defaults}

@@ -1,0 +1,162 @@
+"""The operations of ``synod ps``, ``run`` and ``stop``."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, fields
+from typing import Annotated, Any
+
+from api.commands.session import Json, Misused, Session, validating
+from cluster import ops
+from cluster.keys import check_name
+from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy
+from cluster.state import ClusterState, TaskView
+
+PAGE_ROWS = 200
+POSITIVE = range(1, 2**63)
+_ROW = [field.name for field in fields(ops.TaskRow)]
+
+
+async def list_tasks(session: Session, *, cluster: str, include_stopped: bool = False) -> Json:
+    """Send the tasks in pages, oldest first; at least one page."""
+    await session.permissions.require("ecs:ListTasks", cluster=cluster)
+    await session.warn_unknown_cluster(cluster)
+    state, is_visible = (await session.feed()).state, session.permissions.visible("tasks", cluster)
+    revision, views = state.revision, [it for it in state.tasks(cluster) if include_stopped or not it.stopped]
+    for start in range(0, len(views) or 1, PAGE_ROWS):
+        page = [view for view in views[start : start + PAGE_ROWS] if is_visible(view.id)]
+        await session.send({"revision": revision, "tasks": _rows(state, page)})
+    return {}
+
+
+async def run_command(
+    session: Session,
+    *,
+    cluster: str,
+    command: tuple[str, ...],
+    cpu: Annotated[int, POSITIVE],
+    memory: Annotated[int, POSITIVE],
+    count: Annotated[int, range(1, 10_001)],
+    stop_timeout_s: Annotated[int, POSITIVE],
+    environment: Mapping[str, str],
+    attributes: Mapping[str, str],
+    strategy: tuple[str, ...] = (),
+    constraints: tuple[str, ...] = (),
+    ports: tuple[int, ...] = (),
+    working_directory: str = "",
+    family: str = "",
+    gang: bool = False,
+    queue: bool = False,
+    priority: Annotated[int, range(10_000)] = 0,
+    owner: str = "",
+    wait: bool = False,
+) -> Json:
+    """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
+
+    Sends the placements. With ``wait``, returns the tasks once they have stopped.
+    """
+    from schedulers import run_task
+    from schedulers.queue.people import queue_command
+
+    family = await permitted_family(session, cluster, command, family)
+    if wait:
+        await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+    await session.warn_unknown_cluster(cluster)
+    feed = await session.feed()
+    options: dict[str, Any] = {"gang": gang}
+    if queue:
+        options = {"priority": priority, "owner": owner}
+        options["tell"] = lambda why: session.note(f"synod: queued: {why}")
+        await session.warn_no_scheduler()
+    with validating():
+        options["strategy"], options["constraints"] = placement_of(strategy, constraints)
+        result = await (queue_command if queue else run_task.run_command)(
+            session.journal,
+            feed,
+            command,
+            rng=random.SystemRandom(),
+            wall=time.time,
+            cluster=cluster,
+            cpu=cpu,
+            memory=memory,
+            count=count,
+            stop_timeout_s=stop_timeout_s,
+            environment=environment,
+            attributes=attributes,
+            ports=ports,
+            working_directory=working_directory,
+            family=family,
+            started_by="synod-run",
+            **options,
+        )
+    placed, failures = [asdict(it) for it in result.placed], [asdict(it) for it in result.failures]
+    await session.send(
+        {"placed": placed, "failures": failures, "conflicts": result.conflicts, "revision": result.at}
+    )
+    if not (wait and placed):
+        return {}
+    views = await run_task.wait_tasks(feed, cluster, [each.task for each in result.placed])
+    return {"tasks": _rows(feed.state, views)}
+
+
+async def permitted_family(session: Session, cluster: str, command: Sequence[str], family: str = "") -> str:
+    """Return the family of a command's task definition, once the caller may register and run it.
+
+    The default is ``run-PROGRAM``; for a team, which owns only what is named after it, ``TEAM-run-PROGRAM``.
+    """
+    from schedulers.run_task import family_of_command
+
+    permissions, register = session.permissions, "ecs:RegisterTaskDefinition"
+    if not command:
+        raise Misused("the command is empty")
+    if not family:
+        family = family_of_command(command)
+        if not permissions.may(register, f"task-definition/{family}:*"):
+            family = f"{cluster}-{family}"
+    with validating():
+        check_name(cluster, "cluster")
+        resource = f"task-definition/{check_name(family, 'family')}:*"
+    await permissions.require("ecs:RunTask", resource, cluster)
+    await permissions.require(register, resource)
+    return family
+
+
+def placement_of(
+    strategies: Sequence[str], constraints: Sequence[str]
+) -> tuple[tuple[PlacementStrategy, ...], tuple[PlacementConstraint, ...]]:
+    """Parse ``--strategy`` and ``--constraint``. Raises ``StrategyInvalid``."""
+    from schedulers.placement import strategy_of
+
+    return tuple(map(strategy_of, strategies)), tuple(
+        PlacementConstraint(type=ConstraintType.DISTINCT_INSTANCE)
+        if text == "distinctInstance"
+        else PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=text)
+        for text in constraints
+    )
+
+
+async def stop_tasks(
+    session: Session, *, cluster: str, tasks: tuple[str, ...], reason: str, wait: bool = False
+) -> Json:
+    """Stop tasks, named by prefixes of their ids. None is stopped unless all are found and allowed."""
+    from schedulers.run_task import wait_tasks
+
+    feed, views = await session.feed(), []
+    for prefix in tasks:
+        # First on the prefix, because a refusal must not reveal the rest of an id.
+        await session.permissions.require("ecs:StopTask", f"task/{cluster}/{prefix}", cluster)
+        with session.suggesting("ecs:ListTasks"):
+            views.append(ops.find_task(feed.state, cluster, prefix))
+        await session.permissions.require("ecs:StopTask", f"task/{cluster}/{views[-1].id}", cluster)
+    revisions = [await ops.stop_task(session.journal, view, now=time.time(), reason=reason) for view in views]
+    await feed.reached(max(filter(None, revisions), default=0))
+    if wait:
+        views = await wait_tasks(feed, cluster, [view.id for view in views])
+    views = [feed.state.task(cluster, view.id) or view for view in views]
+    return {"revision": feed.state.revision, "tasks": _rows(feed.state, views)}
+
+
+def _rows(state: ClusterState, views: Sequence[TaskView]) -> list[Json]:
+    return [{name: getattr(row, name) for name in _ROW} for row in ops.task_rows(state, views)]

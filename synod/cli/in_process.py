@@ -1,0 +1,100 @@
+"""Runs the API's operations in the command's own process, against the nodes.
+
+Nothing is loaded before an operation asks for it: neither the cluster's state nor the API's code.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+import trio
+
+from api.aws.errors import ApiError
+from api.commands.session import Json, Session
+from cluster.feed import ClusterFeed
+from journal.client import Journal
+from synod.cli.common import Target, open_feed, print_from, with_journal
+from synod.cli.failures import api_failure
+
+if TYPE_CHECKING:
+    from api.core.calls import Call
+
+T = TypeVar("T")
+
+
+def with_session(
+    target: Target,
+    use: Callable[[Session], Awaitable[T]],
+    on_part: Callable[[Json], None] = lambda _part: None,
+    *,
+    forever: bool = False,
+    prints: bool = False,
+) -> T:
+    """Connect and run ``use``, as ``with_journal`` does, or ``print_from`` if it ``prints``."""
+
+    async def run(journal: Journal) -> T:
+        async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
+            stack.callback(nursery.cancel_scope.cancel)
+            return await use(_Local(journal, target, on_part, nursery, stack))
+
+    try:
+        return print_from(target, run) if prints else with_journal(target, run, forever=forever)
+    except ApiError as error:
+        raise api_failure(error.code, error.message, error.status) from None
+
+
+class _Local(Session):
+    def __init__(
+        self,
+        journal: Journal,
+        target: Target,
+        on_part: Callable[[Json], None],
+        nursery: trio.Nursery,
+        stack: AsyncExitStack,
+    ) -> None:
+        self.journal = journal
+        self._target, self._on_part, self._nursery, self._stack = target, on_part, nursery, stack
+        self._feed: ClusterFeed | None = None
+        self._call: Call[Any] | None = None
+
+    async def feed(self) -> ClusterFeed:
+        if self._feed is None:
+            self._feed = await self._stack.enter_async_context(open_feed(self.journal, self._target))
+        return self._feed
+
+    async def context(self) -> Call[Any]:
+        from api.core.calls import Api, Call
+        from api.core.live import LiveState
+        from api.core.settings import ApiSettings
+        from api.ecs.arns import EcsArns
+        from journal.program.logs import get_logger
+
+        if self._call is None:
+            settings, live = ApiSettings(local_reads=True), LiveState(self.journal, await self.feed())
+            self._nursery.start_soon(live.run)
+            rng, log = random.SystemRandom(), get_logger()
+            api = Api(settings=settings, journal=self.journal, live=live, wall=time.time, rng=rng, log=log)
+            arns = EcsArns(settings.region, settings.account)
+            self._call = Call(api=api, operation="", params={}, arns=arns, here="")
+        return self._call
+
+    async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
+        from api.auth.policy.principals import ROOT
+        from api.core.app import App
+        from journal.http import Request
+
+        app = App((await self.context()).api, [import_module(f"api.{service}").SERVICE])
+        return await app.invoke(Request(), ROOT, service, operation, params)
+
+    async def send(self, part: Json) -> None:
+        self._on_part(part)
+        await trio.lowlevel.checkpoint()
+
+    def note(self, line: str) -> None:
+        click.echo(line, err=True)

@@ -1,0 +1,264 @@
+"""Commands of a team member who has only an access key, on a cluster with ``--tls require``."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import urllib.request
+from contextlib import closing
+from dataclasses import dataclass
+
+import boto3
+import pytest
+
+from api.commands.expose import NOT_FOUND, Exposure, overlapped
+from cluster.records import Action, ForwardTo, Listener, Rule
+from synod.cli.app import run
+from synod.local import LocalCluster
+from synod.local.api import wait_api
+from synod.local.balancers import balancer_plan
+from synod.local.state import free_ports
+from tests.support.waiting import DEADLINE_S, until
+from tests.synod.cli.conftest import Synod, synod_process
+
+DENIED = "is not authorized to perform"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    """A cluster, and the environment of an operator, of team ``default`` and of team ``db``."""
+    home = tmp_path_factory.mktemp("team")
+    cluster = LocalCluster.create(home / "cluster", nodes=1, agents=1, schedulers=1, tls="require")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "SYNOD_"))]:
+            patch.delenv(name)
+        patch.delenv("REQUESTS_CA_BUNDLE", raising=False)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        patch.setenv("SYNOD_DIR", str(cluster.folder))
+        try:
+            cluster.set_healthy_after(0.5)
+            cluster.set_extra(*balancer_plan(cluster.folder))
+            cluster.start()
+            cluster.wait_ready(DEADLINE_S)
+            cluster.start_api(free_ports(1)[0])
+            cluster.wait_agents(DEADLINE_S)
+            wait_api(cluster, DEADLINE_S)
+            assert run(["user", "create", "ann", "--team", "default"]) == 0
+            assert run(["user", "create", "bob", "--team", "db"]) == 0
+            with closing(boto3.Session(profile_name="bob").client("ecs")) as ecs:
+                ecs.create_cluster(clusterName="db")
+            yield cluster
+        finally:
+            cluster.stop()
+
+
+@dataclass
+class People:
+    operator: Synod
+    member: Synod
+    stranger: Synod
+
+
+@pytest.fixture
+def people(site, synod, monkeypatch, tmp_path) -> People:
+    def person(folder, profile):
+        def run_as(*words, **options):
+            monkeypatch.setenv("SYNOD_DIR", str(folder))
+            monkeypatch.setenv("AWS_PROFILE", profile)
+            return synod(*words, **options)
+
+        return run_as
+
+    return People(
+        person(site.folder, "ann"), person(tmp_path / "none", "ann"), person(tmp_path / "none", "bob")
+    )
+
+
+def alike(people: People, *words: str) -> None:
+    """The member sees what the operator sees, as text and as JSON, once the cluster is at rest."""
+
+    def seen(person):
+        done = person(*words, "--json")
+        documents = [{**json.loads(line), "revision": 0} for line in done.out.splitlines()]
+        return person(*words), documents, done.code, done.err
+
+    until(lambda: seen(people.member) == seen(people.operator), " ".join(words))
+
+
+def refused(done) -> bool:
+    return done.code == 1 and DENIED in done.err and not done.out
+
+
+def serve(people: People, name: str, tmp_path) -> None:
+    """Have the member create a service that answers HTTP with its name."""
+    (folder := tmp_path / name).mkdir()
+    (folder / "index.html").write_text(name)
+    port = free_ports(1)[0]
+    container = {
+        "name": "main",
+        "image": "-",
+        "command": [sys.executable, "-m", "http.server", str(port), "-d", str(folder)],
+        "memory": 10,
+        "portMappings": [{"containerPort": port, "hostPort": port}],
+    }
+    rollout = {"minimumHealthyPercent": 0, "maximumPercent": 100}
+    service = {"serviceName": name, "taskDefinition": f"default-{name}", "desiredCount": 1}
+    (folder / "task.json").write_text(
+        json.dumps({"family": f"default-{name}", "containerDefinitions": [container]})
+    )
+    (folder / "service.json").write_text(json.dumps({**service, "deploymentConfiguration": rollout}))
+    done = people.member("apply", str(folder / "task.json"), str(folder / "service.json"))
+    assert done.code == 0, done
+
+
+def test_tasks_are_run_listed_and_stopped(people):
+    ran = people.member("run", "--wait", "--json", "--", "sh", "-c", "exit 3")
+    assert ran.code == 1 and ran.json["tasks"][0]["exit_code"] == 3, ran
+    assert ran.json["tasks"][0]["definition"] == "default-run-sh:1"
+    task = people.member("run", "--wait-for-capacity", "--json", "--", "sleep", "600").json["placed"][0][
+        "task"
+    ]
+    assert task[:12] in people.member("ps").out
+    alike(people, "ps", "--all")
+    for words in (("stop", "nothing"), ("queue",), ("unqueue", "nothing")):
+        alike(people, *words)
+    assert people.member("run", "--memory", "99999999", "--", "true").code == 2
+    assert people.member("run", "--strategy", "odd", "--", "true").code == 64
+    assert refused(people.member("run", "--family", "db", "--", "true"))
+    for words in (("ps",), ("stop", task), ("run", "--family", "db", "--", "true")):
+        assert refused(people.stranger(*words))
+    assert "--cluster-name" in people.stranger("ps").err
+    assert "it is in cluster" not in people.stranger("stop", task, "--cluster-name", "db").err
+    assert people.member("stop", task[:6], "--wait", "--json").json["tasks"][0]["last_status"] == "STOPPED"
+
+
+def test_secrets_are_those_named_after_the_team(people, site):
+    assert people.member("secret", "put", "default/pw", "-", stdin=b"\xff\x00").code == 0
+    assert people.member("secret", "put", "default/pw", "--value", "hunter2").code == 0
+    assert people.member("secret", "get", "default/pw").out == "hunter2"
+    alike(people, "secret", "list")
+    alike(people, "secret", "get", "default/pv")
+    for words in (("get",), ("rm",), ("put", "--value", "x")):
+        assert refused(people.stranger("secret", *words, "default/pw"))
+    assert refused(people.member("secret", "rm", "default/pw", "db/pw"))
+    assert people.member("secret", "put", "default/pw", "-", stdin=b"x" * 2_000_000).code == 64
+    assert people.member("secret", "rm", "default/pw", "--json").json["removed"] == ["default/pw"]
+    audit = (site.identity("api") / "audit" / "audit.log").read_text().splitlines()
+    assert {("secret", "ann"), ("refused", "bob")} <= {
+        (it["event"], it["who"]) for it in map(json.loads, audit)
+    }
+
+
+def test_schedules(people):
+    assert people.member("cron", "add", "0 3 1 1 *", "--name", "backup", "--", "true").code == 0
+    assert people.member("cron", "pause", "backup", "--json").json["changed"]
+    for words in (("list",), ("runs", "backup"), ("runs", "backuq"), ("add", "never", "--", "true")):
+        alike(people, "cron", *words)
+    for words in (("list",), ("resume", "backup"), ("rm", "backup"), ("add", "0 3 * * *", "--", "true")):
+        assert refused(people.stranger("cron", *words))
+    assert people.operator("run", "--family", "db-dump", "--", "true").code == 0
+    assert refused(people.member("cron", "add", "0 3 * * *", "--definition", "db-dump"))
+    assert people.member("cron", "rm", "backup").code == 0
+
+
+def test_services_and_their_events(people, tmp_path):
+    serve(people, "api", tmp_path)
+    assert people.member("service", "scale", "api", "1", "--wait", "--json").json["running"] == 1
+    for words in (("list",), ("show", "api"), ("show", "apo"), ("rm", "api"), ("rollback", "api")):
+        alike(people, "service", *words)
+    alike(people, "events", "--service", "api", "--after", "0")
+    assert "default/api" in people.member("events").out
+    assert people.stranger("events").out == ""
+    for words in (("list",), ("show", "api"), ("scale", "api", "0"), ("rollback", "api"), ("rm", "api")):
+        assert refused(people.stranger("service", *words))
+    container = {"name": "main", "image": "-", "memory": 10, "secrets": [{"name": "A", "valueFrom": "db/pw"}]}
+    (tmp_path / "db.json").write_text(json.dumps({"family": "db-login", "containerDefinitions": [container]}))
+    assert people.stranger("apply", str(tmp_path / "db.json"), "--cluster-name", "db").code == 0
+    assert refused(people.member("service", "rollback", "api", "--to", "db-login"))
+    assert people.member("service", "rm", "api", "--force", "--wait").code == 0
+
+
+def test_a_route_is_added_to_a_listener_that_an_operator_made(people, tmp_path):
+    port = str(free_ports(1)[0])
+    serve(people, "shop", tmp_path)
+    serve(people, "blog", tmp_path)
+    assert people.operator("expose", "shop", "--port", port, "--drain", "0").code == 0
+    route = ("expose", "blog", "--port", port, "--host", "blog.example")
+    assert refused(people.stranger(*route))
+    done = people.member(*route, "--drain", "0")
+    assert done.code == 0 and "blog.example" in done.out, done.err
+
+    def get():
+        request = urllib.request.Request(f"http://127.0.0.1:{port}/", headers={"host": "blog.example"})
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as reply:
+            return reply.read()
+
+    until(lambda: get() == b"blog", ignoring=(OSError,))
+    alike(people, "lb", "list")
+    assert "blog.example" not in people.member(*route, "--remove").out
+
+
+def test_a_route_takes_nothing_from_another_team(people, tmp_path):
+    port, file = str(free_ports(1)[0]), tmp_path / "db.json"
+    serve(people, "bank", tmp_path)
+    assert people.member("expose", "bank", "--port", port, "--host", "bank.example").code == 0
+    container = {"name": "main", "image": "-", "memory": 10, "portMappings": [{"containerPort": 80}]}
+    file.write_text(json.dumps({"family": "db", "containerDefinitions": [container]}))
+    (tmp_path / "s.json").write_text(
+        json.dumps({"serviceName": "db", "taskDefinition": "db", "desiredCount": 0})
+    )
+    assert people.stranger("apply", str(file), str(tmp_path / "s.json"), "--cluster-name", "db").code == 0
+    route = ("expose", "db", "--cluster-name", "db", "--port", port)
+    stolen = people.stranger(*route, "--host", "bank.example", "--path", "/login")
+    assert stolen.code == 1 and "not yours" in stolen.err, stolen
+    assert people.stranger(*route, "--host", "db.example").code == 0
+    assert people.stranger(*route, "--host", "bank.example", "--remove").code == 2
+    assert people.member("secret", "put", "default/tls", "--value", "pem").code == 0
+    assert refused(people.stranger(*route[:-1], str(free_ports(1)[0]), "--certificate", "default/tls"))
+    assert people.operator(*route, "--host", "bank.example", "--path", "/db").code == 0
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "takes"),
+    [
+        ({}, {"host": "a.example"}, False),
+        ({}, {"host": "*.example"}, True),
+        ({}, {"path": "/a"}, True),
+        ({"path": "/a/*"}, {"host": "a.example"}, False),
+        ({"path": "/a/*"}, {"path": "/a/b"}, True),
+        ({"path": "/a/*"}, {"path": "/b/*"}, False),
+        ({"host": "*.example"}, {"host": "a.example"}, True),
+        ({"host": "*.example"}, {"host": "a.test"}, False),
+        ({"host": "a.example", "path": "/a"}, {"host": "a.example", "path": "/a/b"}, False),
+    ],
+)
+def test_which_routes_overlap(theirs, ours, takes):
+    forward = (Action(forward=(ForwardTo(group="theirs"),)),)
+    rule = Rule(id="1", priority=2, conditions=Exposure(80, **theirs).conditions, actions=forward)
+    routes = {"rules": (rule,), "default_actions": NOT_FOUND} if theirs else {"default_actions": forward}
+    listener = Listener(id="l", balancer="synod", protocol="HTTP", port=80, **routes)
+    new = Rule(id="2", priority=1, conditions=Exposure(80, **ours).conditions)
+    assert any(overlapped(listener, new)) is takes
+
+
+def test_following_ends_with_the_users_key(people):
+    assert people.operator("user", "create", "eve", "--team", "default").code == 0
+    assert people.operator("run", "--", "true").code == 0
+    with synod_process("events", "--follow", "--after", "0", "--profile", "eve") as process:
+        try:
+            assert process.stdout.readline()
+            assert people.operator("user", "rm", "eve").code == 0
+            _, err = process.communicate(timeout=DEADLINE_S)
+        finally:
+            process.kill()
+    assert process.returncode == 3 and "permissions changed" in err, err
+
+
+def test_ps_does_not_load_the_aws_services(site):
+    program = "import sys, synod.cli.app as a; a.run(['ps']); print({'api.ecs', 'botocore'} & {*sys.modules})"
+    env = {**os.environ, "SYNOD_DIR": str(site.folder)}
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, env=env).endswith("set()\n")
