@@ -19,7 +19,8 @@ from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
 from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
 from synod.apply.compose_container import MEMORY_MIB, container_of
 from synod.apply.compose_devices import mounted_tmpfs
-from synod.apply.compose_values import Added, filled, pairs, variables_of
+from synod.apply.compose_values import pairs
+from synod.apply.compose_variables import Interpolation
 from synod.apply.shape import Unfit, as_map, flag, integer, join, said, text, texts, unknown
 
 _CONDITIONS = {
@@ -66,14 +67,14 @@ class _Conversion:
     def __init__(self, document: Mapping[str, Any], project: Project) -> None:
         self._project = project
         self._made = Converted()
-        dotenv = variables_of(project.read(posixpath.join(project.folder, ".env")) or "", ".env")
-        self._variables = {**{k: v for k, v in dotenv.items() if v is not None}, **project.variables}
-        unset: set[str] = set()
-        self._added = Added()
-        self._document = filled(dict(document), self._variables, unset, self._added, "")
-        self._made.notes += [
-            f"the variable {name} is not set: nothing stands for it" for name in sorted(unset)
-        ]
+        self._interpolation = interpolation = Interpolation()
+        dotenv: dict[str, str] = {}
+        data = project.read(posixpath.join(project.folder, ".env")) or ""
+        interpolation.read_env_file(data, ".env", project.variables, dotenv)
+        self._variables = {**dotenv, **project.variables}
+        name = self._project_name(interpolation.fill(document.get("name"), self._variables, "name"))
+        self._name = self._made.project = self._variables["COMPOSE_PROJECT_NAME"] = name
+        self._document = interpolation.fill(dict(document), self._variables, "")
         for name, value in self._document.items():
             if name == "include" and value:
                 raise Unfit(f"include: other files are not read; {_WRITTEN_OUT}")
@@ -81,12 +82,11 @@ class _Conversion:
                 self._made.notes.append(f"{name} has no counterpart, and is left out")
             elif name not in _TOP and not name.startswith("x-"):
                 raise unknown(name, _TOP, "")
-        self._name = self._made.project = self._project_name()
         self._volumes = as_map(self._document.get("volumes") or {}, "volumes")
         self._services = self._enabled()
 
-    def _project_name(self) -> str:
-        given = self._document.get("name") or self._variables.get("COMPOSE_PROJECT_NAME")
+    def _project_name(self, given: Any) -> str:
+        given = given or self._variables.get("COMPOSE_PROJECT_NAME")
         name = text(given or posixpath.basename(self._project.folder.rstrip("/")), "name").lower()
         usable = re.sub(r"[^a-z0-9_-]", "", name).lstrip("_-")
         if name and not usable:  # under one default name, such projects would replace each other's services
@@ -120,6 +120,8 @@ class _Conversion:
         silent = [each["name"] for each in containers if each.get("memoryReservation") == MEMORY_MIB]
         if silent:
             self._made.notes.append(f"{MEMORY_MIB} MiB of memory are reserved for {', '.join(silent)}")
+        unset = sorted(self._interpolation.unset)
+        self._made.notes[:0] = [f"the variable {name} is not set: it is empty" for name in unset]
         return self._made
 
     # -- what belongs together --------------------------------------------------------
@@ -306,7 +308,7 @@ class _Conversion:
         """Return a service's variables: of its files, and over them its own."""
         service, where = self._services[name], f"services.{name}"
         given = service.get("env_file") or []
-        found: dict[str, str | None] = {}
+        from_files: dict[str, str] = {}
         for each in given if isinstance(given, list) else [given]:
             place = f"{where}.env_file"
             options = each if isinstance(each, dict) else {"path": each}
@@ -314,11 +316,14 @@ class _Conversion:
             data = self._project.read(posixpath.join(self._project.folder, path))
             if data is None and flag(options.get("required", True), place):
                 raise Unfit(f"{place}: {said(path)} cannot be read")
-            found.update(variables_of(self._added.count(data or "", place), path))
-        found.update(pairs(service.get("environment") or {}, f"{where}.environment"))
+            if (form := options.get("format")) not in (None, "raw"):
+                raise Unfit(f"{place}: expected the format raw or none, got {said(form)}")
+            data = self._interpolation.count(data or "", place)
+            self._interpolation.read_env_file(data, path, self._variables, from_files, raw=form == "raw")
+        found = {**from_files, **pairs(service.get("environment") or {}, f"{where}.environment")}
         for key, value in found.items():
             if value is None and key in self._variables:
-                found[key] = self._added.count(self._variables[key], where)
+                found[key] = self._interpolation.count(self._variables[key], where)
         return {key: value for key, value in found.items() if value is not None}
 
     # -- volumes ----------------------------------------------------------------------

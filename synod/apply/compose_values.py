@@ -1,14 +1,11 @@
-"""How Docker Compose writes values: variables, durations, sizes, ports, files of variables. PURE."""
+"""How Docker Compose writes values: durations, sizes and ports. PURE."""
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
 from typing import Any
 
-from journal.text import printable
-from synod.apply.read import CHARACTERS_MAX
 from synod.apply.shape import Unfit, as_map, join, said, text
 
 PORTS_MAX = 100
@@ -16,86 +13,12 @@ PORTS_MAX = 100
 AMOUNT_CHARACTERS_MAX = 100
 """Of a time or a size: with more digits, no float might hold it."""
 
-_VARIABLE = re.compile(
-    r"\$(?:(?P<dollar>\$)|(?P<bare>[A-Za-z_]\w*)|\{(?P<name>[A-Za-z_]\w*)(?:(?P<how>:?[-?+])(?P<rest>[^{}]*))?\})"
-)
 _DURATION = re.compile(r"(?:(\d+)h)?(?:(\d+)m(?!s))?(?:(\d+(?:\.\d+)?)s)?(?:(\d+)ms)?(?:\d+[uµ]s)?")
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)i?b?", re.IGNORECASE)
 _PORT = re.compile(
     r"(?:(?P<ip>\[[^\]]*\]|\d+(?:\.\d+){3}):)?(?:(?P<host>\d*(?:-\d+)?):)?(?P<to>\d+(?:-\d+)?)(?:/(?P<protocol>tcp|udp))?"
 )
 _SUFFIXES = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
-
-
-class Added:
-    """Counts the text that variables and their files add to one file, however often it names them."""
-
-    def __init__(self) -> None:
-        self._characters = 0
-
-    def count(self, given: str, where: str) -> str:
-        """Return ``given``. Raises ``Unfit``."""
-        self._characters += len(given)
-        if self._characters > CHARACTERS_MAX:
-            raise Unfit(
-                f"{where}: variables and their files add more than {CHARACTERS_MAX >> 20} MiB to the file"
-            )
-        return given
-
-
-def filled(value: Any, variables: Mapping[str, str], unset: set[str], added: Added, where: str) -> Any:
-    """Return a value with its ``${VARIABLES}`` filled in; names without a value are added to ``unset``."""
-    if isinstance(value, dict):
-        return {
-            name: filled(each, variables, unset, added, join(where, name)) for name, each in value.items()
-        }
-    if isinstance(value, list):
-        return [filled(each, variables, unset, added, f"{where}[{n}]") for n, each in enumerate(value)]
-    if not isinstance(value, str) or "$" not in value:
-        return value
-
-    def one(found: re.Match[str]) -> str:
-        if found["dollar"]:
-            return "$"
-        name, how, rest = found["bare"] or found["name"], found["how"] or "", found["rest"] or ""
-        known = variables.get(name)
-        is_there = known is not None and (known != "" or not how.startswith(":"))
-        if how.endswith("+"):
-            return rest if is_there else ""
-        if is_there:
-            return added.count(known or "", where)
-        if how.endswith("?"):
-            raise Unfit(f"{where}: the variable {name} is not set{': ' if rest else ''}{printable(rest)}")
-        if not how:
-            unset.add(name)
-        return rest
-
-    left = _VARIABLE.sub("", value)
-    if "$" in left:
-        raise Unfit(f"{where}: {said(value)} has a $ that begins no variable; write $$ for a plain one")
-    return _VARIABLE.sub(one, value)
-
-
-def variables_of(data: str, source: str) -> dict[str, str | None]:
-    """Return the variables of a ``.env`` file; None for a name that has no value. Raises ``Unfit``."""
-    found: dict[str, str | None] = {}
-    for number, line in enumerate(data.splitlines(), 1):
-        line = line.strip().removeprefix("export ").strip()
-        if not line or line.startswith("#"):
-            continue
-        name, equals, value = line.partition("=")
-        name, value = name.strip(), value.strip()
-        if not re.fullmatch(r"[^\s'\"]+", name):
-            raise Unfit(f"{source}:{number}: NAME=value is wanted, not {said(line)}")
-        if value[:1] in ("'", '"'):
-            end = value.find(value[0], 1)
-            if end < 0:
-                raise Unfit(f"{source}:{number}: the value of {printable(name)} has no closing {value[0]}")
-            value = value[1:end]
-        else:
-            value = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
-        found[name] = value if equals else None
-    return found
 
 
 def pairs(value: Any, where: str) -> dict[str, str | None]:
