@@ -43,6 +43,8 @@ class Holds:
                     key = _key(target, name)
                     self._targets[key, place_of(target)] = target
                     self._blank[key] = _blank(state, target)
+        self._invalid = self._blank.keys() & state.invalid.keys()
+        """Its own holds that cannot be decoded. Nobody else writes them, so it replaces them."""
         self._held = {
             (key, place_of(seen)): seen for key, at in self._records.items() for seen in at.record.targets
         }
@@ -74,7 +76,7 @@ class Holds:
             if at is None or at.record.targets != tuple(targets):
                 record = replace(at.record if at else self._blank[key], targets=tuple(targets))
                 mutation = Put(key, record.pack()) if targets else Delete(key)
-                expect = ((key, at.revision if at else 0),)
+                expect = () if key in self._invalid else ((key, at.revision if at else 0),)
                 parts.append(Offer((mutation,), reads=reads.get(key, ()), expect=expect, at=self.revision))
         for start in range(0, len(parts), OFFER_HOLDS_MAX):
             some = parts[start : start + OFFER_HOLDS_MAX]

@@ -19,6 +19,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from balancer.aliases import with_aliases
+from balancer.aside import with_set_aside
 from balancer.certificates import Certificates
 from balancer.config import FILES_MAX, config_of
 from balancer.haproxy import Haproxy, HaproxyError, Running
@@ -29,6 +30,7 @@ from balancer.slots import Address, Place, Slot, arrange, fitting, grown
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys
 from cluster.feed import SharedFeed
+from cluster.invalid import logging_invalid
 from cluster.records import BalancerProcess, SeenTarget
 from cluster.records.balancing import TLS_PROTOCOLS
 from cluster.targets import Target
@@ -85,6 +87,7 @@ class Balancing:
         self._checked_by: float | None = None
         self._is_warm = False
         """Whether every target was tried since HAProxy started."""
+        self._wanted = Wanted((), {}, {}, ())
         self._learn()
 
     def not_ready(self) -> str:
@@ -118,13 +121,16 @@ class Balancing:
         self._changed.set()
 
     def _learn(self) -> None:
-        self._wanted = reachable(with_aliases(self._feed.state, wanted_of(self._feed.state)))
-        self._holds = Holds(self._feed.state, self._wanted, self._name)
+        state = self._feed.state
+        wanted = with_aliases(state, wanted_of(state))
+        self._wanted = reachable(with_set_aside(state, wanted, self._wanted, self._name))
+        self._holds = Holds(state, self._wanted, self._name)
 
     async def _follow(self) -> None:
-        while True:
-            await self._feed.reached(self._feed.revision + 1)
-            self._wake()
+        with logging_invalid(self._feed, self._log):
+            while True:
+                await self._feed.reached(self._feed.revision + 1)
+                self._wake()
 
     async def _stay_alive(self) -> None:
         while True:

@@ -10,6 +10,7 @@ does not erase what it does not understand.
 
 from __future__ import annotations
 
+import math
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -23,7 +24,7 @@ from journal.offers import INT64_MAX, INT64_MIN
 
 TIME_S_MIN, TIME_S_MAX = -62_135_596_800, 253_402_300_799
 """The years 1 to 9999, as ``datetime`` has them."""
-_TIMES = ("_at", "_until", "since", "through")
+_TIMES = ("_at", "_until", "_date", "_time", "since", "through")
 """A number whose field's name ends so is a time, in seconds since 1970."""
 
 
@@ -73,7 +74,7 @@ class Record:
     def from_map(cls, value: object, where: str = "") -> Self:
         """Return the record of a map under ECS's names. Raises ``RecordInvalid``."""
         if not isinstance(value, dict):
-            raise RecordInvalid(where, f"a map is wanted, not {type(value).__name__}")
+            raise RecordInvalid(where, f"expected a map, got {type(value).__name__}")
         known = _checkers(cls)
         given: dict[str, Any] = {}
         rest: dict[str, Any] = {}
@@ -178,7 +179,7 @@ def _checkers(cls: type[Record]) -> dict[str, tuple[str, Checker]]:
 def _time(value: Any, where: str, part: str) -> float:
     """Refuse what no date, timer or JSON number can hold, NaN included."""
     if type(value) not in (float, int):
-        raise RecordInvalid(_join(where, part), f"float is wanted, not {type(value).__name__}")
+        raise RecordInvalid(_join(where, part), f"expected float, got {type(value).__name__}")
     if not TIME_S_MIN <= value <= TIME_S_MAX:
         raise RecordInvalid(_join(where, part), f"{value} is not a time between the years 1 and 9999")
     return float(value)
@@ -206,7 +207,7 @@ def _checker(kind: Any) -> Checker:
 def _list_checker(item: Checker) -> Checker:
     def check(value: Any, where: str, part: str) -> Any:
         if not isinstance(value, list):
-            raise RecordInvalid(_join(where, part), f"a list is wanted, not {type(value).__name__}")
+            raise RecordInvalid(_join(where, part), f"expected a list, got {type(value).__name__}")
         return tuple([item(one, where, f"{part}[{i}]") for i, one in enumerate(value)])
 
     return check
@@ -215,7 +216,7 @@ def _list_checker(item: Checker) -> Checker:
 def _map_checker(item: Checker) -> Checker:
     def check(value: Any, where: str, part: str) -> Any:
         if not isinstance(value, dict) or not all(isinstance(key, str) for key in value):
-            raise RecordInvalid(_join(where, part), "a map with text keys is wanted")
+            raise RecordInvalid(_join(where, part), "expected a map with string keys")
         return {key: item(one, where, f"{part}.{key}") for key, one in value.items()}
 
     return check
@@ -227,7 +228,7 @@ def _enum_checker(kind: type[StrEnum]) -> Checker:
     def check(value: Any, where: str, part: str) -> Any:
         member = members.get(value) if isinstance(value, str) else None
         if member is None:
-            raise RecordInvalid(_join(where, part), f"{value!r} is none of {', '.join(kind)}")
+            raise RecordInvalid(_join(where, part), f"{repr(value)[:100]} is none of {', '.join(kind)}")
         return member
 
     return check
@@ -238,9 +239,11 @@ def _plain_checker(kind: Any) -> Checker:
         if type(value) is not kind:
             if kind is float and type(value) is int:
                 return float(value)
-            raise RecordInvalid(_join(where, part), f"{kind.__name__} is wanted, not {type(value).__name__}")
+            raise RecordInvalid(_join(where, part), f"expected {kind.__name__}, got {type(value).__name__}")
         if kind is int and not INT64_MIN <= value <= INT64_MAX:
             raise RecordInvalid(_join(where, part), f"{value} is not a 64-bit number")
+        if kind is float and not math.isfinite(value):
+            raise RecordInvalid(_join(where, part), f"{value} is not a finite number")
         if kind is str and not value.isascii():
             try:
                 value.encode()

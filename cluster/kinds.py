@@ -47,6 +47,8 @@ class Declaration:
     """Its class, below the package ``cluster``; empty if it has none. A string, so that a command that only
     builds keys does not import every record."""
     holds: str
+    named_by: str = ""
+    """The field of the record that must equal the last name in its key."""
     replicated: bool = True
     """Whether it is part of ``ClusterState``. Other kinds are read on demand (``cluster.update.Table``)."""
     reset: bool = True
@@ -115,6 +117,7 @@ class Kind(StrEnum):
         agent="put delete", agent_reads="cluster/*/status/{self}/**")
     SERVICE = "service", Declaration(
         "cluster/<cluster>/service/<service>", "records.Service", "a service's desired state",
+        named_by="service_name",
         scheduler="put")
     ROLLOUT = "rollout", Declaration(
         "cluster/<cluster>/service/<service>/rollout", "records.Rollout",
@@ -143,6 +146,7 @@ class Kind(StrEnum):
         "the outcome of one run, named by its due time", scheduler="put delete")
     TASK_DEFINITION = "taskdef", Declaration(
         "taskdef/<family>/<revision>", "records.TaskDefinition", "a task definition",
+        named_by="revision",
         agent="create, as INACTIVE", agent_reads="taskdef/**")
     ACCOUNT = "account", Declaration(
         "account/<account setting>", "records.AccountSetting",
@@ -155,9 +159,9 @@ class Kind(StrEnum):
         agent_reads="cluster/*/target/{self}/**")
     BALANCER = "lb", Declaration("balancer/lb/<load balancer>", "records.Balancer", "a load balancer")
     LISTENER = "listener", Declaration(
-        "balancer/listener/<listener>", "records.Listener", "a port and its rules")
+        "balancer/listener/<listener>", "records.Listener", "a port and its rules", named_by="id")
     TARGET_GROUP = "group", Declaration(
-        "balancer/group/<target group>", "records.TargetGroup", "a target group")
+        "balancer/group/<target group>", "records.TargetGroup", "a target group", named_by="name")
     REGISTERED_TARGET = "registered target", Declaration(
         "balancer/group/<target group>/target/<digest>", "records.RegisteredTarget",
         "a target that is not a task")

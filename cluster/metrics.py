@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from cluster.records import InstanceStatus, RolloutState, ServiceStatus
 from cluster.state import ClusterState, InstanceView, ServiceView
-from journal.program.families import gauge_by, gauge_table
+from journal.program.families import gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -41,6 +41,7 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
         BY_STATE,
         services,
     )
+    yield gauge("synod_invalid_records", "Records that are set aside as invalid.", len(state.invalid))
     yield gauge_by(
         "synod_queued_runs",
         "Runs that wait for capacity.",

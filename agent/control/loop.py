@@ -64,6 +64,7 @@ from cluster.state import At
 from journal.client import Journal, OfferRejected, at_least
 from journal.client.reach import delayed
 from journal.errors import JournalError
+from journal.offers import Reason
 from journal.types import Revision
 
 NOTHING = ContainerState()
@@ -236,6 +237,7 @@ class Agent:
             definitions=self._definitions,
             given=self._given,
             reported=self._records.reported,
+            unreadable_reports=self._records.unreadable_reports,
             local=self._local,
             containers=self._stamps.corrected(self.machine.containers, self.machine_wall(), self.wall()),
             signalled=self.machine.signalled,
@@ -381,13 +383,17 @@ class Agent:
             action.desired.revision,
             action.status,
             before=before.record if before else None,
-            before_revision=before.revision if before else Revision(0),
+            before_revision=before.revision if before else Revision(action.unreadable_at),
         )
         try:
             revision = await self._journal.offer(offer)
         except OfferRejected as rejected:
             # The tail brings what was newer, and then there is something else to report, or nothing.
             self._log.info("report.rejected", task=action.task, reason=str(rejected))
+            if (
+                rejected.receipt.reason is not Reason.EXPECT
+            ):  # the capacity record is invalid: wait for a repair
+                await trio.sleep(LOOK_AGAIN_S)
             await self._pause()
         except JournalError as error:
             delayed(self._log, self._journal, "report.delayed", error, task=action.task)
@@ -396,6 +402,8 @@ class Agent:
             known = self._records.reported.get(action.task)
             if known is None or known.revision < revision:
                 self._records.reported[action.task] = At(action.status, revision)
+                if self._records.unreadable_reports.get(action.task, revision) < revision:
+                    del self._records.unreadable_reports[action.task]
             self._log.info(
                 "task.reported",
                 task=action.task,

@@ -161,9 +161,9 @@ class Presence:
         try:
             present = ContainerInstance.unpack(record.value)
         except RecordInvalid as error:
-            raise AgentError(
-                f"the registration of container instance {self._instance} is broken: {error}"
-            ) from error
+            # Nothing new is placed here until it is repaired; the tasks that run are still looked after.
+            self._log.warning("record.invalid", what=key.decode(), reason=str(error))
+            return record.mod
         if present.status is InstanceStatus.INACTIVE:
             raise Deregistered(
                 f"container instance {self._instance} was deregistered; its directory {self._folder.path} is"

@@ -43,6 +43,7 @@ class InstanceReplica:
         """None until the first snapshot has arrived."""
         self.unreadable: set[str] = set()
         self.reported: dict[str, At[TaskStatus]] = {}
+        self.unreadable_reports: dict[str, Revision] = {}
         self.gone: set[str] = set()
         """Tasks that a consistent read did not find, and that have not appeared since."""
         self.revision = Revision(0)
@@ -107,7 +108,7 @@ class InstanceReplica:
                 " restored from an older copy, or is another journal; nothing is touched"
             )
         self.desired, self.unreadable = {}, set()
-        self.reported = {}
+        self.reported, self.unreadable_reports = {}, {}
         self._traffic.clear()
         self._reloaded()
         self._hear(items, revision)
@@ -151,7 +152,11 @@ class InstanceReplica:
         if known is not None and known.revision > revision:
             return  # our own report was answered before the tail brought its predecessor
         record = self.decode(TaskStatus, value, f"status of task {task}") if value is not None else None
-        self._traffic.hear_status(task, record)
+        self.unreadable_reports.pop(task, None)
+        if value is not None and record is None:
+            self.unreadable_reports[task] = revision
+        else:
+            self._traffic.hear_status(task, record)
         if record is None:
             self.reported.pop(task, None)
         else:

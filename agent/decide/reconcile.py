@@ -24,6 +24,8 @@ The rules, in the order in which they are applied:
 11. A task that a balancer holds drains before its stop is written down (``agent.decide.traffic``). One that
     needs ports or an address does not begin before the journal was heard, and no container gets a dynamic
     port: a balancer may hold them.
+12. A status that cannot be decoded is replaced while something of its task runs. Otherwise the task is left
+    as it is: nobody knows whether its claim was released, and that must not happen twice.
 """
 
 from __future__ import annotations
@@ -68,6 +70,8 @@ class View:
     definitions: Mapping[str, TaskDefinition | None] = field(default_factory=dict)
     """By ``family:revision``; None: it does not exist. Absent: not asked for yet."""
     reported: Mapping[str, At[TaskStatus]] = field(default_factory=dict)
+    unreadable_reports: Mapping[str, Revision] = field(default_factory=dict)
+    """Tasks whose status in the journal cannot be decoded, with the revision of that."""
     given: Mapping[str, Given] = field(default_factory=dict)
     """By task: its secrets and environment files. Absent: not asked for yet."""
     local: Mapping[str, LocalTask] = field(default_factory=dict)
@@ -114,6 +118,8 @@ class Report:
     desired: At[Task]
     status: TaskStatus
     before: At[TaskStatus] | None
+    unreadable_at: int = 0
+    """The revision of a status that is there though ``before`` is None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +276,9 @@ def reconcile(view: View) -> Decision:
             host.hold(item.local)
     for item in here:
         _reconcile_local(view, plan, host, item)
-    for task_id in sorted(set(view.desired or ()) - view.local.keys() - view.settled):
+    for task_id in sorted(
+        set(view.desired or ()) - view.local.keys() - view.settled - set(view.unreadable_reports)
+    ):
         assert view.desired is not None
         _reconcile_new(view, plan, task_id, view.desired[task_id])
     plan.actions.sort(key=lambda action: _ORDER.index(type(action)))
@@ -282,7 +290,7 @@ def is_empty(view: View) -> bool:
     if view.desired is None or any(state.phase in LEFT for state in view.containers.values()):
         return False
     ended = {task for task, at in view.reported.items() if at.record.last_status is LastStatus.STOPPED}
-    return view.desired.keys() <= ended
+    return view.desired.keys() <= ended.union(view.unreadable_reports)
 
 
 def _to_stop(desired: At[Task], wall: float) -> At[Task]:
@@ -360,7 +368,9 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     waits_for: dict[str, str] = {}
     if here.stopping:
         _stop(view, plan, here)
-    elif here.is_untouched and view.desired is None and is_reachable(local.definition):
+    elif here.is_untouched and (
+        (view.desired is None and is_reachable(local.definition)) or local.id in view.unreadable_reports
+    ):
         return
     elif here.is_untouched and (lacks := host.lacks(local)):
         waits_for = {container.name: lacks for container in local.containers}
@@ -408,7 +418,10 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
         waits_for=waits_for,
         wall=view.wall,
     )
-    if is_news(before, status, stopping=here.stopping):
+    if unreadable_at := view.unreadable_reports.get(here.local.id):
+        if here.left:
+            plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
+    elif is_news(before, status, stopping=here.stopping):
         plan.actions.append(Report(here.local.id, desired, status, here.before))
 
 

@@ -19,6 +19,7 @@ from cluster import keys
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.controller.work import Failure, WorkQueue
 from cluster.feed import SharedFeed
+from cluster.invalid import logging_invalid
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.commits import Commit
 from journal.errors import JournalError, Overloaded, Unavailable
@@ -70,20 +71,23 @@ class Runtime:
         return Context(self.feed.state, self.wall(), self.rng, trio.current_time(), self.feed.records)
 
     def errors(self) -> list[str]:
-        """Return a line for each failing key."""
-        return [
+        """Return a line for each failing key, and for each record that is set aside."""
+        failing = [
             f"{worker.controller.name} {shown(key)}: {reason}"
             for worker in self.workers
             for key, reason in sorted(worker.queue.failing())
         ]
+        invalid = sorted(self.feed.state.invalid.items())
+        return failing + [f"record {key.decode()} is set aside: {reason}" for key, reason in invalid]
 
     async def run(self, rounds_of: Callable[[str], Callable[[], None]] = lambda _name: lambda: None) -> None:
         """Run until cancelled. ``rounds_of``: see ``Watched.rounds_of``."""
         stop_listening = self.feed.listen(self._hear)
         try:
-            async with trio.open_nursery() as nursery:
-                for worker in self.workers:
-                    nursery.start_soon(worker.run, rounds_of(worker.controller.name))
+            with logging_invalid(self.feed, self.log):
+                async with trio.open_nursery() as nursery:
+                    for worker in self.workers:
+                        nursery.start_soon(worker.run, rounds_of(worker.controller.name))
         finally:
             stop_listening()
 

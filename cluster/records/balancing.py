@@ -16,6 +16,8 @@ from cluster.codec import Record, empty_map
 from cluster.records.common import Tag
 
 DEREGISTRATION_DELAY_S = 300
+CHECK_NUMBER_MAX = 86_400
+"""Of a health check's seconds and thresholds. The API allows less; HAProxy refuses what is far more."""
 DELAY_ATTRIBUTE = "deregistration_delay.timeout_seconds"
 IDLE_ATTRIBUTE = "idle_timeout.timeout_seconds"
 TCP_IDLE_ATTRIBUTE = "tcp.idle_timeout.seconds"
@@ -137,6 +139,18 @@ class TargetGroup(Record):
         found = re.findall(f"{status}(?:-{status})?", self.matcher)
         return [(int(first), int(last or first)) for first, last in found] or [(200, 200)]
 
+    def problem(self) -> str | None:
+        checks = {
+            "healthCheckIntervalSeconds": self.health_check_interval_seconds,
+            "healthCheckTimeoutSeconds": self.health_check_timeout_seconds,
+            "healthyThresholdCount": self.healthy_threshold_count,
+            "unhealthyThresholdCount": self.unhealthy_threshold_count,
+        }
+        for name, value in checks.items():
+            if not 1 <= value <= CHECK_NUMBER_MAX:
+                return f"{name} {value} is outside 1 to {CHECK_NUMBER_MAX}"
+        return None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisteredTarget(Record):
@@ -209,6 +223,9 @@ class Listener(Record):
         """Return the target groups that it or one of its rules forwards to."""
         actions = (*self.default_actions, *(action for rule in self.rules for action in rule.actions))
         return {forward.group for action in actions for forward in action.forward}
+
+    def problem(self) -> str | None:
+        return None if 0 < self.port < 65_536 else f"port {self.port} is outside 1 to 65535"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

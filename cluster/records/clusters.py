@@ -7,8 +7,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
+from cluster.keys import PRIORITY_MAX
 from cluster.records.common import ClusterStatus, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.containers import TaskOverride
+from cluster.records.tasks import group_problem
+
+RUN_COUNT_MAX = 100_000
+"""Tasks of one queued run. Its record could not list the ids of more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +94,15 @@ class QueuedRun(Record):
     """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
 
     def problem(self) -> str | None:
-        return f"count {self.count} must not be negative" if self.count < 0 else None
+        if self.count < 0:
+            return f"count {self.count} must not be negative"
+        if self.count > RUN_COUNT_MAX:
+            return f"count {self.count} is over {RUN_COUNT_MAX}"
+        if not 0 <= self.priority <= PRIORITY_MAX:
+            return f"priority {self.priority} is outside 0 to {PRIORITY_MAX}"
+        if self.overrides and min(self.overrides.amounts(), default=0) < 0:
+            return "overrides: cpu and memory must not be negative"
+        return group_problem(self.group)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -321,6 +321,9 @@ class ContainerDefinition(Record):
             return "an environment variable's name is empty or holds '='"
         if any("\0" in text for text in self.argv) or any("\0" in e.name + e.value for e in self.environment):
             return "a command or environment holds a NUL byte"
+        firelens = self.extra.get("firelensConfiguration") or {}
+        if not isinstance(firelens, Mapping) or not isinstance(firelens.get("options") or {}, Mapping):
+            return "firelensConfiguration: expected a map, and a map as its options"
         if self.cpu < 0:
             return f"cpu {self.cpu} must not be negative"
         for name, value in (("memory", self.memory), ("memoryReservation", self.memory_reservation)):
@@ -369,3 +372,16 @@ class TaskOverride(Record):
     memory: int | None = None
     task_role_arn: str = ""
     execution_role_arn: str = ""
+
+    def amounts(self) -> list[int]:
+        """Return every amount of CPU or memory that it gives."""
+        of_containers = (
+            n for it in self.container_overrides for n in (it.cpu, it.memory, it.memory_reservation)
+        )
+        return [amount for amount in (self.cpu, self.memory, *of_containers) if amount is not None]
+
+    def problem(self) -> str | None:
+        given = self.extra.get("inferenceAcceleratorOverrides") or []
+        if not isinstance(given, list | tuple) or not all(isinstance(each, Mapping) for each in given):
+            return "inferenceAcceleratorOverrides: expected a list of maps"
+        return None

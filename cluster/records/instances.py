@@ -152,7 +152,7 @@ class Capacity(Record):
     @classmethod
     def from_map(cls, value: object, where: str = "") -> Self:
         if not isinstance(value, dict):
-            raise RecordInvalid(where, f"a map is wanted, not {type(value).__name__}")
+            raise RecordInvalid(where, f"expected a map, got {type(value).__name__}")
         plain: dict[Any, Any] = {}
         named: dict[str, Any] = {}
         for key in value:

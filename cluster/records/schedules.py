@@ -9,7 +9,8 @@ from operator import attrgetter
 from typing import Any
 
 from cluster.codec import Record, empty_map
-from cluster.records.clusters import QueuedRun
+from cluster.kinds import NAME
+from cluster.records.clusters import RUN_COUNT_MAX, QueuedRun
 
 STARTING_DEADLINE_S = 3600
 SCHEDULES_MAX = 10_000
@@ -135,6 +136,9 @@ class ScheduleProgress(Record):
     ran_early: tuple[float, ...] = ()
     """Due times after ``through`` whose runs took place while a clock was ahead. They are not repeated."""
 
+    def problem(self) -> str | None:
+        return None if all(map(NAME.fullmatch, self.open)) else "open: expected names of runs"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduledRun(Record):
@@ -148,3 +152,6 @@ class ScheduledRun(Record):
     decided_at: float = 0.0
     ended_at: float | None = None
     reason: str = ""
+
+    def problem(self) -> str | None:
+        return None if self.count <= RUN_COUNT_MAX else f"count {self.count} is over {RUN_COUNT_MAX}"

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cluster.codec import Record, empty_map, on_wire
+from cluster.kinds import NAME
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
 from cluster.records.containers import Protocol, TaskOverride
 from cluster.records.definitions import TaskDefinition
@@ -82,7 +83,15 @@ class Task(Record):
         return self.group.removeprefix(SERVICE_GROUP) if self.group.startswith(SERVICE_GROUP) else ""
 
     def problem(self) -> str | None:
-        return self.claim.problem()
+        return self.claim.problem() or group_problem(self.group)
+
+
+def group_problem(group: str) -> str | None:
+    """The name of a task's service becomes part of a key."""
+    service = group.removeprefix(SERVICE_GROUP)
+    if service in (group, "") or NAME.fullmatch(service):
+        return None
+    return f"group {group[:100]!r} does not name a service"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

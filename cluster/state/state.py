@@ -135,6 +135,23 @@ class ClusterState:
         """Return the keys whose record breaks its form (and counts as absent), with the reason."""
         return self._tables.invalid
 
+    def is_set_aside(self, cluster: str, task: str) -> bool:
+        """Say whether a task may well be running, but a record that would tell is invalid: its own, its
+        instance's or its service's. Such a task is left as it is: it is not stopped and keeps its traffic."""
+        if not self.invalid:
+            return False
+        view = self.task(cluster, task)
+        if view is not None and view.desired_status is DesiredStatus.STOPPED:
+            return False
+        if (cluster, task) in self._tables.invalid_of_task:
+            return True
+        if view is None:
+            return False
+        related = [keys.instance(cluster, view.instance), keys.alive(cluster, view.instance)]
+        if service := view.task.service:
+            related += keys.service(cluster, service), keys.service_task(cluster, service, task)
+        return any(key in self.invalid for key in related)
+
     def records(self, kind: Kind, *outer: str) -> Mapping[str, At[Any]]:
         """Return the records of a kind that has no index of its own, in order, by the last name in their key.
 

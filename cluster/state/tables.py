@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 from sortedcontainers import SortedDict
 
 from cluster import keys
-from cluster.codec import Record, RecordInvalid
+from cluster.codec import Record, RecordInvalid, wire_name
 from cluster.keys import Kind, Parsed
 from cluster.records import (
     Cluster,
@@ -206,6 +206,8 @@ class Tables:
     def __init__(self) -> None:
         self.invalid: dict[bytes, str] = {}
         """Keys whose record breaks its form, with the reason."""
+        self.invalid_of_task: dict[tuple[str, str], dict[bytes, str]] = {}
+        """The same for tasks and statuses, by (cluster, task)."""
         self.clusters: SortedDict = SortedDict()
         """{name: ClusterTables}"""
         self.families: dict[str, SortedDict] = {}
@@ -223,13 +225,19 @@ class Tables:
         parsed = keys.parse(key)
         if parsed is None:
             return
-        self.invalid.pop(key, None)
         record: At[Any] | None = None
+        reason = None
         if value is not None:
             try:
                 record = At(_record(parsed.kind, value), revision)
+                if parsed.kind.declared.named_by:
+                    _check_name(key, parsed.kind.declared.named_by, record.record)
             except RecordInvalid as error:
-                self.invalid[key] = str(error)
+                record, reason = None, str(error)
+        if reason or key in self.invalid:
+            _set(self.invalid, key, reason)
+            if parsed.kind in (Kind.TASK, Kind.STATUS):
+                _set_within(self.invalid_of_task, (parsed.cluster, parsed.task), key, reason)
         match parsed.kind:
             case Kind.TASK | Kind.STATUS | Kind.CAPACITY:  # the most frequent
                 self._put_in_cluster(key, parsed, record)
@@ -293,6 +301,12 @@ class Tables:
         _set(revisions, parsed.revision, record)
         if not revisions:
             del self.families[parsed.family]
+
+
+def _check_name(key: bytes, name: str, record: Record) -> None:
+    expected, found = key.rpartition(b"/")[2].decode(), str(getattr(record, name))
+    if found != expected:
+        raise RecordInvalid(wire_name(name), f"expected {expected!r} as in the key, got {found[:100]!r}")
 
 
 def _counted(view: TaskView | None) -> tuple[Phase, str, str] | None:

@@ -80,8 +80,14 @@ class AliasController(Controller):
     def reconcile(self, context: Context, key: Key) -> Result:
         state, parts = context.state, {}
         desired = seen_by_clusters(state)
+        # A service that is set aside may own any alias, so none is withdrawn meanwhile.
+        is_partial = any(
+            parsed.kind is Kind.SERVICE for parsed in filter(None, map(keys.parse, state.invalid))
+        )
         for cluster in sorted(desired.keys() | state.names.aliases.keys()):
             at, numbers, where = state.names.aliases.get(cluster), desired.get(cluster), keys.aliases(cluster)
+            if at and is_partial:
+                numbers = {**at.record.numbers, **(numbers or {})}
             if numbers != (at.record.numbers if at else None):
                 change = Put(where, Aliases(numbers=numbers).pack()) if numbers else Delete(where)
                 parts[cluster] = Offer((change,), reads=(where,), at=state.revision, label="names of aliases")
@@ -100,6 +106,8 @@ def _named_tasks(state: ClusterState) -> set[tuple[str, str]]:
 
 def _of_task(state: ClusterState, cluster: str, task: str) -> Offer | None:
     """What is put stands on the task's records: a copy that lags cannot bring back a task that drains."""
+    if state.is_set_aside(cluster, task):
+        return None
     view = state.task(cluster, task)
     wanted = endpoints_of(state, view)
     present = {name: at.record for name, at in state.names.published.get((cluster, task), {}).items()}

@@ -373,7 +373,8 @@ def _may_start_again(making: _Making) -> bool:
 
 
 def _stop(making: _Making, chosen: Sequence[Member]) -> None:
-    """Stop these; who is ill counts as a failure of its deployment."""
+    """Stop these, unless they are set aside; an unhealthy one counts as a failure of its deployment."""
+    chosen = [member for member in chosen if not making.state.is_set_aside(making.cluster, member.id)]
     for how, ill in _by_illness(chosen).items():
         making.progress.tell_stopped_ill([member.id for member in ill], how)
         for deployment, count in Counter(member.deployment for member in ill).items():

@@ -80,10 +80,11 @@ def tasks_of(
             continue
         views[view.id] = view
         instance = state.instance(cluster, view.instance)
-        if (instance is None or not instance.connected) and lost(view.instance):
+        is_set_aside = state.is_set_aside(cluster, view.id)
+        if (instance is None or not instance.connected) and not is_set_aside and lost(view.instance):
             gone.append(view)
             continue
-        leaving = instance is None or instance.status is not InstanceStatus.ACTIVE
+        leaving = instance.status is not InstanceStatus.ACTIVE if instance else not is_set_aside
         if leaving and instance and instance.status is InstanceStatus.DRAINING:
             leaving = not volumes_of_task(state, view)  # it could run nowhere else
         phase = _phase(view, instance)

@@ -116,14 +116,14 @@ def test_every_record_survives_its_defaults() -> None:
 @pytest.mark.parametrize(
     ("value", "where", "why"),
     [
-        ([], "", "a map is wanted, not list"),
+        ([], "", "expected a map, got list"),
         ({"cpu": 1, "memory": 1}, "", "taskDefinition missing"),
-        ({"taskDefinition": 7, "cpu": 1, "memory": 1}, "taskDefinition", "str is wanted, not int"),
-        ({"taskDefinition": "a:1", "cpu": True, "memory": 1}, "cpu", "int is wanted, not bool"),
+        ({"taskDefinition": 7, "cpu": 1, "memory": 1}, "taskDefinition", "expected str, got int"),
+        ({"taskDefinition": "a:1", "cpu": True, "memory": 1}, "cpu", "expected int, got bool"),
         ({"taskDefinition": "a:1", "cpu": 2**63, "memory": 1}, "cpu", "is not a 64-bit number"),
         ({"taskDefinition": "a:1", "cpu": -1, "memory": 1}, "", "must not be negative"),
-        ({"taskDefinition": "a:1", "cpu": 1, "memory": 1, "ports": 5}, "ports", "a list is wanted"),
-        ({"taskDefinition": "a:1", "cpu": 1, "memory": 1, "ports": [1, "x"]}, "ports[1]", "int is wanted"),
+        ({"taskDefinition": "a:1", "cpu": 1, "memory": 1, "ports": 5}, "ports", "expected a list"),
+        ({"taskDefinition": "a:1", "cpu": 1, "memory": 1, "ports": [1, "x"]}, "ports[1]", "expected int"),
         ({"taskDefinition": "a:1", "cpu": 1, "memory": 1, "ports": [1, 1]}, "", "a port twice"),
         (
             {"taskDefinition": "a:1", "cpu": 1, "memory": 1, "desiredStatus": "MAYBE"},

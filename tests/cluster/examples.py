@@ -1,0 +1,177 @@
+"""A cluster at work, with a record of every replicated kind."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cluster import keys
+from cluster.kinds import Kind
+from cluster.records.names import namespace_id, registry_id
+
+NOW = 1_800_000_000.0
+THEN = NOW - 600
+C, INSTANCE, BALANCER = "c", "i1", "b1"
+SERVING = {"web1": 32768, "daemon1": 32769}
+"""The tasks that get traffic, with their host ports."""
+
+ALIAS_GROUP = "alias_web_41643ac300c81190"
+"""The target group that balancers derive from the Service Connect port of the service web."""
+NAMESPACE = namespace_id("local")
+REGISTRY = registry_id(NAMESPACE, "web")
+OVERRIDES = {
+    "cpu": 10,
+    "containerOverrides": [{"name": "main", "memory": 10, "environment": [{"name": "A", "value": "b"}]}],
+    "inferenceAcceleratorOverrides": [{"deviceName": "a", "deviceType": "b"}],
+}
+PLACEMENT = {
+    "placementConstraints": [{"type": "memberOf", "expression": "attribute:rack exists"}],
+    "placementStrategy": [{"type": "spread", "field": "instanceId"}],
+}
+RUN = {
+    "taskDefinition": "web:1",
+    "count": 2,
+    "priority": 1,
+    "group": "g",
+    "overrides": OVERRIDES,
+    **PLACEMENT,
+}
+CONTAINER = {
+    "name": "main",
+    "image": "web",
+    "cpu": 10,
+    "memory": 10,
+    "command": ["serve"],
+    "stopTimeout": 5,
+    "portMappings": [{"containerPort": 80, "name": "http", "protocol": "tcp"}],
+    "firelensConfiguration": {"type": "fluentbit", "options": {"a": "b"}},
+}
+DATA = {
+    "name": "data",
+    "dockerVolumeConfiguration": {
+        "scope": "shared",
+        "autoprovision": True,
+        "labels": {"io.synod.pinned": "true"},
+    },
+}
+
+
+def _definition(family: str, **more: Any) -> dict[str, Any]:
+    fields = {"status": "ACTIVE", "networkMode": "bridge", "containerDefinitions": [CONTAINER]}
+    return {"family": family, "revision": 1, **fields, **more}
+
+
+def _instance(name: str, address: str) -> dict[bytes, Any]:
+    sizes = [{"name": each, "type": "INTEGER", "integerValue": 1000} for each in ("CPU", "MEMORY")]
+    registration = {"status": "ACTIVE", "registeredResources": sizes, "address": address, "logs": "h:1"}
+    return {
+        keys.instance(C, name): {**registration, "registeredAt": THEN},
+        keys.settings(C, name): {"attributes": [{"name": "rack", "value": "1"}]},
+        keys.capacity(C, name): {"cpu": 900, "memory": 900, "ports": [22]},
+    }
+
+
+def _task(name: str, service: str, last: str = "RUNNING") -> dict[bytes, Any]:
+    task = {"taskDefinition": "web:1", "cpu": 10, "memory": 10, "desiredStatus": "RUNNING", "createdAt": THEN}
+    binding = {"containerPort": 80, "hostPort": SERVING.get(name, 1), "protocol": "tcp"}
+    container = {"name": "main", "lastStatus": last, "networkBindings": [binding]}
+    status = {"lastStatus": last, "containers": [container], "startedAt": THEN}
+    if last == "STOPPED":
+        status |= {"stopCode": "EssentialContainerExited", "stoppedAt": NOW - 1}
+    return {
+        keys.task(C, INSTANCE, name): {**task, "group": f"service:{service}", "startedBy": "ecs-svc/1"},
+        keys.status(C, INSTANCE, name): status,
+    }
+
+
+def _service(name: str, **more: Any) -> dict[bytes, Any]:
+    """Return a service with one task that serves."""
+    task, arn = f"{name}1", "arn:aws:elasticloadbalancing:r:0:targetgroup/web/0"
+    balanced = {"loadBalancers": [{"targetGroupArn": arn, "containerName": "main", "containerPort": 80}]}
+    deployment = {"id": "ecs-svc/1", "taskDefinition": "web:1", "createdAt": THEN, **balanced}
+    progress = {"id": "ecs-svc/1", "rolloutState": "COMPLETED", "failedTasks": 1, "outliveS": 1.0}
+    breaker = {"enable": True, "rollback": True, "thresholdConfiguration": {"type": "COUNT", "value": 5}}
+    target = {"group": "web", "state": "healthy", "address": "10.0.0.1", "port": SERVING[task], "drainS": 5}
+    targets = [target, {**target, "group": ALIAS_GROUP}] if name == "web" else [target]
+    return {
+        keys.service(C, name): {
+            "serviceName": name,
+            "status": "ACTIVE",
+            "taskDefinition": "web:1",
+            "desiredCount": 1,
+            "deployments": [deployment],
+            "deploymentConfiguration": {"maximumPercent": 200, "deploymentCircuitBreaker": breaker},
+            "healthCheckGracePeriodSeconds": 5,
+            "serviceRegistries": [{"registryArn": REGISTRY, "containerName": "main", "containerPort": 80}],
+            **balanced,
+            **more,
+        },
+        keys.rollout(C, name): {"deployments": [progress], "countedTo": 0, "registered": {arn: [task]}},
+        keys.service_task(C, name, task): {"instance": INSTANCE, "deployment": "ecs-svc/1"},
+        keys.seen_targets(C, INSTANCE, task, BALANCER): {"service": name, "targets": targets},
+        keys.task_endpoint(C, task, REGISTRY): {"id": task, "address": "10.0.0.1", "health": "HEALTHY"},
+        **_task(task, name),
+    }
+
+
+_CONNECT = {"portName": "http", "clientAliases": [{"port": 80, "dnsName": "web"}]}
+_FORWARD = [{"type": "forward", "forward": [{"group": "web", "weight": 1}]}]
+_RULE = {"id": "r", "priority": 1, "conditions": [{"field": "path-pattern", "values": ["/a*"]}]}
+_TIMES = {"changedAt": THEN, "startDate": THEN, "endDate": NOW + 600, "startingDeadline": 900}
+_MOUNTS = {**CONTAINER, "mountPoints": [{"sourceVolume": "data", "containerPath": "/data"}]}
+
+RECORDS: dict[bytes, Any] = {
+    keys.cluster(C): {"clusterName": C, "status": "ACTIVE", "serviceConnectDefaults": {"namespace": "local"}},
+    keys.task_definition("web:1"): _definition("web"),
+    keys.task_definition("db:1"): _definition("db", containerDefinitions=[_MOUNTS], volumes=[DATA]),
+    keys.task_definition("old:1"): _definition("old", status="DELETE_IN_PROGRESS", deleteRequestedAt=1.0),
+    **_instance(INSTANCE, "10.0.0.1"),
+    keys.alive(C, INSTANCE): {"incarnation": "a", "connectedAt": THEN},
+    **_instance("i2", "10.0.0.2"),
+    keys.away(C, "i2"): {"since": THEN},
+    keys.inventory(C, INSTANCE): {"store": "s", "volumes": {"data": {"id": "v", "missing": False}}},
+    keys.volume(C, "data"): {"name": "data", "instance": INSTANCE},
+    **_service("web", serviceConnectConfiguration={"enabled": True, "services": [_CONNECT]}, **PLACEMENT),
+    **_service("daemon", schedulingStrategy="DAEMON", deploymentConfiguration={}),
+    **_task("ended", "web", "STOPPED"),
+    keys.task(C, INSTANCE, "new"): {"taskDefinition": "db:1", "cpu": 1, "memory": 1, "overrides": OVERRIDES},
+    keys.token(C, "t"): {"request": "r", "tasks": ["new"], "createdAt": 1.0},
+    keys.queued(C, "q1"): {**RUN, "submittedAt": THEN, "notAfter": NOW + 60, "placed": ["x"]},
+    keys.queued(C, "q2"): {"taskDefinition": "db:1", "count": 1},
+    keys.slot(C, "mine", "s"): {"instance": INSTANCE, "task": "new", "failures": 1},
+    keys.schedule(C, "s"): {"expression": "rate(1 minute)", "overlap": "REPLACE", "run": RUN, **_TIMES},
+    keys.schedule(C, "m"): {
+        "expression": "cron(* * * * ? *)",
+        "timezone": "Asia/Tokyo",
+        **_TIMES,
+        "message": {"queue": "q", "body": "b", "attributes": {"a": "b"}},
+    },
+    keys.schedule_progress(C, "s"): {"through": NOW - 90, "open": ["r"], "missed": 1, "ranEarly": [NOW + 60]},
+    keys.schedule_progress(C, "m"): {"through": NOW - 90, "futureChange": [NOW + 9000, THEN]},
+    keys.scheduled_run(C, "s", "r"): {"dueAt": THEN, "state": "STARTED", "queued": "q1", "count": 2},
+    keys.account_setting("a"): {"name": "a", "value": "b"},
+    keys.balancer("lb"): {"name": "lb", "id": "0", "attributes": {"idle_timeout.timeout_seconds": "5"}},
+    keys.listener("l"): {
+        "id": "l",
+        "balancer": "lb",
+        "port": 80,
+        "protocol": "HTTP",
+        "defaultActions": _FORWARD,
+        "rules": [{**_RULE, "actions": [{"type": "redirect", "config": {"Port": "443"}}]}],
+    },
+    keys.target_group("web"): {
+        "name": "web",
+        "id": "0",
+        "targetType": "instance",
+        "healthyThresholdCount": 2,
+    },
+    keys.registered_target("web", "i2", 80): {"id": "i2", "port": 80},
+    keys.seen_registered("web", BALANCER): {
+        "targets": [{"group": "web", "state": "healthy", "address": "10.0.0.2", "port": 80}]
+    },
+    keys.balancer_process(BALANCER): {"serves": True, "ports": [80]},
+    keys.namespace(NAMESPACE): {"name": "local", "negativeTtl": 5},
+    keys.registry(REGISTRY): {"name": "web", "namespace": NAMESPACE, "ttls": {"A": 5}},
+    Kind.ENDPOINT.key(REGISTRY, "e"): {"id": "e", "address": "10.0.0.9", "port": 80},
+    keys.aliases(C): {"numbers": {"web": 5}},
+}
+"""By key, as maps under their names on the journal."""

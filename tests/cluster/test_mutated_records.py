@@ -1,0 +1,200 @@
+"""No record can end a process or stop traffic.
+
+Each record of ``examples`` is mutated in many ways. Every controller, the agent's reconciler and the
+balancer's decision then run on the state, and must not raise. If the record is set aside, the tasks that
+serve must also be left alone.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import msgpack
+import pytest
+
+from agent.decide.model import ContainerState, LocalTask, Phase
+from agent.decide.reconcile import Report, View, WriteDown, reconcile
+from balancer.aliases import with_aliases
+from balancer.aside import with_set_aside
+from balancer.config import config_of
+from balancer.holds import Holds
+from balancer.seen import see
+from balancer.wanted import Wanted, reachable, wanted_of
+from cluster import keys, offers
+from cluster.controller import Context
+from cluster.kinds import REPLICATED, Kind
+from cluster.metrics import metrics_of
+from cluster.ops import list_tasks
+from cluster.state import ClusterState
+from journal.offers import Delete, Offer, Put
+from journal.types import Revision
+from schedulers.main import controllers
+from tests.cluster.examples import BALANCER, INSTANCE, NOW, RECORDS, REGISTRY, RUN, SERVING, C
+from tests.support.controllers import concerned, offers_of
+
+MUTATIONS_MAX = 50
+"""Of one record; a seeded sample of them if there are more."""
+STRANGE: dict[type, list[Any]] = {
+    int: [-1, 0, 2 * 10**9, 2**63 - 1],
+    float: [-1.0, -62_135_596_800.0, 253_402_300_799.0, NOW * 1000, float("inf"), float("nan")],
+    str: ["", "LATER", "service:my app", "a/b:latest", "\0é" * 300],
+    bool: [True, False],
+    list: [[], ["x"], [{}]],
+    dict: [{}, "x"],
+}
+PACKED = {key: msgpack.packb(value) for key, value in RECORDS.items()}
+
+
+def mutations(value: Any) -> Iterator[Any]:
+    """Yield the value with one part of it replaced, left out (None), repeated or added."""
+    yield from (None, b"\xff", *STRANGE[type(value)])
+    if isinstance(value, dict):
+        yield {**value, "later": [msgpack.Timestamp(1), {"a": None}]}
+        for name, item in value.items():
+            yield from ({**value, name: other} for other in mutations(item))
+    elif isinstance(value, list):
+        yield value * 2
+        for index, item in enumerate(value):
+            yield from ([*value[:index], other, *value[index + 1 :]] for other in mutations(item))
+
+
+def state_of(changed: dict[bytes, bytes]) -> ClusterState:
+    state = ClusterState()
+    state.load(((key, value, Revision(1)) for key, value in (PACKED | changed).items()), Revision(1))
+    return state
+
+
+def run_controllers(state: ClusterState, changed: bytes) -> list[Offer]:
+    made = []
+    for controller in controllers(grace_s=0.0):
+        context = Context(state, NOW, random.Random(0))
+        made += offers_of(controller, context, {*concerned(controller, context, [changed])})
+        made += offers_of(controller, context)
+    return made
+
+
+def run_balancer(state: ClusterState, before: Wanted) -> tuple[Wanted, Holds]:
+    wanted = reachable(with_set_aside(state, with_aliases(state, wanted_of(state)), before, BALANCER))
+    holds = Holds(state, wanted, BALANCER)
+    config_of(wanted, dict.fromkeys(wanted.groups, ()), "0.0.0.0")
+    list(holds.offers(lambda target: see(wanted.groups[target.group], target, None, None), set()))
+    return wanted, holds
+
+
+def run_agent(state: ClusterState) -> None:
+    """Take each task from unknown to written down, then let its containers run, then end."""
+    tasks = state.tasks(C, instance=INSTANCE)
+    named = {view.task.task_definition: state.definition(view.task.task_definition) for view in tasks}
+    local: dict[str, LocalTask] = {}
+    for phase in (Phase.CREATED, Phase.CREATED, Phase.RUNNING, Phase.STOPPED):
+        view = View(
+            desired={view.id: view.desired for view in tasks},
+            reported={
+                view.id: view.observed for view in tasks if view.observed and phase is not Phase.CREATED
+            },
+            definitions={name: at and at.record for name, at in named.items()},
+            local=dict(local),
+            containers={
+                (id, it.name): ContainerState(phase=phase) for id in local for it in local[id].containers
+            },
+            wall=NOW,
+        )
+        for action in reconcile(view).actions:
+            if isinstance(action, WriteDown):
+                local[action.local.id] = action.local
+            elif isinstance(action, Report):
+                before = action.before and action.before.record
+                task = (C, INSTANCE, action.task, action.desired.record, Revision(1))
+                offers.report(*task, action.status, before=before, before_revision=Revision(1))
+
+
+def check(key: bytes, value: bytes, before: Wanted) -> bool:
+    """Return whether the record is set aside."""
+    state = state_of({key: value})
+    made = run_controllers(state, key)
+    wanted, holds = run_balancer(state, before)
+    run_agent(state)
+    list_tasks(state, C), list(metrics_of(state))
+    if not state.invalid:
+        return False
+    assert list(state.invalid) == [key]
+    written = {it.key: type(it) for offer in made for it in offer.mutations if isinstance(it, Put | Delete)}
+    for task, port in SERVING.items():
+        assert keys.task(C, INSTANCE, task) not in written, f"{task} is stopped"
+        assert ("web", ("10.0.0.1", port)) in holds.wanted, f"{task} gets no traffic"
+        if key != keys.registry(REGISTRY):
+            assert written.get(keys.task_endpoint(C, task, REGISTRY)) is not Delete, f"{task} leaves DNS"
+    assert wanted.listeners == before.listeners
+    if keys.parse(key).kind is Kind.SERVICE:
+        assert wanted.aliases == before.aliases and written.get(keys.aliases(C)) is not Delete
+    return True
+
+
+def test_the_examples_are_valid_and_of_every_kind() -> None:
+    state = state_of({})
+    assert state.invalid == {}
+    assert {keys.parse(key).kind for key in RECORDS} == set(REPLICATED)
+    labels = " ".join(offer.label for offer in run_controllers(state, keys.cluster(C)))
+    assert all(word in labels for word in ("queue: place", "schedule", "service", "names")), labels
+
+
+@pytest.mark.parametrize("kind", REPLICATED)
+def test_no_record_ends_a_process_or_stops_traffic(kind: Kind) -> None:
+    before, _ = run_balancer(state_of({}), Wanted((), {}, {}, ()))
+    for key in (key for key in RECORDS if keys.parse(key).kind is kind):
+        values = list(mutations(RECORDS[key]))
+        assert check(key, b"hello", before)
+        for value in random.Random(key).sample(values, min(len(values), MUTATIONS_MAX)):
+            try:
+                check(key, msgpack.packb(value), before)
+            except Exception as error:
+                error.add_note(f"{key!r} = {value!r}")
+                raise
+
+
+@pytest.mark.parametrize(
+    "key", [keys.instance(C, INSTANCE), keys.service(C, "web"), keys.status(C, INSTANCE, "web1")]
+)
+def test_a_restarted_balancer_serves_what_it_held_until_that_is_to_stop(key: bytes) -> None:
+    place, nothing = ("web", ("10.0.0.1", SERVING["web1"])), Wanted((), {}, {}, ())
+    assert place in run_balancer(state_of({key: b"hello"}), nothing)[1].admitted
+    task = keys.task(C, INSTANCE, "web1")
+    stopping = msgpack.packb({**RECORDS[task], "desiredStatus": "STOPPED"})
+    assert place in run_balancer(state_of({key: b"hello", task: stopping}), nothing)[1].leaving
+
+
+@pytest.mark.parametrize(
+    ("key", "fields", "reason"),
+    [
+        (keys.schedule(C, "s"), {"startDate": NOW * 1000}, "startDate"),
+        (keys.schedule(C, "s"), {"run": {**RUN, "priority": -1}}, "run: priority -1"),
+        (keys.queued(C, "q1"), {"count": 2 * 10**9}, "count 2000000000"),
+        (
+            keys.queued(C, "q1"),
+            {"overrides": {"containerOverrides": [{"name": "main", "memory": -1}]}},
+            "memory",
+        ),
+        (keys.queued(C, "q1"), {"overrides": {"inferenceAcceleratorOverrides": ["x"]}}, "list of maps"),
+        (keys.task(C, INSTANCE, "new"), {"group": "service:my app"}, "group"),
+        (keys.task_definition("web:1"), {"revision": 0}, "revision: expected '1' as in the key"),
+        (keys.target_group("web"), {"name": "a/b"}, "name: expected 'web'"),
+        (keys.target_group("web"), {"healthyThresholdCount": 0}, "healthyThresholdCount"),
+        (keys.listener("l"), {"port": 70_000}, "port"),
+        (keys.instance(C, INSTANCE), {"status": "REGISTERING"}, "REGISTERING"),
+        (keys.service(C, "web"), {"placementStrategy": [{"type": "cheapest"}]}, "cheapest"),
+        (keys.status(C, INSTANCE, "web1"), {"lastStatus": "DEACTIVATING"}, "DEACTIVATING"),
+    ],
+)
+def test_impossible_values_and_those_of_later_versions_are_set_aside(key, fields, reason) -> None:
+    value = msgpack.packb(RECORDS[key] | fields)
+    assert reason in state_of({key: value}).invalid[key]
+    assert check(key, value, run_balancer(state_of({}), Wanted((), {}, {}, ()))[0])
+
+
+def test_a_balancer_replaces_its_own_invalid_hold() -> None:
+    key = keys.seen_targets(C, INSTANCE, "web1", BALANCER)
+    wanted, holds = run_balancer(state_of({key: b"hello"}), Wanted((), {}, {}, ()))
+    (offer,) = holds.offers(lambda target: see(wanted.groups[target.group], target, None, None), set())
+    assert key in {mutation.key for mutation in offer.mutations} and key not in dict(offer.expect)
