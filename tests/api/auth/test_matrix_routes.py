@@ -85,16 +85,25 @@ def of_commands(app, task):
     size = {"cpu": 1, "memory": 1, "count": 1, "environment": {}, "command": ["true"]}
     given = {
         **size,
-
-            "cluster": CLUSTER,
-            "name": f"{CLUSTER}-x",
-            "names": [f"{CLUSTER}-x"],
-            "tasks": [task],
-            "port": 80
-        ,
-        "stop_timeout_s": 1, "attributes": {}, "reason": "", "changes": {}, "stage": "A", "value": "eA==",
-        "expression": "@daily", "timezone": "UTC", "overlap": "allow", "deadline": 1, "enabled": True,
-        "region": "r", "account": "1", "runs": ["x"],
+        "cluster": CLUSTER,
+        "name": f"{CLUSTER}-x",
+        "names": [f"{CLUSTER}-x"],
+        "tasks": [task],
+        "port": 80,
+        "stop_timeout_s": 1,
+        "attributes": {},
+        "reason": "",
+        "changes": {},
+        "stage": "A",
+        "value": "eA==",
+        "expression": "@daily",
+        "timezone": "UTC",
+        "overlap": "allow",
+        "deadline": 1,
+        "enabled": True,
+        "region": "r",
+        "account": "1",
+        "runs": ["x"],
     }
     called = [
         ("synod", name, {key: given[key] for key in signature(function_of(name)).parameters if key in given})
