@@ -7,7 +7,7 @@ From the bottom up (``pyproject.toml`` enforces the order):
 * ``core``: what a service is, and the way from a request to its response. It names no service.
 * One package for each AWS service: ``ec2``, ``ecs``, ``elbv2``, ``events``, ``logs``, ``scheduler``,
   ``secretsmanager``, ``servicediscovery``, ``sqs``, ``ssm``, ``sts``.
-* Routes that belong to no AWS service: ``stream`` (events), ``console``.
+* Routes that belong to no AWS service: ``stream`` (events), ``console``, ``commands`` (the command line).
 * ``services`` lists the services and routes; ``main`` is the program, with its ``metrics``.
 * ``blox``: the same program, serving Blox's API instead.
 

@@ -105,7 +105,7 @@ async def create_token(
     ):
         authority = authorities.trusted[authorities.signs].encode()
     if authority is None:
-        raise InvalidRequest("token", "this cluster has no authority to sign who joins: docs/security.md")
+        raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/security.md")
     token, kept = new_token(role, name, hosts, fingerprint_of(authority), life_s)
     old = time.time() - TOKENS_KEPT_S
     tokens = await journal.scan(*prefix_range(TOKENS))
@@ -169,7 +169,7 @@ def _resolve(name: str, names: Sequence[str], is_unlisted: bool) -> str:
     """Return the role and name that ``name`` means."""
     found = [who for who in names if name in (who, who.partition("/")[2])]
     if len(found) > 1:
-        raise InvalidRequest("name", f"{name!r}: {' and '.join(found)} have it: say which")
+        raise InvalidRequest("name", f"{name!r} is ambiguous: name one of {' and '.join(found)}")
     if found:
         return found[0]
     role, slash, rest = name.partition("/")

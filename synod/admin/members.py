@@ -87,7 +87,7 @@ async def _how_far(journal: Journal, node: int, endpoint: str) -> str:
     except JournalError:
         return f"node {node} does not answer at {endpoint}: is it started?"
     if status.node != node:
-        return f"at {endpoint} runs node {status.node}, not node {node}"
+        return f"the node at {endpoint} is node {status.node}, not node {node}"
     if status.lag:
         return f"node {node} has {status.applied} of {status.applied + status.lag} slots"
     return f"node {node} is at slot {status.applied}: {status.health}"
@@ -108,7 +108,7 @@ async def replace(
     is at no time weaker than before; it goes first only where the new one takes over its address.
     """
     if old == new:
-        raise InvalidRequest("new", f"node {new} needs a new number: {old} is never given again")
+        raise InvalidRequest("new", f"node {new} needs a new number: {old} is never reused")
     members = {member.node: member for member in await journal.members()}
     there = members.get(NodeId(old))
     if there is None and NodeId(new) not in members:
@@ -137,7 +137,7 @@ async def settled(journal: Journal, change: MemberChange) -> tuple[NodeMember, .
             if is_made(change, members):
                 return members
             await trio.sleep(LOOK_INTERVAL_S / 4)
-    raise Unavailable("the change is made, but the members that rule are still those before it")
+    raise Unavailable("the change is committed, but the new membership is not in effect yet")
 
 
 async def move(journal: Journal, node: int, endpoint: str) -> tuple[str, bool]:
@@ -145,7 +145,7 @@ async def move(journal: Journal, node: int, endpoint: str) -> tuple[str, bool]:
     the new place already. Errors as ``Journal.change_members``."""
     there = await _who(journal, endpoint)
     if there not in (None, node):
-        raise InvalidRequest("endpoint", f"at {endpoint} runs node {there}, not node {node}")
+        raise InvalidRequest("endpoint", f"the node at {endpoint} is node {there}, not node {node}")
     was = next((member.endpoint for member in await journal.members() if member.node == node), endpoint)
     try:
         await ensure(journal, Move(NodeId(node), endpoint))
@@ -153,8 +153,8 @@ async def move(journal: Journal, node: int, endpoint: str) -> tuple[str, bool]:
         if OLD_LEADER not in str(error):
             raise
         raise ChangeRefused(
-            "the leader is of a version that does not know how members move: upgrade it first, or let a newer"
-            " node lead (`synod transfer-leader NODE`)"
+            "the leader's version cannot change a member's address: upgrade it first, or let a newer "
+            "node lead (`synod transfer-leader NODE`)"
         ) from None
     return was, there == node
 

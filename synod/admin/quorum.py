@@ -277,10 +277,10 @@ class _Case:
                 " rejoin"
             )
         return (
-            "most of the cluster was put back from copies, and what was acknowledged after they were made"
-            " may be missing: so nobody goes on by itself. To go on from the furthest copy, stop all nodes"
-            " and make a new cluster of their folders: `synod snapshot restore --from-folder DIR"
-            " --from-folder DIR ... --dir NEW`, which says what may be missing"
+            "a majority was restored from copies, so later acknowledged writes may be missing, and "
+            "the cluster does not continue by itself. To continue from the newest copy, stop all "
+            "nodes and create a new cluster from their directories: `synod snapshot restore "
+            "--from-folder DIR --from-folder DIR ... --dir NEW`, which reports what may be missing"
         )
 
     def _details(self, leader: NodeId | None) -> Iterable[str]:
@@ -309,7 +309,7 @@ class _Case:
                         yield f"node {of} has no stream to node {to}: {reach.why}"
         for node, status in sorted(self.said.items()):
             if node not in self.nodes:
-                yield f"node {node} at {status.endpoint} is no member"
+                yield f"node {node} at {status.endpoint} is not a member"
             if status.role == "leader" and node != leader and leader is not None:
                 yield f"node {node} leads in name only: a higher ballot is out, and it has not heard of it"
             if leader is not None and status.leader not in (None, leader):

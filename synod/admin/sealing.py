@@ -165,7 +165,7 @@ async def _reseal(journal: Journal, key: str, sealed: Sealed) -> None:
             f"a node seals with key {key_id_of(fresh)}, not {key}: is another rotation running?"
         )
     if await journal.open_sealed(sealed.key, fresh) != data:
-        raise Unavailable(f"key {key} does not open what it has sealed")
+        raise Unavailable(f"key {key} cannot decrypt what it has encrypted")
     put = Put(sealed.key, sealed.holding(fresh), sealed.record.lease)
     try:
         await journal.offer(

@@ -24,7 +24,10 @@ ASK_AGAIN_S = 0.5
 @target_options
 @click.argument("node", type=click.IntRange(1, 2**32 - 1), required=False)
 def transfer_leader(target: Target, node: int | None) -> None:
-    """Hand leadership over to NODE, or to whichever is furthest. Offers pause for a moment."""
+    """Transfer leadership to another node.
+
+    Without NODE, the most up-to-date node takes over. Offers pause briefly.
+    """
 
     async def run(journal: Journal) -> tuple[int, int]:
         before = await journal.leader()
@@ -44,9 +47,9 @@ def transfer_leader(target: Target, node: int | None) -> None:
 
 @click.command(
     epilog=examples(
-        "synod compact                 history up to now",
-        "synod compact --keep 10000    but the last 10000 revisions",
-        "synod compact 41              what came before revision 41",
+        "synod compact                 all history up to now",
+        "synod compact --keep 10000    all but the last 10000 revisions",
+        "synod compact 41              everything before revision 41",
     )
 )
 @target_options
@@ -61,11 +64,11 @@ def transfer_leader(target: Target, node: int | None) -> None:
     metavar="SECONDS",
     help="How long to wait for events that are not routed yet.",
 )
-@click.option("--force", is_flag=True, help="Do not wait for events that are not routed yet: they are lost.")
+@click.option("--force", is_flag=True, help="Do not wait for unrouted events: they are lost.")
 def compact(target: Target, revision: int | None, keep: int, wait_s: float, force: bool) -> None:
-    """Remove the history below REVISION: it can no longer be read with --at.
+    """Delete old history.
 
-    `synod retention` does this continually.
+    Revisions below REVISION can no longer be read with --at. `synod retention` compacts automatically.
     """
     import trio
 

@@ -19,8 +19,8 @@ STATUS_TIMEOUT_S = 2.0
 
 @click.command(
     epilog=examples(
-        "synod agent adopt prod                            what it does not know runs on, and is listed",
-        "synod agent adopt prod --unknown-tasks stop       or is stopped",
+        "synod agent adopt prod                            unknown tasks keep running, and are listed",
+        "synod agent adopt prod --unknown-tasks stop       unknown tasks are stopped",
     )
 )
 @target_options
@@ -30,15 +30,15 @@ STATUS_TIMEOUT_S = 2.0
     type=click.Choice(["keep", "stop"]),
     default="keep",
     show_default=True,
-    help="What becomes of tasks that run, and that this cluster does not know.",
+    help="What to do with running tasks that this cluster does not know.",
 )
-@click.option("--force", is_flag=True, help="Even if this cluster was restored from another one than OLD.")
+@click.option("--force", is_flag=True, help="Adopt even if this cluster was not restored from OLD.")
 def adopt(target: Target, old: str, unknown_tasks: str, force: bool) -> None:
-    """Say that this cluster takes the place of OLD, by its id: its agents come over with their tasks.
+    """Adopt the agents and tasks of a replaced cluster.
 
-    For after a restore: no agent follows another cluster by itself. Say it once, to the new cluster. Each
-    agent whose endpoints lead there comes within seconds, or when it is started. What both clusters know
-    runs on untouched.
+    Run it once on the new cluster after a restore, with the id of the OLD one: agents never switch clusters
+    by themselves. Each agent whose endpoints reach the new cluster joins within seconds, or at its next
+    start. Tasks that both clusters know keep running.
     """
     from cluster import offers
     from cluster.records import Succession, UnknownTasks

@@ -23,52 +23,60 @@ from synod.cli.tasks import numbers, pairs
         "synod agent --endpoints 10.0.0.1:7401 --dir /var/lib/synod-agent --confine --runtime docker",
     ),
 )
-@click.option("--endpoints", envvar="SYNOD_ENDPOINTS", metavar="HOST:PORT,…", help="The journal.  [required]")
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="Its state.  [required]"
+    "--endpoints",
+    envvar="SYNOD_ENDPOINTS",
+    metavar="HOST:PORT,…",
+    help="Addresses of the journal's nodes.  [required]",
+)
+@click.option(
+    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="State directory.  [required]"
 )
 @click.option(
     "--identity",
     type=click.Path(path_type=Path, file_okay=False),
     envvar="SYNOD_IDENTITY",
     metavar="DIR",
-    help="Its identity, by which it speaks TLS.  [default: DIR/identity in its --dir, if that is there]",
+    help="Certificate directory.  [default: DIR/identity in --dir, if it exists]",
 )
 @click.option(
     "--tls",
     type=click.Choice(TLS_CHOICES),
     envvar="SYNOD_TLS",
-    help="Whom it hears, and speaks to. off: everybody, plain. allow: plain whoever does not know TLS. local:"
-    " that from this machine only. require: TLS alone.  [default: require with an identity, else off]",
+    help="When to allow plaintext: always, without TLS (off); for peers without TLS (allow); for those"
+    " on this machine (local); never (require).  [default: require with an identity, else off]",
 )
 @join_token_option
-@click.option("--cluster-name", default="default", show_default=True, help="The cluster it joins.")
-@click.option("--cpu", type=click.IntRange(1), help="1024 is one core.  [default: all that the machine has]")
-@click.option("--memory", type=click.IntRange(1), help="MiB.  [default: all that the machine has]")
+@click.option("--cluster-name", default="default", show_default=True, help="ECS cluster to join.")
+@click.option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
+@click.option("--memory", type=click.IntRange(1), help="Memory to offer, in MiB.  [default: all]")
 @click.option(
     "--resource",
     "resources",
     multiple=True,
     metavar="NAME=NUMBER",
-    help="A further resource that tasks may claim, such as GPU=2; repeatable.",
+    help="Custom resource that tasks can claim, such as GPU=2; repeatable.",
 )
 @click.option(
     "--reserve-port",
     "reserved_ports",
     type=click.IntRange(1, 65_535),
     multiple=True,
-    help="A TCP port that no task gets; repeatable.",
+    help="TCP port to keep from tasks; repeatable.",
 )
 @click.option(
-    "--attributes", multiple=True, metavar="NAME=VALUE", help="What placement may ask for; repeatable."
+    "--attributes",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Attribute for placement constraints; repeatable.",
 )
 @click.option(
     "--volume",
     "volumes",
     multiple=True,
     metavar="FILE-SYSTEM=FOLDER",
-    help="Where a shared file system that task definitions name is on this machine, such as"
-    " fs-0123456789abcdef0=/mnt/shared; repeatable.",
+    help="Mount point of a shared file system that task definitions name, such as "
+    "fs-0123456789abcdef0=/mnt/shared; repeatable.",
 )
 @click.option(
     "--lease-ttl",
@@ -76,20 +84,20 @@ from synod.cli.tasks import numbers, pairs
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long after its last word it counts as connected.",
+    help="Time without a heartbeat after which the agent counts as disconnected.",
 )
 @click.option(
     "--runtime",
     type=click.Choice(["process", "docker"]),
     default="process",
     show_default=True,
-    help="What runs containers: processes of this machine, or a Docker engine.",
+    help="Run containers as local processes, or on a Docker engine.",
 )
 @click.option(
     "--confine/--no-confine",
     default=False,
-    help="Refuse tasks that could take this machine over, and run processes as unprivileged users. Use it"
-    " wherever a node or the API shares the machine.  [default: off; on in `synod systemd agent`]",
+    help="Refuse tasks that could take over this machine, and run processes as unprivileged users. Use"
+    " it if a node or the API shares the machine.  [default: off; on in `synod systemd agent`]",
 )
 @click.option(
     "--allow-user",
@@ -110,14 +118,14 @@ from synod.cli.tasks import numbers, pairs
     type=click.Choice(["default", "always", "once", "prefer-cached"]),
     default="default",
     show_default=True,
-    help="When images are pulled. default: each time, and what is there will do where that fails.",
+    help="Image pull policy. default: always pull, and use the cached image if that fails.",
 )
 @click.option(
     "--cgroup-parent",
     default="synod",
     show_default=True,
     metavar="NAME",
-    help="Control group above those that limit tasks; '' for no limits.",
+    help="Parent control group of tasks; '' for no resource limits.",
 )
 @click.option("--log-size-mib", type=click.IntRange(1), default=10, show_default=True, metavar="MIB")
 @click.option(
@@ -133,7 +141,7 @@ from synod.cli.tasks import numbers, pairs
     default=256,
     show_default=True,
     metavar="MIB",
-    help="How much of a container's awslogs output can wait while the agent is down or behind.",
+    help="Buffer for a container's awslogs output while the agent is down or behind.",
 )
 @click.option(
     "--keep-images-hours",
@@ -149,7 +157,7 @@ from synod.cli.tasks import numbers, pairs
     default=85,
     show_default=True,
     metavar="PERCENT",
-    help="Remove those images earlier while Docker's disk is fuller than this; 100: never.",
+    help="Remove unused images earlier while Docker's disk usage is above this; 100: never.",
 )
 @click.option(
     "--keep-stopped-hours",
@@ -180,36 +188,37 @@ from synod.cli.tasks import numbers, pairs
     default="127.0.0.1:51678",
     show_default=True,
     metavar="HOST:PORT",
-    help="Where /v1/metadata and /v1/tasks are served; 'off' (or port 0) for several agents on one machine.",
+    help="Address for /v1/metadata and /v1/tasks; 'off' (or port 0) for several agents on one machine.",
 )
 @click.option(
     "--task-subnet",
     default="",
     metavar="SUBNET",
-    help="Addresses for tasks in network mode awsvpc, such as 10.5.1.0/24, which every machine of the cluster"
-    " reaches; 'off': they share this machine's.  [default: addresses that only this machine reaches]",
+    help="Subnet for tasks in network mode awsvpc, such as 10.5.1.0/24, routable from every machine of"
+    " the cluster; 'off': tasks share this machine's address.  [default: a subnet local to this "
+    "machine]",
 )
 @click.option(
     "--dns",
     default="off",
     show_default=True,
     metavar="[ADDRESS:]PORT",
-    help="Serve services' names by DNS there (default address: 127.0.0.1), and be the containers' resolver.",
+    help="Serve service discovery by DNS here (default address: 127.0.0.1), as the containers' resolver.",
 )
 @click.option(
     "--dns-upstream",
     "dns_upstreams",
     multiple=True,
     metavar="ADDRESS[:PORT]",
-    help="Whom to ask for all other names; repeatable.  [default: those of /etc/resolv.conf]",
+    help="Upstream DNS server for all other names; repeatable.  [default: those of /etc/resolv.conf]",
 )
 @click.option(
     "--logs",
     "logs_listen",
     default="",
     metavar="HOST:PORT",
-    help="Where the cluster reads what tasks have written, or 'off'.  [default: any port, where the journal"
-    " reaches this machine]",
+    help="Address at which task logs are served, or 'off'.  [default: any port, on the interface that "
+    "reaches the journal]",
 )
 @program_options
 @click.pass_context
@@ -250,9 +259,10 @@ def agent(
     logs_listen: str,
     **common: Any,
 ) -> int | None:
-    """Run an agent: it offers this machine's resources and runs the tasks placed on it.
+    """Run an agent, which runs tasks on this machine.
 
-    On SIGTERM it stops, and its tasks go on; started again on the same folder, it takes them back.
+    On SIGTERM the agent exits and its tasks keep running. Restarted with the same directory, it takes them
+    over again.
     """
     if context.invoked_subcommand is not None:
         return None

@@ -30,17 +30,16 @@ arn_options = _options(
         "--region",
         default=REGION_DEFAULT,
         show_default=True,
-        help="In answers to requests not signed for one.",
+        help="Region in responses to requests that are not signed for one.",
     ),
-    click.option("--account", default=ACCOUNT_DEFAULT, show_default=True, help="In ARNs."),
+    click.option("--account", default=ACCOUNT_DEFAULT, show_default=True, help="Account id in ARNs."),
 )
 access_options = _options(
     click.option(
         "--auth",
         type=click.Choice(TLS_CHOICES),
-        help="Who needs an access key of `synod user`: nobody, and none is checked (off), nobody (allow),"
-        " callers on other machines (local), everybody (require)."
-        "  [default: as --tls; off without an identity]",
+        help="Who needs an access key: nobody, and keys are not checked (off); nobody (allow); callers on "
+        "other machines (local); everybody (require).  [default: as --tls; off without an identity]",
     ),
     click.option(
         "--user-rate",
@@ -48,7 +47,7 @@ access_options = _options(
         default=100.0,
         show_default=True,
         metavar="PER_SECOND",
-        help="Requests of one user or task; past it comes ThrottlingException.",
+        help="Rate limit for each user or task; above it, requests get ThrottlingException.",
     ),
     click.option(
         "--audit-log",
@@ -92,7 +91,7 @@ keep_options = _options(
         "synod api --endpoints 10.0.0.1:7401,10.0.0.2:7401 --listen 0.0.0.0:8400",
         "aws ecs --endpoint-url http://127.0.0.1:8400 list-clusters",
         "",
-        "aws-cli and boto3 want some region and keys; where --auth asks for none, any will do:",
+        "aws-cli and boto3 need a region and keys; if --auth requires no key, any will do:",
         "export AWS_REGION=us-east-1 AWS_DEFAULT_REGION=us-east-1",
         "export AWS_ACCESS_KEY_ID=any AWS_SECRET_ACCESS_KEY=any",
         "export AWS_ENDPOINT_URL=http://127.0.0.1:8400",
@@ -104,13 +103,13 @@ keep_options = _options(
     default="127.0.0.1:8400",
     show_default=True,
     metavar="HOST:PORT",
-    help="Where to serve; port 0 takes a free one.",
+    help="Address to listen on; port 0 picks a free port.",
 )
 @arn_options
 @click.option(
     "--local-reads",
     is_flag=True,
-    help="Answer from the replica as it stands, without asking the journal whether that is the newest.",
+    help="Serve reads from the local replica, which may be stale.",
 )
 @click.option(
     "--heartbeat",
@@ -118,18 +117,24 @@ keep_options = _options(
     default=3600.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long an instance registered through the API counts as connected without a word from it.",
+    help="Time without a request after which an instance registered through the API is disconnected.",
 )
 @click.option(
-    "--requests-max", type=click.IntRange(1), default=256, show_default=True, help="Served at once, at most."
+    "--requests-max",
+    type=click.IntRange(1),
+    default=256,
+    show_default=True,
+    help="Maximum number of concurrent requests.",
 )
 @click.option(
-    "--allow-reset", is_flag=True, help="POST /_synod/reset deletes everything: for people's test suites."
+    "--allow-reset",
+    is_flag=True,
+    help="Enable POST /_synod/reset, which deletes everything. For test suites.",
 )
 @click.option(
     "--address-file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Write the address there once it serves.",
+    help="Write the listening address to this file once ready.",
 )
 @keep_options
 @access_options
@@ -155,9 +160,10 @@ def api(
     join_token: str | None,
     **common: Any,
 ) -> int:
-    """Serve the ECS API: what boto3, aws-cli and everything built on them speak.
+    """Run the AWS-compatible API server.
 
-    It keeps no state: any number may run, and each may end at any time.
+    It serves ECS and related services to boto3, aws-cli and other AWS clients. It is stateless: run any
+    number, and stop any at any time.
     """
     from api.core.settings import ApiSettings
     from api.main import ApiOptions, run

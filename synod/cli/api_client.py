@@ -35,9 +35,9 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """
     direct = target_options(command)
 
-    @click.option("--profile", metavar="NAME", help="Go through the API, with this AWS profile's access key.")
+    @click.option("--profile", metavar="NAME", help="Use the API, with this AWS profile's access key.")
     @click.option(
-        "--endpoint-url", "url", metavar="URL", help="Go through this API.  [default: the profile's]"
+        "--endpoint-url", "url", metavar="URL", help="Use the API at this URL.  [default: the profile's]"
     )
     @functools.wraps(direct)
     def with_either(profile: str | None, url: str | None, **options: Any) -> Any:
@@ -47,7 +47,9 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
         url = url or settings.get("endpoint_url") or os.environ.get("AWS_ENDPOINT_URL")
         if not url:
             if profile:
-                raise misuse(f"the profile {profile} names no API: add --endpoint-url https://HOST:8400")
+                raise misuse(
+                    f"the profile {profile} has no endpoint_url: add --endpoint-url https://HOST:8400"
+                )
             return direct(**options)
         target = KeyTarget(check_url(url).rstrip("/"), settings, options["timeout_s"], options["as_json"])
         return command(
@@ -69,7 +71,7 @@ def check_url(url: str) -> str:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and url.isprintable():
             return url
-    raise misuse(f"--endpoint-url: {url!r} is not such as http://127.0.0.1:8400")
+    raise misuse(f"--endpoint-url: {url!r} is invalid; example: http://127.0.0.1:8400")
 
 
 @contextmanager
@@ -113,7 +115,7 @@ def api_client(
             config=Config(retries={"total_max_attempts": 1}, **options),
         )
     except (BotoCoreError, ValueError) as error:
-        raise CommandFailed(f"no client for {url}: {error}") from None
+        raise CommandFailed(f"cannot create a client for {url}: {error}") from None
     client.meta.events.register("needs-retry", _pause_if_throttled)
     with closing(client):
         yield client

@@ -16,34 +16,7 @@ from synod import __version__
 from synod.cli import failures
 
 SECTIONS: dict[str, dict[str, str]] = {
-    "A cluster on this machine": {
-        "up": "cluster",
-        "down": "cluster",
-        "status": "status",
-        "kill": "kill",
-        "console": "console",
-    },
-    "The journal": {
-        "put": "data",
-        "get": "data",
-        "scan": "data",
-        "del": "data",
-        "offer": "offer",
-        "tail": "tail",
-        "diff": "diff",
-        "blame": "blame",
-        "lease": "lease",
-    },
-    "Operations": {
-        "member": "member",
-        "quorum": "quorum",
-        "transfer-leader": "admin",
-        "compact": "admin",
-        "retention": "retention",
-        "snapshot": "snapshot",
-        "verify": "snapshot",
-    },
-    "Tasks": {
+    "Workloads": {
         "apply": "apply",
         "run": "tasks",
         "plan": "plan",
@@ -63,7 +36,34 @@ SECTIONS: dict[str, dict[str, str]] = {
         "sql": "sql",
     },
     "Events": {"events": "events", "webhook": "webhook", "undelivered": "undelivered"},
-    "Who gets in": {
+    "Cluster": {
+        "up": "cluster",
+        "down": "cluster",
+        "status": "status",
+        "kill": "kill",
+        "console": "console",
+    },
+    "Journal": {
+        "put": "data",
+        "get": "data",
+        "scan": "data",
+        "del": "data",
+        "offer": "offer",
+        "tail": "tail",
+        "diff": "diff",
+        "blame": "blame",
+        "lease": "lease",
+    },
+    "Journal administration": {
+        "member": "member",
+        "quorum": "quorum",
+        "transfer-leader": "admin",
+        "compact": "admin",
+        "retention": "retention",
+        "snapshot": "snapshot",
+        "verify": "snapshot",
+    },
+    "Security": {
         "init": "identities",
         "ca": "identities",
         "token": "tokens",
@@ -109,7 +109,7 @@ class Commands(UserDict[str, click.Command]):
 
 
 class Sections(click.Group):
-    """A group that lists its commands by what they are about."""
+    """A group that lists its commands by topic."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(len(name) for name in self.commands)
@@ -135,14 +135,14 @@ class ReaderGone(Exception):
     cls=Sections,
     commands=Commands(),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="\b\nStart here:\n  synod up             three nodes and two agents, in this terminal\n"
-    "  synod put greeting hello && synod get greeting\n  synod tail           watch what is committed\n",
+    epilog="\b\nStart here:\n  synod up                 start a local cluster, in this terminal\n"
+    "  synod run -- sleep 60    run a task\n  synod ps                 list tasks\n",
 )
 @click.version_option(__version__, prog_name="synod")
 def app() -> None:
-    """A replicated transaction journal, and the cluster manager that stands on it.
+    """A cluster manager with the ECS API, on a replicated transaction journal.
 
-    Exit codes: 0 done, 1 failed, 2 rejected, 3 unavailable, 64 misuse.
+    Exit codes: 0 done, 1 failed, 2 rejected, 3 unavailable, 64 usage error.
     """
 
 

@@ -43,23 +43,23 @@ STANDARD_INPUT = "standard input"
 @click.argument(
     "files", nargs=-1, required=True, metavar="FILE…", type=click.Path(allow_dash=True, dir_okay=False)
 )
-@click.option("--dry-run", is_flag=True, help="Say what would change, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
 @click.option(
-    "--cluster-name", metavar="NAME", help="The services' cluster.  [default: the file's, or default]"
+    "--cluster-name", metavar="NAME", help="ECS cluster of the services.  [default: the file's, or default]"
 )
 @click.option(
     "--endpoint-url",
     envvar=["AWS_ENDPOINT_URL_ECS", "AWS_ENDPOINT_URL"],
     metavar="URL",
-    help="Where the ECS API is (env AWS_ENDPOINT_URL). Without it: that of the cluster in --dir.",
+    help="URL of the API (env AWS_ENDPOINT_URL).  [default: that of the cluster in --dir]",
 )
-@click.option("--profile", metavar="NAME", help="Use this profile of `synod user create` (env AWS_PROFILE).")
+@click.option("--profile", metavar="NAME", help="AWS profile from `synod user create` (env AWS_PROFILE).")
 @click.option(
     "--identity",
     type=click.Path(path_type=Path, file_okay=False),
     envvar=IDENTITY_VARIABLE,
     metavar="DIR",
-    help=f"Without an access key, call as this operator (env {IDENTITY_VARIABLE}).",
+    help=f"Operator's certificate directory, in place of an access key (env {IDENTITY_VARIABLE}).",
 )
 @dir_option
 @timeout_option(DEFAULT_TIMEOUT_S)
@@ -75,10 +75,10 @@ def apply(
     timeout_s: float,
     as_json: bool,
 ) -> None:
-    """Register or update what each FILE describes, and say what changed.
+    """Create or update services and task definitions from files.
 
-    Task definitions, services and docker-compose.yml, in JSON or YAML; "-" is standard input. A second time
-    it changes nothing.
+    Each FILE is a task definition, a service or a docker-compose.yml, in JSON or YAML; "-" is standard
+    input. Prints what changed. Applying the same files again changes nothing.
     """
     from synod.apply.plan import PlanInvalid, lost_volumes, plan
 
@@ -114,7 +114,7 @@ def apply(
             if as_json:
                 emit_json({"dry_run": dry_run, "steps": done, "notes": notes})
             if any(each["action"] != "keep" for each in done):
-                error.hint = "What is said above was done. Apply the same files again to go on from there."
+                error.hint = "The changes above were made. Apply the same files again to continue."
             else:
                 error.hint = "Nothing was changed."
             raise

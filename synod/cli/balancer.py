@@ -24,24 +24,26 @@ from synod.cli.programs import program_options
 @click.command(
     epilog=examples(
         "synod balancer --endpoints 10.0.0.1:7401,10.0.0.2:7401 --dir /var/lib/synod-balancer",
-        "synod balancer --dir /var/lib/synod-balancer --stop       HAProxy ends, too",
+        "synod balancer --dir /var/lib/synod-balancer --stop       stops HAProxy too",
     )
 )
-@click.option("--endpoints", envvar="SYNOD_ENDPOINTS", metavar="HOST:PORT,…", help="The journal.")
+@click.option(
+    "--endpoints", envvar="SYNOD_ENDPOINTS", metavar="HOST:PORT,…", help="Addresses of the journal's nodes."
+)
 @click.option(
     "--dir",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="HAProxy's configuration and sockets, and the balancer's identity.",
+    help="Directory for HAProxy's configuration and sockets, and the balancer's certificate.",
 )
-@click.option("--cluster", metavar="ID", help="Refuse nodes of another cluster than this.")
+@click.option("--cluster", metavar="ID", help="Expected id of the journal's cluster.")
 @click.option(
     "--stop",
     is_flag=True,
-    help="End the HAProxy that a balancer has left here; with --endpoints, release its holds too.",
+    help="Stop the HAProxy that a balancer left running; with --endpoints, also release its holds.",
 )
-@click.option("--bind", default="", metavar="ADDRESS", help="The IP address to serve at.  [default: all]")
+@click.option("--bind", default="", metavar="ADDRESS", help="IP address to listen on.  [default: all]")
 @join_token_option
 @identity_options
 @program_options
@@ -56,10 +58,10 @@ def balancer(
     tls: str | None,
     **common: Any,
 ) -> int | None:
-    """Have HAProxy serve the cluster's load balancers on this machine.
+    """Run a load balancer (HAProxy) on this machine.
 
-    Any number of them serve the same listeners. When it ends HAProxy goes on with what it has, and the next
-    balancer on the same folder takes it over.
+    All balancers serve the same listeners. When this process exits, HAProxy keeps its last configuration,
+    and the next balancer with the same directory takes it over.
     """
     from balancer.main import BalancerOptions, run
 
@@ -71,7 +73,7 @@ def balancer(
         _retire(folder, Target(nodes, cluster, DEFAULT_TIMEOUT_S, False, None, identity, tls))
         return None
     if endpoints is None:
-        raise misuse("--endpoints is needed: where is the journal?")
+        raise misuse("--endpoints is required: the addresses of the journal's nodes")
     try:
         bind = bind and str(ip_address(bind))
     except ValueError:
@@ -121,5 +123,5 @@ def _retire(folder: Path, target: Target) -> None:
         with_journal(target, lambda journal: release(journal, name))
     else:
         click.echo(
-            f"HAProxy has ended. If this balancer is gone for good: `synod lb forget {name}`", err=True
+            f"HAProxy has stopped. If this balancer is gone permanently: `synod lb forget {name}`", err=True
         )

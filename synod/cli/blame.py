@@ -40,9 +40,10 @@ class Version(NamedTuple):
 @target_options
 @click.argument("key")
 def blame(target: Target, key: str) -> None:
-    """Show who wrote KEY, or deleted it: each version that the journal still has, the oldest first.
+    """Show who wrote or deleted a key.
 
-    Offers that were made without an identity name nobody; their label may.
+    Lists every retained version of KEY, oldest first. Offers made without an identity have no author, but
+    may have a label.
     """
     name = key_bytes(key)
 

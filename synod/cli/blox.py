@@ -27,14 +27,14 @@ from synod.cli.programs import program_options
     default="127.0.0.1:3000",
     show_default=True,
     metavar="HOST:PORT",
-    help="Where to serve the cluster-state service.",
+    help="Address of the cluster-state service.",
 )
 @click.option(
     "--scheduler-listen",
     default="127.0.0.1:2000",
     show_default=True,
     metavar="HOST:PORT",
-    help="Where to serve the daemon scheduler.",
+    help="Address of the daemon scheduler.",
 )
 @arn_options
 @access_options
@@ -51,10 +51,10 @@ def blox(
     join_token: str | None,
     **common: Any,
 ) -> int:
-    """Serve Blox: its cluster-state service and daemon scheduler.
+    """Serve Blox's cluster-state and daemon scheduler APIs.
 
-    It runs with an identity of the role api, and lets in whom `synod api` would. It keeps no state, and
-    tasks are placed by `synod scheduler`: any number may run, and each may end at any time.
+    It needs an identity of the role api, and authenticates callers as `synod api` does. It is stateless,
+    and `synod scheduler` places the tasks: run any number, and stop any at any time.
     """
     from api.blox.main import serve
     from api.core.settings import ApiSettings

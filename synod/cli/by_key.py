@@ -170,7 +170,7 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
                 print_piece(piece)
     except httpx.HTTPError as error:
         raise _away(api, error) from None
-    raise CommandFailed(f"the API at {api.url} ended the log early: have your rights changed?")
+    raise CommandFailed(f"the API at {api.url} ended the log early: have your permissions changed?")
 
 
 def _signed(

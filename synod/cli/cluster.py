@@ -42,20 +42,20 @@ WATCH_INTERVAL_S = 0.25
     epilog=examples(
         "synod up                           3 nodes and 2 agents; Ctrl-C stops them",
         "synod up --nodes 5 --agents 0      a journal of 5 nodes, and no agents",
-        "synod up --detach --dir /tmp/c1 --base-port 7700      one more, beside that of port 7400",
+        "synod up --detach --dir /tmp/c1 --base-port 7700      a second cluster, on other ports",
         "synod up                           after Ctrl-C or a crash: the same cluster, with its data",
-        "synod up --nodes 5 --detach        a cluster of 3, running or not: two more nodes join it",
-        "synod up --api-port 9000           the ECS API, for boto3 and aws-cli, there and not at 8400",
-        "synod up --rejoin voter            a node that loses its folder comes back under a new number",
-        "synod up --runtime docker          containers at this machine's Docker, not processes",
-        "synod up --tls require             nobody gets in without an identity, not even from this machine",
-        "synod up --chaos                   harm its nodes under load, and watch whether it keeps its word",
+        "synod up --nodes 5 --detach        grow a cluster of 3, running or not",
+        "synod up --api-port 9000           serve the API there instead of at 8400",
+        "synod up --rejoin voter            a node that loses its data rejoins under a new number",
+        "synod up --runtime docker          run tasks in Docker containers",
+        "synod up --tls require             require authentication, even from this machine",
+        "synod up --chaos                   inject faults under load, and check consistency",
     )
 )
-@click.option("--nodes", type=click.IntRange(1, 9), help=f"How many nodes.  [default: {NODES}]")
-@click.option("--agents", type=click.IntRange(0, 64), help=f"How many agents.  [default: {AGENTS}]")
+@click.option("--nodes", type=click.IntRange(1, 9), help=f"Number of nodes.  [default: {NODES}]")
+@click.option("--agents", type=click.IntRange(0, 64), help=f"Number of agents.  [default: {AGENTS}]")
 @click.option(
-    "--schedulers", type=click.IntRange(0, 9), help="How many schedulers.  [default: 1, without agents 0]"
+    "--schedulers", type=click.IntRange(0, 9), help="Number of schedulers.  [default: 1; 0 without agents]"
 )
 @dir_option
 @click.option(
@@ -67,12 +67,12 @@ WATCH_INTERVAL_S = 0.25
     "--api-port",
     type=click.IntRange(0, 65_535),
     metavar="PORT",
-    help=f"Serve the ECS API there; 0: nowhere.  [default: --base-port + {API_PORT_ABOVE}; without agents 0]",
+    help=f"Port of the API; 0: no API.  [default: --base-port + {API_PORT_ABOVE}; 0 without agents]",
 )
 @click.option(
     "--runtime",
     type=click.Choice(["process", "docker"]),
-    help="What runs containers of new agents.  [default: process]",
+    help="Container runtime of new agents.  [default: process]",
 )
 @click.option(
     "--docker-socket",
@@ -84,33 +84,31 @@ WATCH_INTERVAL_S = 0.25
 @click.option(
     "--rejoin",
     type=click.Choice(["learner", "voter"]),
-    help="Nodes whose data is lost come back by themselves under a new number, as a learner, or to vote again"
-    " when they have caught up. Kept for the cluster.  [default: they say what to do, and stop]",
+    help="Let a node that lost its data rejoin under a new number, as a learner, or as a voter once it"
+    " has caught up. Remembered.  [default: it prints instructions and exits]",
 )
 @click.option(
     "--dns",
     type=click.IntRange(0, 65_000),
     metavar="PORT",
-    help="Agents serve services' names by DNS, the first one on this port and the others on the next ones; 0:"
-    " they do not. Kept for the cluster.  [default: 0]",
+    help="First DNS port for service discovery; further agents use the next ports; 0: off. Remembered."
+    "  [default: 0]",
 )
 @click.option(
     "--healthy-after",
     type=Number(0, 3_600),
     metavar="SECONDS",
-    help="How long a service's task without a health check must have been running to count as healthy. Kept"
-    " for the cluster.  [default: 40]",
+    help="Time after which a service's running task without a health check counts as healthy. "
+    "Remembered.  [default: 40]",
 )
 @click.option(
     "--tls",
     type=click.Choice(["off", "local", "require"]),
-    help="local: every process has an identity and speaks TLS, and programs on this machine may still connect"
-    " without one. require: they may not. off: no identities. Kept for the cluster.  [default: local]",
+    help="local: processes use TLS, and clients on this machine may use plaintext. require: TLS only. "
+    "off: no certificates. Remembered.  [default: local]",
 )
-@click.option(
-    "--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Kept for the cluster."
-)
-@click.option("--blox/--no-blox", default=None, help="Serve Blox's two APIs. Kept for the cluster.")
+@click.option("--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Remembered.")
+@click.option("--blox/--no-blox", default=None, help="Serve Blox's two APIs. Remembered.")
 @click.option(
     "--blox-ports",
     type=click.IntRange(1, 65_535),
@@ -119,13 +117,11 @@ WATCH_INTERVAL_S = 0.25
     help="Serve Blox on these ports.  [default: 3000 2000]",
 )
 @click.option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
-@timeout_option(30.0, "How long it may take until the cluster is ready.")
+@timeout_option(30.0, "How long to wait until the cluster is ready.")
 @click.option(
-    "--chaos", is_flag=True, help="Kill, pause and restart nodes under load; judge what comes of it."
+    "--chaos", is_flag=True, help="Kill, pause and restart nodes under load, and check the results."
 )
-@click.option(
-    "--seed", type=click.IntRange(0), help="With --chaos: draws what happens.  [default: a new one]"
-)
+@click.option("--seed", type=click.IntRange(0), help="With --chaos: the random seed.  [default: a new one]")
 @json_option
 def up(
     nodes: int | None,
@@ -149,18 +145,19 @@ def up(
     seed: int | None,
     as_json: bool,
 ) -> None:
-    """Start a cluster on this machine, or start again the one in --dir.
+    """Start a local cluster.
 
-    Without --detach it stays in the foreground; Ctrl-C stops all of it, and the data stays. What
-    runs already is left running, so `synod up --detach` also brings back a node that was killed.
+    Creates the cluster in --dir, or restarts it. Without --detach it runs in the foreground; Ctrl-C stops
+    it and keeps the data. Running processes are left alone, so `synod up --detach` also restarts a node
+    that was killed.
 
-    With --chaos its nodes are killed, paused and restarted while clients use it, and every answer is
-    judged. Exit code 1 where a promise was broken.
+    With --chaos, nodes are killed, paused and restarted under load, and every response is checked. Exit
+    code 1 if a guarantee was violated.
     """
     from synod.local.blox import plan_blox
 
     if detach and chaos:
-        raise misuse("--chaos needs the foreground: leave --detach out")
+        raise misuse("--chaos cannot be combined with --detach")
     cluster = _plan(folder, nodes, agents, base_port, schedulers, api_port)
     cluster.set_tls(tls)
     if balancer:
@@ -202,10 +199,10 @@ def up(
 @dir_option
 @json_option
 def down(folder: Path, as_json: bool) -> None:
-    """Stop the cluster in --dir: agents and their tasks, then nodes.
+    """Stop a local cluster, keeping its data.
 
-    The data stays; `synod up` starts it again. Only processes that the cluster started are
-    stopped, and only if they are still the same ones.
+    Stops agents and their tasks, then nodes; `synod up` starts them again. Only processes that the cluster
+    in --dir started are stopped.
     """
     cluster = load_local(folder)
     running = cluster.running()
@@ -276,7 +273,7 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
         leaving = [f"`synod member remove {node}`" for node in sorted(present)[nodes:][::-1]]
         return (
             f"the cluster in {there} has {len(present)} nodes, not {nodes}",
-            f"To shrink it, remove nodes for good while it runs, such as with {', '.join(leaving)}.",
+            f"To shrink it, remove nodes while it runs, such as with {', '.join(leaving)}.",
         )
     if nodes is not None and nodes != len(present) and cluster.unused:
         return f"the plan in {there} is of {len(present)} nodes", ""
@@ -284,7 +281,7 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
     if base_port is not None and cluster.endpoint(first) != f"127.0.0.1:{base_port + first}":
         return (
             f"node {first} of the cluster in {there} has the address {cluster.endpoint(first)}",
-            "Leave the option out to start it again, or choose another --dir for a new cluster.",
+            "Omit the option to restart it, or choose another --dir for a new cluster.",
         )
     return "", ""
 
@@ -340,7 +337,7 @@ def _start(
         raise
     with contextlib.suppress(OSError):  # it goes on where nobody reads it
         for number in () if quiet else removed:
-            click.echo(f"agent-{number} is not started: its instance was removed for good", err=True)
+            click.echo(f"agent-{number} is not started: its instance was removed permanently", err=True)
 
 
 def _show(cluster: LocalCluster, as_json: bool) -> None:

@@ -40,7 +40,7 @@ class Number(click.FloatRange):
 
 
 def timeout_option(
-    default_s: float, text: str = "How long to wait for an answer."
+    default_s: float, text: str = "How long to wait for a response."
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return the option that says how long a command waits."""
     return click.option(
@@ -54,7 +54,7 @@ def timeout_option(
     )
 
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Answer in JSON, for programs.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 wait_option = click.option("--wait", is_flag=True, help="Wait until the change is complete.")
 dir_option = click.option(
     "--dir",
@@ -63,7 +63,7 @@ dir_option = click.option(
     envvar="SYNOD_DIR",
     default=DEFAULT_DIR,
     show_default=True,
-    help="Folder of a local cluster (env SYNOD_DIR).",
+    help="Directory of a local cluster (env SYNOD_DIR).",
 )
 
 
@@ -76,14 +76,14 @@ def identity_options(command: Callable[..., Any]) -> Callable[..., Any]:
         type=click.Path(path_type=Path, file_okay=False),
         envvar=IDENTITY_VARIABLE,
         metavar="DIR",
-        help=f"Speak TLS, as whom this folder says (env {IDENTITY_VARIABLE}).",
+        help=f"Client certificate directory (env {IDENTITY_VARIABLE}).",
     )
     how = click.option(
         "--tls",
         type=click.Choice(TLS_CHOICES),
         envvar=TLS_VARIABLE,
-        help="Where an identity speaks plain: everywhere (off), with nodes that know no TLS (allow), with"
-        f" those of them on this machine (local), nowhere (require). Env {TLS_VARIABLE}.  [default: require]",
+        help="When to allow plaintext: always (off), to nodes without TLS (allow), to such nodes on this "
+        f"machine (local), never (require). Env {TLS_VARIABLE}.  [default: require]",
     )
     return as_whom(how(command))
 
@@ -113,7 +113,7 @@ def parse_endpoints(text: str, option: str = "--endpoints") -> tuple[str, ...]:
     except InvalidRequest as error:
         raise click.BadParameter(error.why, param_hint=f"'{option}'") from None
     if not endpoints:
-        raise click.BadParameter("no endpoint in it", param_hint=f"'{option}'")
+        raise click.BadParameter("expected at least one endpoint", param_hint=f"'{option}'")
     return endpoints
 
 
@@ -158,7 +158,7 @@ def _not_running(folder: Path) -> Exception:
     except LocalClusterError as error:
         return error
     return CommandFailed(
-        f"no node of the cluster in {local.folder} runs",
+        f"no node of the cluster in {local.folder} is running",
         code=UNAVAILABLE,
         hint=f"Start it again with `synod up --dir {folder}`.",
     )
@@ -171,13 +171,13 @@ def target_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--endpoints",
         envvar="SYNOD_ENDPOINTS",
         metavar="HOST:PORT,…",
-        help="Nodes of the cluster (env SYNOD_ENDPOINTS). Without it: those of the cluster in --dir.",
+        help="Addresses of the nodes (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
     )
     @dir_option
     @click.option(
         "--cluster",
         metavar="ID",
-        help="Refuse nodes of another cluster than this.",
+        help="Expected id of the journal's cluster.",
     )
     @identity_options
     @timeout_option(DEFAULT_TIMEOUT_S)
@@ -304,7 +304,7 @@ async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFe
             feed = await stack.enter_async_context(follow(journal))
         if scope.cancelled_caught:
             raise CommandFailed(
-                f"the journal did not answer within {target.timeout_s:g} s",
+                f"the journal did not respond within {target.timeout_s:g} s",
                 code=UNAVAILABLE,
                 hint="`synod status` shows which nodes run and whether they have a leader.",
             )

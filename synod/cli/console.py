@@ -21,8 +21,8 @@ DAY_S = 24 * 3_600
 
 @click.command(
     epilog=examples(
-        "synod console                  of the cluster of `synod up`",
-        "synod console --profile ann    as a user of `synod user create`, wherever its API is",
+        "synod console                  for the cluster of `synod up`",
+        "synod console --profile ann    as a user of `synod user create`",
     )
 )
 @dir_option
@@ -31,12 +31,15 @@ DAY_S = 24 * 3_600
     "url",
     envvar="AWS_ENDPOINT_URL",
     metavar="URL",
-    help="Where the API is (env AWS_ENDPOINT_URL). Without it: the profile's, else that of --dir.",
+    help="URL of the API (env AWS_ENDPOINT_URL).  [default: the profile's, else that of --dir]",
 )
-@click.option("--profile", metavar="NAME", help="The AWS profile whose key to sign in with.")
-@click.option("--print", "prints", is_flag=True, help="Only print the link. Whoever has it is signed in.")
+@click.option("--profile", metavar="NAME", help="AWS profile to sign in with.")
+@click.option("--print", "prints", is_flag=True, help="Only print the link. Anyone who has it is signed in.")
 def console(folder: Path, url: str | None, profile: str | None, prints: bool) -> None:
-    """Open the console in the browser, signed in with the key of the profile or the environment."""
+    """Open the web console in a browser.
+
+    It signs in with the access key of the profile or the environment.
+    """
     import webbrowser
 
     from api.auth.policy.principals import KEY_PREFIX
@@ -49,7 +52,7 @@ def console(folder: Path, url: str | None, profile: str | None, prints: bool) ->
         _check_listening(address)
     click.echo(link if prints else address)
     if not prints and not webbrowser.open(address if link == address else _private_way_to(link)):
-        click.echo("No browser could be opened here. --print gives a link for another one.", err=True)
+        click.echo("Could not open a browser. --print gives a link to open elsewhere.", err=True)
 
 
 def _check_listening(url: str) -> None:

@@ -20,10 +20,10 @@ DEADLINE_S_MAX = 366 * 86_400
 
 @click.group(epilog=examples('synod cron add "0 3 * * *" -- ./backup.sh', "synod cron list"))
 def cron() -> None:
-    """Run tasks at given times.
+    """Run tasks on a schedule.
 
-    A run that is due is queued, and waits there until there is room for it. Each happens once, however
-    many schedulers there are, and none is lost while they are away.
+    A run that is due is queued until there is capacity. Each runs once, however many schedulers there are,
+    and none is lost while they are down.
     """
 
 
@@ -38,15 +38,19 @@ def cron() -> None:
 @target_or_key_options
 @click.argument("expression")
 @click.argument("command", nargs=-1)
-@click.option("--name", default="", help="The schedule's name.  [default: after the command]")
-@click.option("--definition", default="", help="A task definition, in place of a command: FAMILY[:REVISION].")
-@click.option("--timezone", default="UTC", show_default=True, metavar="ZONE", help="Such as Europe/Berlin.")
+@click.option("--name", default="", help="Name of the schedule.  [default: derived from the command]")
+@click.option(
+    "--definition", default="", help="Task definition to run instead of a command: FAMILY[:REVISION]."
+)
+@click.option(
+    "--timezone", default="UTC", show_default=True, metavar="ZONE", help="Time zone, such as Europe/Berlin."
+)
 @click.option(
     "--overlap",
     type=click.Choice(OVERLAPS),
     default="allow",
     show_default=True,
-    help="When the last run still goes: let both run, skip the new one, or stop the old one.",
+    help="If the previous run is still active: run both, skip the new one, or stop the old one.",
 )
 @click.option(
     "--deadline",
@@ -54,12 +58,14 @@ def cron() -> None:
     default=3600,
     show_default=True,
     metavar="SECONDS",
-    help="Start what was due while no scheduler ran, if it is not later than this; else list it as missed.",
+    help="How late a run may start if no scheduler was running; later ones are listed as missed.",
 )
-@click.option("--count", type=click.IntRange(1, 200), default=1, show_default=True, help="Tasks a run.")
-@click.option("--cpu", type=click.IntRange(1), default=128, show_default=True, help="1024 is one core.")
+@click.option("--count", type=click.IntRange(1, 200), default=1, show_default=True, help="Tasks per run.")
+@click.option(
+    "--cpu", type=click.IntRange(1), default=128, show_default=True, help="CPU units; 1024 is one core."
+)
 @click.option("--memory", type=click.IntRange(1), default=64, show_default=True, help="MiB.")
-@click.option("--env", multiple=True, metavar="NAME=VALUE", help="A variable for the command; repeatable.")
+@click.option("--env", multiple=True, metavar="NAME=VALUE", help="Environment variable; repeatable.")
 @cluster_name_option
 def add(
     target: AnyTarget,
@@ -69,12 +75,13 @@ def add(
     cluster_name: str,
     **how: Any,
 ) -> None:
-    """Run COMMAND whenever EXPRESSION is due; again with the same --name, it is changed.
+    """Create or update a schedule.
 
-    EXPRESSION: five fields as in crontab, or AWS's rate(…), cron(…) and at(…).
+    Runs COMMAND whenever EXPRESSION is due: five fields as in crontab, or AWS's rate(…), cron(…) or at(…).
+    An existing --name is updated.
     """
     if bool(command) is bool(definition):
-        raise misuse("say what to run: a command behind --, or --definition")
+        raise misuse("expected either a command after --, or --definition")
     for option in ("env", "cpu", "memory") if definition else ():
         if click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
             raise misuse(f"--{option} is for a command: a task definition has its own")
@@ -90,7 +97,7 @@ def add(
 @target_or_key_options
 @cluster_name_option
 def list_schedules(target: AnyTarget, cluster_name: str) -> None:
-    """List schedules: when each is due next, and what became of its last run."""
+    """List schedules, with their next and last runs."""
     result = call(target, "synod", "ListSchedules", {"cluster": cluster_name})
     if target.as_json:
         emit_json(result)
@@ -105,7 +112,7 @@ def list_schedules(target: AnyTarget, cluster_name: str) -> None:
 @click.argument("name")
 @cluster_name_option
 def runs(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """List the last runs of a schedule, the newest first: those that were missed, too."""
+    """List a schedule's recent runs, including missed ones."""
     result = call(target, "synod", "ListRuns", {"cluster": cluster_name, "name": name})
     if target.as_json:
         emit_json(result)
@@ -113,7 +120,7 @@ def runs(target: AnyTarget, name: str, cluster_name: str) -> None:
         table(("due", "state", "why"), [tuple(row.values()) for row in result["runs"]])
 
 
-@cron.command("rm", epilog=examples("synod cron rm backup        what it has started goes on"))
+@cron.command("rm", epilog=examples("synod cron rm backup        tasks that it started keep running"))
 @target_or_key_options
 @click.argument("name")
 @cluster_name_option
@@ -131,7 +138,7 @@ def remove(target: AnyTarget, name: str, cluster_name: str) -> None:
 @click.argument("name")
 @cluster_name_option
 def pause(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """Start no more runs of a schedule, until `synod cron resume`."""
+    """Pause a schedule."""
     _switch(target, name, cluster_name, enabled=False)
 
 
@@ -140,7 +147,7 @@ def pause(target: AnyTarget, name: str, cluster_name: str) -> None:
 @click.argument("name")
 @cluster_name_option
 def resume(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """Start runs of a paused schedule again, from the next one that is due."""
+    """Resume a paused schedule from its next due time."""
     _switch(target, name, cluster_name, enabled=True)
 
 

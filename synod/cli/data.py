@@ -26,7 +26,7 @@ consistency_option = click.option(
     default="linearizable",
     show_default=True,
     metavar="LEVEL",
-    help="linearizable, local, or a revision that the answering node must have reached.",
+    help="linearizable, local, or a minimum revision for the responding node.",
 )
 at_option = click.option("--at", type=click.IntRange(0), metavar="REVISION", help="Read as of this revision.")
 expect_option = click.option(
@@ -36,7 +36,7 @@ expect_option = click.option(
     help="Only if the key's modification revision is this (0: only if it does not exist).",
 )
 label_option = click.option(
-    "--label", default="", help="A word on who does it; others see it in their receipts."
+    "--label", default="", help="Label of the commit, shown in tails and in others' receipts."
 )
 
 
@@ -50,7 +50,7 @@ def parse_consistency(text: str) -> Consistency:
     if text.isascii() and text.isdigit():
         return at_least(int(text))
     raise click.BadParameter(
-        f"{text!r} is none of linearizable, local, or a revision", param_hint="'--consistency'"
+        f"expected linearizable, local or a revision, got {text!r}", param_hint="'--consistency'"
     )
 
 
@@ -60,20 +60,23 @@ def parse_consistency(text: str) -> Consistency:
         "synod put greeting hi --expect 0            only if it does not exist",
         "echo -n hello | synod put greeting -        the value from standard input",
         "synod put pool '{\"cpu\": 4096}' --map        a map, for `adjust`",
-        "synod put alive yes --lease 4711            goes when the lease goes",
+        "synod put alive yes --lease 4711            deleted when the lease expires",
     )
 )
 @target_options
 @click.argument("key")
 @click.argument("value")
 @click.option("--map", "as_map", is_flag=True, help="VALUE is a JSON object; store it as a msgpack map.")
-@click.option("--lease", type=click.IntRange(0), default=0, help="Bind the key to this lease.")
+@click.option("--lease", type=click.IntRange(0), default=0, help="Attach the key to this lease.")
 @expect_option
 @label_option
 def put(
     target: Target, key: str, value: str, as_map: bool, lease: int, expect: int | None, label: str
 ) -> None:
-    """Set KEY to VALUE ("-": standard input). Prints the revision."""
+    """Set a key.
+
+    VALUE "-" is standard input. Prints the revision.
+    """
     from journal.offers import Put
 
     data = sys.stdin.buffer.read() if value == "-" else value.encode("utf-8", "surrogateescape")
@@ -92,11 +95,14 @@ def put(
 @expect_option
 @label_option
 def delete(target: Target, key: str, prefix: bool, expect: int | None, label: str) -> None:
-    """Delete KEY. Prints the revision. Deleting what does not exist is no fault."""
+    """Delete a key.
+
+    Prints the revision. Deleting a missing key is not an error.
+    """
     from journal.offers import Delete, DeleteRange, prefix_range
 
     if prefix and expect is not None:
-        raise click.UsageError("--expect names one key's revision: it does not go with --prefix.")
+        raise click.UsageError("--expect applies to one key: it cannot be combined with --prefix.")
     name = key_bytes(key)
     _offer_one(target, DeleteRange(*prefix_range(name)) if prefix else Delete(name), expect, label)
 
@@ -114,9 +120,9 @@ def delete(target: Target, key: str, prefix: bool, expect: int | None, label: st
 @at_option
 @consistency_option
 def get(target: Target, keys: tuple[str, ...], at: int | None, consistency: str) -> int:
-    """Read KEYS. One key: prints its value and nothing else; several: a table.
+    """Read keys.
 
-    Exit code 1 where a key does not exist.
+    Prints only the value for one key, and a table for several. Exit code 1 if a key does not exist.
     """
     level = parse_consistency(consistency)
     from synod.cli.values import to_text
@@ -149,10 +155,10 @@ def get(target: Target, keys: tuple[str, ...], at: int | None, consistency: str)
 )
 @target_options
 @click.argument("prefix", default="")
-@click.option("--start", help="The first key; not with PREFIX.")
-@click.option("--end", help="The key to stop before; not with PREFIX.")
-@click.option("--limit", type=click.IntRange(1), metavar="KEYS", help="Stop after so many keys.")
-@click.option("--keys", "keys_only", is_flag=True, help="Print the keys only, one a line.")
+@click.option("--start", help="First key, inclusive; not with PREFIX.")
+@click.option("--end", help="Last key, exclusive; not with PREFIX.")
+@click.option("--limit", type=click.IntRange(1), metavar="KEYS", help="Maximum number of keys.")
+@click.option("--keys", "keys_only", is_flag=True, help="Print only the keys, one per line.")
 @at_option
 @consistency_option
 def scan(
@@ -165,7 +171,7 @@ def scan(
     at: int | None,
     consistency: str,
 ) -> None:
-    """List keys in order, with their values, all at one revision."""
+    """List keys and values in order, at one revision."""
     from journal.offers import prefix_range
     from synod.cli.tables import Table
 
@@ -234,7 +240,7 @@ def _map(data: bytes) -> bytes:
             return pack_map(fields, "VALUE")
         raise misuse(f"VALUE: --map takes a JSON object, not {data.decode(errors='replace')[:40]!r}")
     except ValueError as error:
-        raise misuse(f"VALUE: is not JSON: {error}") from None
+        raise misuse(f"VALUE: is not valid JSON: {error}") from None
 
 
 def _record_json(key: bytes, record: Record | None) -> dict[str, Any]:

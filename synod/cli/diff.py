@@ -26,11 +26,12 @@ if TYPE_CHECKING:
 @target_options
 @click.argument("first", metavar="R1", type=click.IntRange(0))
 @click.argument("second", metavar="R2", type=click.IntRange(0))
-@click.option("--prefix", default="", help="Only keys that begin so.")
+@click.option("--prefix", default="", help="Filter by key prefix.")
 def diff(target: Target, first: int, second: int, prefix: str) -> None:
-    """Show which keys differ between two revisions: + made, - deleted, ~ changed.
+    """Show which keys differ between two revisions.
 
-    What was changed and changed back in between does not show; `synod tail` shows every step.
+    + created, - deleted, ~ changed. A change that was reverted in between is not shown; `synod tail` shows
+    every commit.
     """
     from synod.admin.diff import check_reached, differences
 

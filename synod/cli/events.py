@@ -27,16 +27,32 @@ from synod.cli.failures import misuse
     )
 )
 @target_or_key_options
-@click.option("--follow", "-f", is_flag=True, help="Go on until Ctrl-C.")
-@click.option("--since", metavar="TIME", help="10m, 2h, or 2026-01-31T12:00.  [default: 1h; with -f: now]")
-@click.option("--after", metavar="POSITION", help="Start after this revision, or this event's position.")
-@click.option("--service", default="", metavar="NAME", help="Only this service and its tasks.")
+@click.option("--follow", "-f", is_flag=True, help="Follow new events until Ctrl-C.")
 @click.option(
-    "--type", "types", multiple=True, type=click.Choice([*map(str, Type)]), help="Only these; repeatable."
+    "--since", metavar="TIME", help="Start time: 10m, 2h, or 2026-01-31T12:00.  [default: 1h; with -f: now]"
 )
-@click.option("--cluster-name", default="", metavar="NAME", help="Only this cluster.  [default: all]")
-@click.option("--region", default=REGION_DEFAULT, show_default=True, help="In the ARNs of --json.")
-@click.option("--account", default=ACCOUNT_DEFAULT, show_default=True, help="In the ARNs of --json.")
+@click.option("--after", metavar="POSITION", help="Start after this revision, or this event's position.")
+@click.option("--service", default="", metavar="NAME", help="Filter by service, including its tasks.")
+@click.option(
+    "--type",
+    "types",
+    multiple=True,
+    type=click.Choice([*map(str, Type)]),
+    help="Filter by event type; repeatable.",
+)
+@click.option("--cluster-name", default="", metavar="NAME", help="Filter by ECS cluster.  [default: all]")
+@click.option(
+    "--region",
+    default=REGION_DEFAULT,
+    show_default=True,
+    help="Account in the ARNs of --json. With an access key, the API's applies.",
+)
+@click.option(
+    "--account",
+    default=ACCOUNT_DEFAULT,
+    show_default=True,
+    help="Account in the ARNs of --json. With an access key, the API's applies.",
+)
 def events(
     target: AnyTarget,
     follow: bool,
@@ -48,14 +64,14 @@ def events(
     region: str,
     account: str,
 ) -> None:
-    """Show what happens to tasks, instances, services and deployments.
+    """Show events of tasks, instances, services and deployments.
 
-    With --json each line is an event as EventBridge has it.
+    With --json, each line is an event in EventBridge's format.
     """
     from synod.cli.merged_logs import since_ms
 
     if since is not None and after is not None:
-        raise misuse("--since and --after exclude each other")
+        raise misuse("--since and --after cannot be combined")
     try:
         Position.read("0" if after is None else after)
     except ValueError as error:

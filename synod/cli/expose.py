@@ -30,15 +30,23 @@ if TYPE_CHECKING:
 )
 @target_or_key_options
 @click.argument("name", metavar="SERVICE")
-@click.option("--port", type=click.IntRange(1, 65_535), required=True, help="Where the balancers listen.")
+@click.option("--port", type=click.IntRange(1, 65_535), required=True, help="Listener port.")
 @click.option("--host", help="Only requests for this host; * and ? are wildcards.")
 @click.option("--path", help="Only requests for this path; * and ? are wildcards.")
-@click.option("--container-port", type=click.IntRange(1, 65_535), help="Needed if the task has several.")
-@click.option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests.")
-@click.option("--grpc", is_flag=True, help="The service speaks gRPC. --health-path is then a method to call.")
-@click.option("--certificate", metavar="SECRET", help="Serve TLS with the PEM certificate and key in it.")
 @click.option(
-    "--health-path", metavar="PATH", help="Must answer 2xx or 3xx.  [default: / with anything but 5xx]"
+    "--container-port",
+    type=click.IntRange(1, 65_535),
+    help="Container port; required if the task has several.",
+)
+@click.option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests.")
+@click.option("--grpc", is_flag=True, help="The service uses gRPC; --health-path is then a method to call.")
+@click.option(
+    "--certificate", metavar="SECRET", help="Terminate TLS with the PEM certificate and key in this secret."
+)
+@click.option(
+    "--health-path",
+    metavar="PATH",
+    help="Health check path; must return 2xx or 3xx.  [default: / with anything but 5xx]",
 )
 @click.option(
     "--drain",
@@ -47,14 +55,14 @@ if TYPE_CHECKING:
     metavar="SECONDS",
     help="How long a stopping task may finish its requests.  [default: 30]",
 )
-@click.option("--sticky/--no-sticky", default=None, help="Keep each client with one task.")
-@click.option("--remove", is_flag=True, help="Stop sending these requests to the service.")
-@click.option("--wait", is_flag=True, help="Return when the port is served and a task is healthy.")
+@click.option("--sticky/--no-sticky", default=None, help="Enable sticky sessions.")
+@click.option("--remove", is_flag=True, help="Remove this route.")
+@click.option("--wait", is_flag=True, help="Wait until the port is served and a task is healthy.")
 @cluster_name_option
 def expose(target: AnyTarget, cluster_name: str, **options: Any) -> None:
     """Put a service behind the load balancers.
 
-    The first time, its tasks are replaced by a rolling deployment; those that run serve meanwhile.
+    The first time, a rolling deployment replaces its tasks; the old ones serve meanwhile.
     """
     params = {"cluster": cluster_name, **options}
     _show(call(target, "synod", "ExposeService", params, waits=options["wait"]), target.as_json)
@@ -62,13 +70,13 @@ def expose(target: AnyTarget, cluster_name: str, **options: Any) -> None:
 
 @click.group(epilog=examples("synod lb list", "synod lb forget edge-2"))
 def lb() -> None:
-    """Show the load balancers, and forget those that are gone."""
+    """List routes and load balancers."""
 
 
 @lb.command("list", epilog=examples("synod lb list --json | jq '.routes'"))
 @target_or_key_options
 def list_(target: AnyTarget) -> None:
-    """List where requests go, and the balancers that serve them."""
+    """List routes, and the balancers that serve them."""
     _show(call(target, "synod", "ListRoutes", {}), target.as_json)
 
 
@@ -76,9 +84,10 @@ def list_(target: AnyTarget) -> None:
 @target_options
 @click.argument("name")
 def forget(target: Target, name: str) -> None:
-    """Release what a dead balancer holds: stops no longer wait for it, and its targets' ports are reused.
+    """Release the holds of a dead balancer.
 
-    Only for one whose HAProxy is gone, too: that would go on sending to those ports.
+    Stopping tasks no longer wait for it, and its targets' ports are reused. Make sure that its HAProxy is
+    gone too, or it would keep sending requests to those ports.
     """
     from balancer.holds import releases
     from cluster.ops import near

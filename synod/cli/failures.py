@@ -148,8 +148,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
 _HINTS = {
     "NoCluster": "Start one with `synod up`, or name a running one with --endpoints or --dir. To use an"
     " access key, set AWS_PROFILE or AWS_ENDPOINT_URL (docs/users.md lists the commands that take one).",
-    "ChangeRefused": "Nothing was changed. `synod member list` shows who is a member, and how each is.",
-    "NotCaughtUp": "Run the command again: it goes on from where things are.",
+    "ChangeRefused": "Nothing was changed. `synod member list` shows the members and their status.",
+    "NotCaughtUp": "Run the command again to resume.",
     "Unavailable": "`synod status` shows which nodes run and whether they have a leader.",
     "NotLeader": "`synod status` shows which nodes run and whether they have a leader.",
     "TooSlowError": "`synod status` shows which nodes run and whether they have a leader.",
@@ -157,12 +157,12 @@ _HINTS = {
     "SpaceFull": "Delete keys and compact, or give the disk more space; `synod status` shows the alarm.",
     "NotTrusted": "",
     "WrongCluster": "The endpoints belong to another cluster than the one that was named.",
-    "RevisionInFuture": "`synod status` shows each node's present revision.",
+    "RevisionInFuture": "`synod status` shows each node's current revision.",
     "TaskNotFound": "`synod ps --all` lists the tasks.",
-    "TaskAmbiguous": "Give more letters of its id; `synod ps --all` lists the tasks.",
+    "TaskAmbiguous": "Give a longer prefix of its id; `synod ps --all` lists the tasks.",
     "InstanceNotFound": "`synod instance list` lists the instances.",
-    "InstanceAmbiguous": "Give more letters of its id; `synod instance list` lists the instances.",
-    "IdentityNotFound": "Nobody was revoked. See `synod ca list`; --unlisted revokes one that is not there.",
+    "InstanceAmbiguous": "Give a longer prefix of its id; `synod instance list` lists the instances.",
+    "IdentityNotFound": "Nothing was revoked. See `synod ca list`; --unlisted revokes one that is not there.",
     "ServiceNotFound": "`synod service list` lists the services.",
     "LeaseNotFound": "Grant a new one with `synod lease grant TTL`.",
 }

@@ -43,7 +43,9 @@ WAITS_SHOWN_MAX = 5
 def _hosts(_context: click.Context, _option: click.Parameter, hosts: tuple[str, ...]) -> tuple[str, ...]:
     for host in hosts:
         if not re.fullmatch(r"(\*\.)?[A-Za-z0-9_.-]{1,253}|[0-9A-Fa-f.]*(:[0-9A-Fa-f.]*){2,7}", host):
-            raise click.BadParameter(f"{host!r} is no host name or IP address (leave scheme and port out)")
+            raise click.BadParameter(
+                f"{host!r} is not a host name or an IP address (omit the scheme and port)"
+            )
         if host.lower().rstrip(".").endswith(".synod.internal"):
             raise click.BadParameter(f"{host!r} is reserved: names in synod.internal stand for roles")
     return hosts
@@ -55,7 +57,7 @@ host_option = click.option(
     multiple=True,
     metavar="HOST",
     callback=_hosts,
-    help="A name or address by which browsers, curl or boto3 reach it. Can be repeated.",
+    help="Host name or address for the certificate, as HTTP clients use it; repeatable.",
 )
 
 
@@ -67,20 +69,24 @@ host_option = click.option(
         "Run it on the machine of the first node. Then run each command that it prints on its machine.",
     )
 )
-@click.option("--cluster", required=True, metavar="ID", help="The new cluster's id.")
-@click.option("--members", required=True, metavar="N=HOST:PORT,…", help="Its nodes.")
-@click.option("--node", type=click.IntRange(1), help="The one on this machine.  [default: the first]")
+@click.option("--cluster", required=True, metavar="ID", help="Id of the new cluster.")
+@click.option("--members", required=True, metavar="N=HOST:PORT,…", help="Its nodes and their addresses.")
+@click.option(
+    "--node", type=click.IntRange(1), help="Number of the node on this machine.  [default: the first]"
+)
 @click.option(
     "--dir",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="That node's data. The authority's key will be in it.",
+    help="Data directory of that node. It will hold the CA's key.",
 )
 @click.option(
-    "--agents", type=click.IntRange(0), metavar="N", help="Tokens for agents.  [default: one for each node]"
+    "--agents", type=click.IntRange(0), metavar="N", help="Number of agent tokens.  [default: one per node]"
 )
-@click.option("--operator", default="admin", show_default=True, metavar="NAME", help="Who you are.")
+@click.option(
+    "--operator", default="admin", show_default=True, metavar="NAME", help="Name of the first operator."
+)
 @certificate_hours_option
 @json_option
 def init(
@@ -93,12 +99,11 @@ def init(
     certificate_hours: float,
     as_json: bool,
 ) -> None:
-    """Found a cluster that nobody else gets into, and print how each of its processes is started.
+    """Initialize a secure cluster.
 
-    It makes the authority that signs all certificates, the identities of the first node and of an operator,
-    and a join token for each other process. A token is valid once, for an hour.
-
-    Where --dir has the data of a cluster that runs without identities, it prints how to secure that one.
+    Creates the CA, certificates for the first node and an operator, and a join token for every other
+    process, then prints the command that starts each. A token can be used once, within an hour. If --dir
+    holds an existing cluster without TLS, it prints how to secure that one.
     """
     from journal.security.tokens import LIFE_S
     from synod.admin.enrolment import IDENTITY, OPERATOR, found
@@ -106,15 +111,15 @@ def init(
 
     known = dict(parse_members(members))
     if not known:
-        raise misuse("--members names no node")
+        raise misuse("--members is empty")
     first = min(known) if node is None else node
     if first not in known:
-        raise misuse(f"--members does not name node {first}, which is to be here: {members}")
+        raise misuse(f"--members does not include this machine's node {first}: {members}")
     home = folder.absolute() / IDENTITY
     if home.exists():
         raise CommandFailed(
-            f"{home} exists already: a second authority would shut everybody out who is in",
-            hint="`synod token create ROLE` lets further processes in; `synod ca issue` is the way back in.",
+            f"{home} exists already: a second CA would lock out all current identities",
+            hint="`synod token create ROLE` admits more processes; `synod ca issue` restores lost access.",
         )
     life = timedelta(hours=certificate_hours)
     count = len(known) if agents is None else agents
@@ -175,11 +180,11 @@ def _check_running(endpoint: str, cluster: str, node: int) -> None:
 @click.group(
     epilog=examples(
         "synod ca list",
-        "synod ca issue operator alice --dir /root/alice --node-dir /var/lib/synod     no node need run",
+        "synod ca issue operator alice --dir /root/alice --node-dir /var/lib/synod     works offline",
     )
 )
 def ca() -> None:
-    """Make identities, and exchange the authority that signs them."""
+    """Manage certificates and the CA."""
 
 
 @ca.command(
@@ -196,13 +201,13 @@ def ca() -> None:
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="Where the identity is written: the folder for --identity.",
+    help="Directory to write the identity to, for use with --identity.",
 )
 @click.option(
     "--node-dir",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     required=True,
-    help="A node's data folder, whose authority signs.",
+    help="Data directory of a node, whose CA signs.",
 )
 @certificate_hours_option
 @json_option
@@ -215,9 +220,10 @@ def issue(
     certificate_hours: float,
     as_json: bool,
 ) -> None:
-    """Make the identity NAME of a ROLE, by the authority on a node's disk.
+    """Issue a certificate offline, from a node's CA key.
 
-    No node need run: it is the way back in when every other one has expired or is lost.
+    Creates the identity NAME with a ROLE. No node needs to run, so it restores access when all other
+    certificates are expired or lost.
     """
     from synod.admin.enrolment import IDENTITY, keys_of
     from synod.admin.enrolment import issue as issue_from
@@ -252,7 +258,7 @@ def credentials_of(target: Target) -> Credentials:
     """Return the identity of a command that needs one. It names the only cluster that accepts it."""
     access = access_of(target)
     if access is None:
-        raise misuse("an identity is needed", "Name its folder by --identity or SYNOD_IDENTITY.")
+        raise misuse("an identity is needed", "Name its directory with --identity or SYNOD_IDENTITY.")
     who = access.credentials.identity
     if target.cluster not in (None, who.cluster):
         raise CommandFailed(f"{who.short} is an identity of cluster {who.cluster}, not {target.cluster}")
@@ -262,10 +268,10 @@ def credentials_of(target: Target) -> Credentials:
 @ca.command(epilog=examples("synod ca renew", "synod ca renew --identity /etc/my-program/identity"))
 @target_options
 def renew(target: Target) -> None:
-    """Renew the certificate of --identity now, with a new key.
+    """Renew the certificate in --identity, with a new key.
 
-    For people while the authority is rotated, and for programs of your own. Synod's processes renew by
-    themselves, and so does any command whose certificate is past half its life.
+    For people during a CA rotation, and for your own programs. Synod's processes renew automatically, and
+    so does any command whose certificate is past half its lifetime.
     """
     from journal.rpc.client.identity import refresh
     from synod.admin.profiles import update_bundle
@@ -279,7 +285,7 @@ def renew(target: Target) -> None:
 @ca.command("list", epilog=examples("synod ca list", "synod ca list --json | jq '.identities'"))
 @target_options
 def list_(target: Target) -> None:
-    """List the identities, and until when they last. Those first that end first."""
+    """List certificates, the soonest to expire first."""
     from synod.admin.identities import all_identities
 
     found = with_journal(target, all_identities)
@@ -302,19 +308,19 @@ def list_(target: Target) -> None:
 
 @ca.command(
     epilog=examples(
-        "synod ca rotate                 goes on until all have renewed; Ctrl-C, and run it again later",
-        "synod ca rotate --now           do not wait for who is away: they need new tokens",
-        "synod ca rotate --look          how far is it?",
+        "synod ca rotate                 waits until all have renewed; safe to interrupt",
+        "synod ca rotate --now           do not wait for unreachable ones: they need new tokens",
+        "synod ca rotate --look          show progress",
     )
 )
 @target_options
-@click.option("--now", is_flag=True, help="Revoke whoever has not renewed after 90 seconds.")
-@click.option("--look", is_flag=True, help="Only say how far it is.")
+@click.option("--now", is_flag=True, help="Revoke identities that have not renewed after 90 seconds.")
+@click.option("--look", is_flag=True, help="Only show progress.")
 def rotate(target: Target, now: bool, look: bool) -> None:
-    """Exchange the authority that signs all certificates, while everything goes on.
+    """Rotate the CA without downtime.
 
-    The nodes take a new one over, then all renew, then the old one is forgotten. It goes on by itself, also
-    when this command is interrupted or a node fails.
+    The nodes adopt a new CA, all identities renew, and the old CA is dropped. The rotation continues if
+    this command is interrupted or a node fails.
     """
     from journal.client.keeper import LOOK_S_MAX
     from journal.errors import Unavailable
@@ -323,7 +329,7 @@ def rotate(target: Target, now: bool, look: bool) -> None:
     from synod.admin.profiles import update_bundle
 
     if now and look:
-        raise misuse("--now does something, --look does nothing: not both")
+        raise misuse("--now and --look cannot be combined")
     credentials = credentials_of(target)
     step = RotateRequest.STEP_LOOK if look else RotateRequest.STEP_BEGIN
     said, finish_at = "", math.inf

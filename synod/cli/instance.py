@@ -22,23 +22,23 @@ T = TypeVar("T")
 @click.group(
     epilog=examples(
         "synod instance list",
-        "synod instance drain 3f2a --wait      its services' tasks go elsewhere",
+        "synod instance drain 3f2a --wait      moves its services' tasks elsewhere",
         "synod instance activate 3f2a",
-        "synod instance remove 3f2a            for good",
+        "synod instance remove 3f2a            permanently",
         "",
-        "An instance is named by its id, by the first letters of that, or by its machine's name.",
+        "Name an instance by its id, a prefix of its id, or its host name.",
     )
 )
 def instance() -> None:
-    """Show, drain and remove the machines that tasks run on."""
+    """List, drain and remove container instances."""
 
 
 @instance.command("list", epilog=examples("synod instance list --json | jq -r '.instances[] | .instance'"))
 @target_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Removed ones too.")
+@click.option("--all", "-a", "everything", is_flag=True, help="Include removed instances.")
 @cluster_name_option
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
-    """List the instances: how each is, and what is left on it."""
+    """List instances, with their status and free capacity."""
 
     async def show(_session: Session, state: ClusterState) -> None:
         views = [view for view in state.instances(cluster_name) if everything or view.status != "INACTIVE"]
@@ -53,10 +53,11 @@ def list_(target: Target, everything: bool, cluster_name: str) -> None:
 @wait_option
 @cluster_name_option
 def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: str) -> None:
-    """Place nothing more on instances, and let their services' tasks go elsewhere.
+    """Drain instances: move their services' tasks elsewhere.
 
-    Tasks of no service stay until they end or are stopped: `synod stop`. Tasks with pinned volumes stay
-    until these are moved: `synod volume move`. With --wait, exit code 2 when only those are left.
+    No new tasks are placed on them. Standalone tasks stay until they exit or you run `synod stop`. Tasks
+    with pinned volumes stay until you run `synod volume move`; with --wait, exit code 2 when only those are
+    left.
     """
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
@@ -81,7 +82,7 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
 @cluster_name_option
 def activate(target: Target, instances: tuple[str, ...], cluster_name: str) -> None:
-    """Let tasks be placed on instances that were drained."""
+    """Allow new tasks on drained instances."""
 
     _change(
         target,
@@ -94,13 +95,14 @@ def activate(target: Target, instances: tuple[str, ...], cluster_name: str) -> N
 @instance.command(epilog=examples("synod instance drain 3f2a --wait && synod instance remove 3f2a"))
 @target_options
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
-@click.option("--force", is_flag=True, help="Even with tasks: they are stopped.")
+@click.option("--force", is_flag=True, help="Remove even with tasks or pinned volumes; tasks are stopped.")
 @wait_option
 @cluster_name_option
 def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
-    """Remove instances for good: their agents end, and do not come back on their folders.
+    """Remove instances permanently.
 
-    Exit code 2 where one has tasks or pinned volumes.
+    Their agents exit, and cannot restart with the same directories. Exit code 2 if one has tasks or pinned
+    volumes.
     """
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
@@ -153,9 +155,7 @@ def _change(
         views = {view.id: view for view in (find_instance(state, cluster_name, name) for name in names)}
         for view in views.values():
             if view.status == "INACTIVE":
-                raise CommandFailed(
-                    f"container instance {view.id} was removed: that is for good", code=REJECTED
-                )
+                raise CommandFailed(f"container instance {view.id} was removed permanently", code=REJECTED)
         await act(session, state, list(views))
         changed = [now for each in views if (now := state.instance(cluster_name, each))]
         _show(state, cluster_name, changed, target.as_json)

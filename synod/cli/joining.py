@@ -14,7 +14,7 @@ from synod.cli.failures import misuse
 if TYPE_CHECKING:
     from journal.security.tokens import JoinToken
 
-NEEDS_IDENTITY = "--join-token needs --identity: where is the identity to be kept?"
+NEEDS_IDENTITY = "--join-token needs --identity, the directory to store the certificate in"
 
 certificate_hours_option = click.option(
     "--certificate-hours",
@@ -22,14 +22,14 @@ certificate_hours_option = click.option(
     default=2160.0,
     show_default=True,
     metavar="HOURS",
-    help="How long certificates last that are made here. They are renewed by themselves.",
+    help="Lifetime of the certificates issued here. They are renewed automatically.",
 )
 join_token_option = click.option(
     "--join-token",
     metavar="TOKEN",
     envvar="SYNOD_JOIN_TOKEN",
-    help="Lets it into a cluster of `synod init` or `synod token create`, once (env SYNOD_JOIN_TOKEN). Later"
-    " starts may have it or not.",
+    help="One-time token from `synod init` or `synod token create` (env SYNOD_JOIN_TOKEN). Optional "
+    "after the first start.",
 )
 
 
@@ -87,7 +87,7 @@ def join(
     if (held := _role_in(folder)) not in (None, parsed.role):
         raise misuse(
             f"{folder} holds an identity of role {held}, which a token for role {parsed.role} would replace",
-            "Name another folder, or unset SYNOD_IDENTITY.",
+            "Name another directory, or unset SYNOD_IDENTITY.",
         )
 
     # A restored node has its identity from the restore, and the old cluster's token still in its unit. It

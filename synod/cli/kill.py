@@ -13,21 +13,22 @@ from synod.cli.output import emit_json
 
 @click.command(
     epilog=examples(
-        "synod kill leader       another node leads within a second",
+        "synod kill leader       another node takes over within a second",
         "synod kill 2            node 2",
-        "synod kill agent-1      its tasks run on",
+        "synod kill agent-1      its tasks keep running",
         "",
-        "synod up --detach       starts again what was killed",
+        "synod up --detach       restarts what was killed",
     )
 )
 @dir_option
-@timeout_option(2.0, "How long the nodes may take to say who leads.")
+@timeout_option(2.0, "How long to wait for the nodes to report their leader.")
 @json_option
 @click.argument("process")
 def kill(folder: Path, timeout_s: float, as_json: bool, process: str) -> None:
-    """Kill PROCESS with SIGKILL: `leader`, a node's number, or a name such as `agent-1`.
+    """Kill a process of a local cluster, to test failures.
 
-    For trying out what a cluster tolerates. Only processes that `synod up` started in --dir are killed.
+    Sends SIGKILL to PROCESS: `leader`, a node's number, or a name such as `agent-1`. Only processes that
+    `synod up` started in --dir are killed.
     """
     cluster = load_local(folder)
     number = cluster.leader(timeout_s) if process == "leader" else process

@@ -19,21 +19,24 @@ if TYPE_CHECKING:
 @click.group(
     epilog=examples(
         "synod lease grant 30                 prints the lease's id, such as 4711",
-        "synod put alive yes --lease 4711     the key goes when the lease goes",
-        "synod lease keep 4711                until Ctrl-C; then it expires after its term",
+        "synod put alive yes --lease 4711     the key is deleted when the lease expires",
+        "synod lease keep 4711                until Ctrl-C; then it expires after its TTL",
         "synod lease revoke 4711              at once",
     )
 )
 def lease() -> None:
-    """Grant, keep and revoke leases. A lease that nobody keeps expires, and its keys are deleted."""
+    """Grant, renew and revoke leases.
+
+    A lease that is not renewed expires, and its keys are deleted.
+    """
 
 
 @lease.command(epilog=examples("synod lease grant 30", "synod lease grant 0.5 --id 4711 --json"))
 @target_options
 @click.argument("ttl", type=float, metavar="SECONDS")
-@click.option("--id", "number", type=click.IntRange(1, 2**63 - 1), help="The lease's id.  [default: drawn]")
+@click.option("--id", "number", type=click.IntRange(1, 2**63 - 1), help="Lease id.  [default: random]")
 def grant(target: Target, ttl: float, number: int | None) -> None:
-    """Grant a lease with a term of SECONDS. Prints its id."""
+    """Grant a lease with a TTL of SECONDS, and print its id."""
     from journal.limits import LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN
     from journal.offers import LeaseGrant, Offer
     from journal.security.access import find_access
@@ -59,7 +62,7 @@ def grant(target: Target, ttl: float, number: int | None) -> None:
 @target_options
 @click.argument("number", type=click.IntRange(1, 2**63 - 1), metavar="ID")
 def revoke(target: Target, number: int) -> None:
-    """End a lease now, and delete the keys bound to it."""
+    """Revoke a lease, and delete its keys."""
     from journal.offers import LeaseRevoke, Offer
     from synod.cli.offer import submit
 
@@ -73,7 +76,7 @@ def revoke(target: Target, number: int) -> None:
 @lease.command(epilog=examples("synod lease keep 4711", "synod lease keep 4711 --once"))
 @target_options
 @click.argument("number", type=click.IntRange(1, 2**63 - 1), metavar="ID")
-@click.option("--once", is_flag=True, help="Give it one full term from now, and return.")
+@click.option("--once", is_flag=True, help="Renew once and exit.")
 def keep(target: Target, number: int, once: bool) -> None:
     """Keep a lease alive until Ctrl-C."""
     if once:

@@ -26,7 +26,7 @@ FOLLOW_INTERVAL_S = 0.2
 
 @click.command(
     epilog=examples(
-        "synod logs 3f2a91                the first letters of the task's id are enough",
+        "synod logs 3f2a91                a prefix of the task's id is enough",
         "synod logs 3f2a91 --follow       until the task has stopped",
         "synod logs 3f2a91 --since 10m --lines 20",
         "synod logs --service web -f      all tasks of a service, as they write",
@@ -34,15 +34,13 @@ FOLLOW_INTERVAL_S = 0.2
 )
 @target_or_key_options
 @click.argument("task", required=False)
-@click.option("--service", metavar="NAME", help="All tasks of this service instead, in the order of time.")
+@click.option("--service", metavar="NAME", help="Show all tasks of this service, merged by time.")
 @click.option(
-    "--follow", "-f", is_flag=True, help="Go on until the task has stopped; a service: until Ctrl-C."
+    "--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C."
 )
-@click.option("--since", metavar="TIME", help="Only what came since then: 10m, 2h, or 2026-01-31T12:00.")
-@click.option(
-    "--lines", "-n", type=click.IntRange(0), help="Only the last so many lines (of each container)."
-)
-@click.option("--container", help="Only this container's.")
+@click.option("--since", metavar="TIME", help="Start time: 10m, 2h, or 2026-01-31T12:00.")
+@click.option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
+@click.option("--container", help="Filter by container.")
 @cluster_name_option
 def logs(
     target: Target | KeyTarget,
@@ -54,9 +52,9 @@ def logs(
     container: str | None,
     cluster_name: str,
 ) -> None:
-    """Print what a task, or each task of a service, has written.
+    """Print the logs of a task or a service.
 
-    The agents are asked for it; of a task on this machine it is read even if its agent is away.
+    Logs are fetched from the agents. Those of a task on this machine can be read even if its agent is down.
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
@@ -123,7 +121,7 @@ def logs(
 @click.command(
     "exec",
     epilog=examples(
-        "synod exec 3f2a91 -- ps                 the first letters of the task's id are enough",
+        "synod exec 3f2a91 -- ps                 a prefix of the task's id is enough",
         "synod exec 3f2a91 -- sh                 a shell, if this is a terminal",
         "synod exec 3f2a91 --container db -- cat /etc/hosts",
         "echo hello | synod exec 3f2a91 -- tee greeting",
@@ -134,8 +132,8 @@ def logs(
 @target_or_key_options
 @click.argument("task")
 @click.argument("command", nargs=-1, required=True)
-@click.option("--container", help="Which of the task's containers.  [default: the only one]")
-@click.option("--tty/--no-tty", default=None, help="Give it a terminal.  [default: if this is one]")
+@click.option("--container", help="Container to run in.  [default: the only one]")
+@click.option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
 @cluster_name_option
 def exec_in(
     target: Target | KeyTarget,
@@ -145,9 +143,10 @@ def exec_in(
     tty: bool | None,
     cluster_name: str,
 ) -> int:
-    """Run COMMAND in a task's container, or beside its process, with its environment and folder.
+    """Run a command in a running task.
 
-    From another machine than the task's it takes an operator's identity, or an access key that is allowed
+    COMMAND runs in the task's container, or beside its process, with its environment and working directory.
+    From another machine it needs an operator's identity, or an access key that is allowed
     ecs:ExecuteCommand. The exit code is the command's.
     """
     import trio
@@ -192,7 +191,8 @@ def _way_into(
         if access is None:
             raise CommandFailed(
                 str(elsewhere),
-                hint="From here it takes an identity of the role operator: --identity names its folder.",
+                hint="From another machine it needs an operator's identity: name its directory with "
+                "--identity.",
             ) from None
         return partial(run_at, access.credentials, instance, view.id, name, command)
     return partial(run_in, place, access.credentials.identity if access else None, name, command)

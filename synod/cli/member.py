@@ -46,25 +46,25 @@ def _patience_option(text: str, least_s: float | None = None) -> Callable[[Calla
 @click.group(
     epilog=examples(
         "synod member list",
-        "synod member add 4=10.0.0.4:7401      a learner: it follows, and does not vote",
+        "synod member add 4=10.0.0.4:7401      a learner: it replicates, and does not vote",
         "synod member promote 4                it votes as soon as it has caught up",
-        "synod member move 2 10.0.0.9:7401     the same node, with its folder, at another address",
-        "synod member remove 3                 for good: its number is never given again",
+        "synod member move 2 10.0.0.9:7401     the same node and data, at another address",
+        "synod member remove 3                 permanently: its number is never reused",
         "synod member replace 3 4=10.0.0.4:7401",
     )
 )
 def member() -> None:
-    """Show and change the members of a running cluster.
+    """List and change the journal's members.
 
-    Voters agree on what is committed; learners follow, and serve reads and tails. One change is made
-    at a time. Exit code 2, with the reason, where a change would lose the majority.
+    Voters decide commits; learners replicate, and serve reads and tails. Changes are made one at a time.
+    Exit code 2 if a change would lose the quorum.
     """
 
 
 @member.command("list", epilog=examples("synod member list", "synod member list --json | jq '.members'"))
 @target_options
 def list_(target: Target) -> None:
-    """List the members, and how each is."""
+    """List the members and their status."""
 
     async def ask(journal: Journal) -> list[tuple[NodeMember, NodeStatus | str]]:
         import trio
@@ -110,9 +110,13 @@ def list_(target: Target) -> None:
 )
 @target_options
 @click.argument("new", metavar="NODE=HOST:PORT")
-@click.option("--node-dir", metavar="DIR", help="The new node's data, for the command.  [default: node-N]")
+@click.option(
+    "--node-dir",
+    metavar="DIR",
+    help="The new node's data directory, for the printed command.  [default: node-N]",
+)
 def add(target: Target, new: str, node_dir: str | None) -> None:
-    """Add a node as a learner, under a number that was never used."""
+    """Add a node as a learner, with an unused number."""
     node, endpoint = _parse_new(new)
     local = _local(target, endpoint)
 
@@ -144,13 +148,15 @@ def add(target: Target, new: str, node_dir: str | None) -> None:
 
 
 @member.command(
-    epilog=examples("synod member promote 4", "synod member promote 4 --patience 0      now, or not at all")
+    epilog=examples(
+        "synod member promote 4", "synod member promote 4 --patience 0      fail unless it has caught up"
+    )
 )
 @target_options
 @click.argument("node", type=number)
-@_patience_option("How long to wait until it has caught up. 0: not at all.", 0)
+@_patience_option("How long to wait until it has caught up; 0: do not wait.", 0)
 def promote(target: Target, node: int, patience_s: float) -> None:
-    """Let a learner vote, as soon as it has caught up."""
+    """Promote a learner to voter once it has caught up."""
     from journal.paxos.changes import Promote
     from journal.types import NodeId
 
@@ -177,18 +183,18 @@ def promote(target: Target, node: int, patience_s: float) -> None:
     epilog=examples(
         "synod member move 2 10.0.0.9:7401",
         "",
-        "Then stop node 2, bring its folder to its new place, and start it there. If the cluster cannot",
-        "run because all addresses changed: `synod node --moved` on each folder (docs/members.md).",
+        "Then stop node 2, move its data directory, and start it at the new address. If the cluster is",
+        "down because all addresses changed, run `synod node --moved` on each node (docs/members.md).",
     )
 )
 @target_options
 @click.argument("node", type=number)
 @click.argument("endpoint", metavar="HOST:PORT")
 def move(target: Target, node: int, endpoint: str) -> None:
-    """Tell the cluster that a member is reached at another address.
+    """Change a member's address.
 
-    It keeps its number, its folder and its vote. It may be moved before or after this; until it runs at its
-    new place it is used at the old one, if it still runs there. A node of `synod up` is started anew.
+    It keeps its number, data and vote. Move it before or after this command: until it runs at the new
+    address, the old one is used. A node of `synod up` is restarted.
     """
     endpoint = parse_address(endpoint, "HOST:PORT")
     local = _local(target, endpoint)
@@ -227,16 +233,16 @@ def move(target: Target, node: int, endpoint: str) -> None:
 @member.command(
     epilog=examples(
         "synod member remove 3",
-        "synod member remove 1         the leader too: it hands over first",
+        "synod member remove 1         the leader transfers leadership first",
     )
 )
 @target_options
 @click.argument("node", type=number)
 def remove(target: Target, node: int) -> None:
-    """Remove a voter or learner, for good.
+    """Remove a voter or learner permanently.
 
-    Its process goes on until it is stopped, and takes no part; a node of `synod up` is stopped too.
-    To come back, it needs an empty folder and a new number.
+    Its process stays idle until you stop it; a node of `synod up` is stopped. To rejoin, it needs an empty
+    directory and a new number.
     """
     from journal.paxos.changes import Remove
     from journal.types import NodeId
@@ -264,18 +270,22 @@ def remove(target: Target, node: int) -> None:
     epilog=examples(
         "synod member replace 3 4=10.0.0.4:7401",
         "",
-        "Run it again if it was interrupted: it goes on from where things are.",
+        "If it is interrupted, run it again to resume.",
     )
 )
 @target_options
 @click.argument("old", type=number)
 @click.argument("new", metavar="NEW=HOST:PORT")
-@click.option("--node-dir", metavar="DIR", help="The new node's data, for the command.  [default: node-N]")
+@click.option(
+    "--node-dir",
+    metavar="DIR",
+    help="The new node's data directory, for the printed command.  [default: node-N]",
+)
 @_patience_option("How long to wait until the new node has caught up.")
 def replace(target: Target, old: int, new: str, node_dir: str | None, patience_s: float) -> None:
-    """Put a new node in the place of OLD, whose disk or machine is gone.
+    """Replace a node whose disk or machine is lost.
 
-    The new one is added, catches up and is promoted; then OLD is removed.
+    The new node is added, catches up and is promoted; then OLD is removed.
     """
     node, endpoint = _parse_new(new)
     local = _local(target, endpoint)
@@ -317,7 +327,7 @@ def _parse_new(text: str) -> tuple[int, str]:
 
     found = parse_members(text, "NODE=HOST:PORT")
     if len(found) != 1:
-        raise click.BadParameter(f"{text!r} is not one NODE=HOST:PORT", param_hint="'NODE=HOST:PORT'")
+        raise click.BadParameter(f"expected one NODE=HOST:PORT, got {text!r}", param_hint="'NODE=HOST:PORT'")
     return found[0]
 
 

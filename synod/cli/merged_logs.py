@@ -43,7 +43,7 @@ def since_ms(text: str) -> int:
         return max(round(datetime.datetime.fromisoformat(text).timestamp() * 1000), 0)
     except (ValueError, OverflowError, OSError):
         raise click.BadParameter(
-            f"{text!r} is neither such as 10m, 2h or 1d nor a time such as 2026-01-31T12:00",
+            f"expected a duration such as 10m, 2h or 1d, or a time such as 2026-01-31T12:00, got {text!r}",
             param_hint="'--since'",
         ) from None
 

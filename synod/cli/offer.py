@@ -50,9 +50,10 @@ TOGETHER_MAX = 1_000
 @target_options
 @click.argument("file", type=click.Path(allow_dash=True, dir_okay=False), default="-")
 def offer(target: Target, file: str) -> int:
-    """Submit offers from FILE ("-", the default: standard input).
+    """Submit transactions (offers) from JSON.
 
-    Exit code 2 where any is rejected; the receipt says which condition failed and who won.
+    FILE "-", the default, is standard input. Exit code 2 if any is rejected; its receipt names the failed
+    condition and the conflicting commit.
     """
     offers = _read(file)
     return with_journal(target, lambda journal: _submit_all(journal, offers, target.as_json), forever=True)
@@ -66,7 +67,7 @@ async def _submit_all(journal: Journal, offers: Sequence[Offer], as_json: bool) 
     with json_list({}, "verdicts") if as_json else contextlib.nullcontext() as add:
         for together in in_order(offers):
             if UNAVAILABLE in codes:
-                why = "not submitted: it is not known what became of one before it"
+                why = "not submitted: the outcome of an earlier offer is unknown"
                 verdicts: Sequence[Verdict | JournalError] = [Unavailable(why)] * len(together)
             else:
                 verdicts = await _submit(journal, together)
@@ -193,4 +194,4 @@ def _read(file: str) -> list[Offer]:
     try:
         return parse_offers(decode(data, source), source)
     except OfferJsonInvalid as error:
-        raise misuse(str(error), "The form of an offer: `synod offer --help`.") from None
+        raise misuse(str(error), "See `synod offer --help` for the format.") from None

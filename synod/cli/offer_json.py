@@ -118,7 +118,7 @@ def _no_twice(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(fields) < len(pairs):
         names = [name for name, _ in pairs]
         raise OfferJsonInvalid(
-            f"{next(name for name in names if names.count(name) > 1)!r} stands twice in one object"
+            f"{next(name for name in names if names.count(name) > 1)!r} appears twice in one object"
         )
     return fields
 

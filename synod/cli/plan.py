@@ -38,23 +38,35 @@ REASONS_SHOWN_MAX = 20
 )
 @target_options
 @click.argument("definition", required=False, metavar="[FAMILY[:REVISION]]")
-@click.option("--cpu", type=click.IntRange(0), help="CPU units of a task; 1024 is one core.")
-@click.option("--memory", type=click.IntRange(0), help="MiB of a task.")
-@click.option("--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="How many tasks.")
-@click.option("--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="A host port it needs.")
-@click.option("--resource", multiple=True, metavar="NAME=NUMBER", help="A further resource it needs.")
-@click.option("--attributes", multiple=True, metavar="NAME=VALUE", help="What an instance must have.")
+@click.option("--cpu", type=click.IntRange(0), help="CPU units per task; 1024 is one core.")
+@click.option("--memory", type=click.IntRange(0), help="Memory per task, in MiB.")
+@click.option(
+    "--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="Number of tasks."
+)
+@click.option(
+    "--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="Required host port; repeatable."
+)
+@click.option(
+    "--resource", multiple=True, metavar="NAME=NUMBER", help="Required custom resource; repeatable."
+)
+@click.option(
+    "--attributes", multiple=True, metavar="NAME=VALUE", help="Required instance attribute; repeatable."
+)
 @strategy_option
 @constraint_option
-@click.option("--group", default="", help="Whose tasks spread and distinctInstance count.  [family:FAMILY]")
-@click.option("--seed", type=int, default=0, show_default=True, help="Draws among instances that are equal.")
+@click.option(
+    "--group", default="", help="Task group for spread and distinctInstance.  [default: family:FAMILY]"
+)
+@click.option(
+    "--seed", type=int, default=0, show_default=True, help="Random seed for ties between instances."
+)
 @cluster_name_option
 def plan(target: Target, definition: str | None, cluster_name: str, **options: Any) -> int:
-    """Show where tasks would be placed, and why not. Nothing is placed.
+    """Preview where tasks would be placed.
 
-    The tasks are of a registered definition, or of what --cpu, --memory and --port say. For tasks
-    without a place, each instance's reasons are shown, and the least that would let one more in.
-    Exit code 2 where some have no place.
+    The tasks are those of a registered task definition, or are described by --cpu, --memory and --port. For
+    tasks that do not fit, it shows each instance's reasons and the smallest change that would fit one more.
+    Exit code 2 if some do not fit.
     """
     from synod.cli.in_process import with_session
 
@@ -104,7 +116,8 @@ def _need(state: ClusterState, definition: str | None, constraints: Any, options
         return Need(claim=claim, group=options["group"], constraints=constraints, attributes=attributes)
     if options["cpu"] is not None or options["memory"] is not None or options["ports"] or options["resource"]:
         raise misuse(
-            f"task definition {definition} says itself what a task needs: leave --cpu and the like away"
+            f"task definition {definition} sets its own resources: omit --cpu, --memory, --port and "
+            "--resource"
         )
     try:
         found = state.definition(check_definition(definition))
@@ -131,7 +144,7 @@ def _show(done: DryRun) -> None:
         click.echo(f"  … and {len(done.refusals) - REASONS_SHOWN_MAX} more instances (all with --json)")
     if not done.refusals:
         click.echo("  the cluster has no container instances")
-    click.echo("One more would have a place with, the least first:")
+    click.echo("One more would fit with any of these, smallest first:")
     for change in done.changes:
         click.echo(f"  {change}")
 

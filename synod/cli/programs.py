@@ -26,7 +26,7 @@ def program_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--http-listen",
         metavar="HOST:PORT",
         callback=_address,
-        help="Where /metrics, /livez and /readyz are served. Without it: nowhere.",
+        help="Address for /metrics, /livez and /readyz.  [default: not served]",
     )
     levels = click.Choice(["debug", "info", "warning", "error"])
     level = click.option("--log-level", type=levels, default="info", show_default=True)
@@ -69,42 +69,42 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
         "synod node --moved --node 1 --dir /var/lib/synod --cluster prod \\",
         "  --members 1=10.1.0.1:7401,2=10.1.0.2:7401,3=10.1.0.3:7401      all addresses have changed",
         "",
-        "Leave --create or --join out from the second start on (--members is not needed then either): a",
-        "node whose folder was lost says so, in place of voting again about what it has forgotten.",
+        "Omit --create and --join (and --members) after the first start: a node that lost its data then",
+        "reports that, instead of voting again on what it has forgotten.",
     )
 )
 @click.option("--node", type=click.IntRange(1, 2**32 - 1), required=True, help="This node's number.")
 @click.option(
-    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), required=True, help="Its data."
+    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), required=True, help="Data directory."
 )
-@click.option("--listen", metavar="HOST:PORT", help="Where it listens. Needed, but with --moved.")
+@click.option("--listen", metavar="HOST:PORT", help="Address to listen on. Required, except with --moved.")
 @click.option("--cluster", required=True, metavar="ID", help="The cluster's id; the same on all nodes.")
 @click.option(
     "--members",
     default="",
     metavar="N=HOST:PORT,…",
-    help="At its first start: all nodes, this one included; with --join the present members, without it.",
+    help="For the first start: all nodes, including this one; with --join, the current members only.",
 )
 @click.option(
     "--retain-revisions",
     type=click.IntRange(0),
     default=0,
     metavar="N",
-    help="Compact history older than the last N revisions, while it leads. `synod retention set` overrules"
-    " this and --retain-hours.",
+    help="As leader, compact history older than the last N revisions. `synod retention set` overrides "
+    "this and --retain-hours.",
 )
 @click.option(
     "--retain-hours",
     type=Number(0),
     default=0.0,
     metavar="HOURS",
-    help="Compact history older than this, while it leads. With both, what either keeps is kept.",
+    help="As leader, compact history older than this. With both options, the longer retention applies.",
 )
 @click.option(
     "--bound-history/--keep-history",
     default=None,
-    help="Whether a new cluster starts with the default retention; an existing one is never changed."
-    "  [default: bound it if the node has an identity]",
+    help="Whether a new cluster starts with the default retention; existing clusters are not changed."
+    "  [default: bounded if the node has an identity]",
 )
 @click.option(
     "--log-slots-retained",
@@ -112,43 +112,41 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
     default=4096,
     show_default=True,
     metavar="N",
-    help="The last N slots stay in the log whatever is compacted, up to 512 MiB of them: who is less behind"
-    " needs no snapshot.",
+    help="Log slots to keep despite compaction, up to 512 MiB. A node that is less far behind needs no"
+    " snapshot.",
 )
 @click.option(
     "--direct-listen",
     metavar="HOST:PORT",
-    help="Where peers and clients go past gRPC's own server, at a fraction of the cost: with offers, with"
-    " what nodes say to each other, and with any gRPC client's calls that take one request. Nodes and"
-    " this project's clients find it by themselves, on the host by which they reach --listen. Without it all"
-    " goes there.",
+    help="Address of a faster server for offers, peer traffic and unary gRPC calls. Nodes and Synod's "
+    "clients discover it, on the host of --listen.  [default: everything uses --listen]",
 )
 @click.option(
     "--identity",
     type=click.Path(path_type=Path, file_okay=False),
     envvar="SYNOD_IDENTITY",
     metavar="DIR",
-    help="Its identity, by which it speaks TLS.  [default: DIR/identity in its --dir, if that is there]",
+    help="Certificate directory.  [default: DIR/identity in --dir, if it exists]",
 )
 @click.option(
     "--tls",
     type=click.Choice(TLS_CHOICES),
     envvar="SYNOD_TLS",
-    help="Whom it hears, and speaks to. off: everybody, plain. allow: plain whoever does not know TLS. local:"
-    " that from this machine only. require: TLS alone.  [default: require with an identity, else off]",
+    help="When to allow plaintext: always, without TLS (off); for peers without TLS (allow); for those"
+    " on this machine (local); never (require).  [default: require with an identity, else off]",
 )
 @click.option(
     "--roles",
     type=click.Choice(["enforce", "warn"]),
     default="enforce",
     show_default=True,
-    help="What becomes of what a role may not do: it is refused, or only logged, once for each kind.",
+    help="Whether requests that a role does not permit are refused, or only logged once per kind.",
 )
 @click.option(
     "--audit-log",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="Where refusals are noted.  [default: audit/audit.log in its --dir]",
+    help="Audit log file.  [default: audit/audit.log in --dir]",
 )
 @certificate_hours_option
 @join_token_option
@@ -158,8 +156,8 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
     default=64,
     show_default=True,
     metavar="MIB",
-    help="With less than this free for its data, offers that need more space are refused. A large disk"
-    " keeps at least 286 MiB free, which LevelDB needs to merge its files.",
+    help="Refuse offers that need more space when less than this is free. A large disk keeps at least "
+    "286 MiB free for LevelDB's compactions.",
 )
 @click.option(
     "--alarm-disk-free-mib",
@@ -169,21 +167,25 @@ def parse_members(text: str, option: str = "--members") -> tuple[tuple[int, str]
     metavar="MIB",
     help="Raise an alarm when less than this is left on the disk.",
 )
-@click.option("--create", is_flag=True, help="Make the data folder: only at this node's very first start.")
 @click.option(
-    "--join", is_flag=True, help="The same for a node that `synod member add` lets into a running cluster."
+    "--create", is_flag=True, help="Create the data directory of a new cluster's node. First start only."
+)
+@click.option(
+    "--join",
+    is_flag=True,
+    help="Create the data directory of a node added by `synod member add`. First start only.",
 )
 @click.option(
     "--moved",
     is_flag=True,
-    help="Do not run the node: note in its folder that the members are where --members says, which names them"
-    " all. For a cluster that cannot run because its addresses changed: on each node, before they start.",
+    help="Record all members' new addresses from --members, and exit. For a cluster that is down "
+    "because its addresses changed: run it on each node before starting them.",
 )
 @click.option(
     "--rejoin",
     type=click.Choice(["learner", "voter"]),
-    help="If its data is lost: come back by itself under a new number, as a learner, or to vote again when it"
-    " has caught up. Needs --members.  [default: say what to do, and stop]",
+    help="After data loss, rejoin under a new number, as a learner, or as a voter once caught up. "
+    "Needs --members.  [default: print instructions and exit]",
 )
 @click.option(
     "--election-timeout-ms", type=click.IntRange(50, 60_000), default=1_000, show_default=True, metavar="MS"
@@ -219,16 +221,17 @@ def node(
     heartbeat_interval_ms: int,
     **common: Any,
 ) -> int:
-    """Run one node of the journal, until SIGTERM. It hands leadership over before it stops.
+    """Run a journal node.
 
-    Exit codes: 0 stopped, 1 wrong settings or folder, 3 the disk failed.
+    On SIGTERM it transfers leadership and exits. Exit codes: 0 stopped, 1 invalid settings or data
+    directory, 3 disk failure.
     """
     known = dict(parse_members(members))
     if moved:
         if create or join or rejoin:
-            raise misuse("--moved is for a node that has its folder: not with --create, --join or --rejoin")
+            raise misuse("--moved is for an existing node: not with --create, --join or --rejoin")
         if not known:
-            raise misuse("--moved needs --members: where is every member now?")
+            raise misuse("--moved needs --members with every member's new address")
         from synod.cli.moved import note_move
 
         return note_move(node, folder, cluster, known)
@@ -245,7 +248,7 @@ def node(
     if rejoin and (create or join):
         raise misuse("--rejoin is for later starts than the first: not with --create or --join")
     if rejoin and not known.keys() - {node}:
-        raise misuse("--rejoin needs --members, to know whom to ask")
+        raise misuse("--rejoin needs --members, to find the cluster")
     from cluster.policy import Roles
     from cluster.workload import ClusterWorkload
 
@@ -291,14 +294,18 @@ def node(
         "synod scheduler --endpoints 10.0.0.1:7401,10.0.0.2:7401",
         "synod scheduler --endpoints 10.0.0.1:7401 --grace 120      slow networks, long reboots",
         "",
-        "Run as many as you like, on any machines: they need no election and keep nothing. One is enough",
-        "for the work; the others are there for when it dies.",
+        "Run any number, on any machines: they are stateless and need no election. One is enough for the",
+        "work; the others take over if it dies.",
     )
 )
 @click.option(
-    "--endpoints", required=True, envvar="SYNOD_ENDPOINTS", metavar="HOST:PORT,…", help="The journal."
+    "--endpoints",
+    required=True,
+    envvar="SYNOD_ENDPOINTS",
+    metavar="HOST:PORT,…",
+    help="Addresses of the journal's nodes.",
 )
-@click.option("--cluster", metavar="ID", help="Refuse nodes of another cluster than this.")
+@click.option("--cluster", metavar="ID", help="Expected id of the journal's cluster.")
 @identity_options
 @join_token_option
 @click.option(
@@ -307,7 +314,7 @@ def node(
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long an agent may be away before its services' tasks are replaced elsewhere.",
+    help="How long an agent may be disconnected before its services' tasks are replaced.",
 )
 @click.option(
     "--healthy-after",
@@ -315,7 +322,7 @@ def node(
     default=40.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long a service's task without a health check must have been running to count as healthy.",
+    help="Time after which a service's running task without a health check counts as healthy.",
 )
 @program_options
 def scheduler(
@@ -328,9 +335,9 @@ def scheduler(
     healthy_after: float,
     **common: Any,
 ) -> int:
-    """Run a scheduler: it keeps services at what is wanted of them.
+    """Run a scheduler for services, queued runs and schedules.
 
-    Killed at any time it loses nothing: whatever it knows is in the journal.
+    All its state is in the journal, so it can be killed at any time.
     """
     from schedulers.main import SchedulerOptions, run
 

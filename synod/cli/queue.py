@@ -16,7 +16,10 @@ from synod.cli.tasks import clock, cluster_name_option
 @target_or_key_options
 @cluster_name_option
 def queue(target: AnyTarget, cluster_name: str) -> None:
-    """List the runs that wait for capacity, in the order of their next task."""
+    """List the runs that are waiting for capacity.
+
+    They are in the order in which their next tasks will be placed.
+    """
     result = call(target, "synod", "ListQueue", {"cluster": cluster_name})
     if target.as_json:
         emit_json({"cluster": cluster_name, "revision": result["revision"], "runs": result["runs"]})
@@ -35,12 +38,15 @@ def queue(target: AnyTarget, cluster_name: str) -> None:
     )
 
 
-@click.command(epilog=examples("synod unqueue 3f2a91aa         what it was given goes on running"))
+@click.command(epilog=examples("synod unqueue 3f2a91aa         tasks already placed keep running"))
 @target_or_key_options
 @click.argument("runs", nargs=-1, required=True, metavar="RUN…")
 @cluster_name_option
 def unqueue(target: AnyTarget, runs: tuple[str, ...], cluster_name: str) -> int:
-    """Take runs out of the queue. Exit code 1 where one is not in it."""
+    """Remove runs from the queue.
+
+    Exit code 1 if one is not queued.
+    """
     result = call(target, "synod", "DequeueRuns", {"cluster": cluster_name, "runs": runs})
     if target.as_json:
         emit_json({"taken": result["taken"], "missing": list(result["missing"])})

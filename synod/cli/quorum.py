@@ -31,7 +31,7 @@ ROUNDS_MAX = 3
 @click.command(
     epilog=examples(
         "synod quorum",
-        "synod quorum --endpoints 10.0.0.1:7401      it is enough to know one",
+        "synod quorum --endpoints 10.0.0.1:7401      one address is enough",
         "synod quorum --json | jq -r .diagnosis",
     )
 )
@@ -39,7 +39,7 @@ ROUNDS_MAX = 3
     "--endpoints",
     envvar="SYNOD_ENDPOINTS",
     metavar="HOST:PORT,…",
-    help="Nodes to begin with (env SYNOD_ENDPOINTS). Without it: those of the cluster in --dir.",
+    help="Nodes to ask first (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
 )
 @dir_option
 @identity_options
@@ -53,11 +53,10 @@ def quorum(
     timeout_s: float,
     as_json: bool,
 ) -> int:
-    """Explain who can reach whom, and why there is or is no leader.
+    """Diagnose connectivity and leader election.
 
-    Asks every node for what it knows of every other. A row says whom a node reaches: "no" where the
-    other one has not heard it for three seconds, "?" where neither can be asked.
-    Exit code 3 where nobody leads.
+    Asks every node about every other. A row shows which nodes one can reach: "no" if the other has not
+    heard from it for three seconds, "?" if neither responds. Exit code 3 if there is no leader.
     """
     from journal.security.access import find_access
     from synod.admin.quorum import diagnose

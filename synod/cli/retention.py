@@ -25,7 +25,7 @@ def retention() -> None:
 @retention.command(epilog=examples("synod retention show"))
 @target_options
 def show(target: Target) -> None:
-    """Show what each node keeps, how far back its history reaches, and how large it is."""
+    """Show each node's retention, and the age and size of its history."""
     statuses = with_journal(target, _statuses)
     if target.as_json:
         emit_json({"nodes": [_as_json(status) for status in statuses]})
@@ -59,7 +59,7 @@ def show(target: Target) -> None:
     "--revisions",
     type=click.IntRange(0, 2**62),
     metavar="N",
-    help="Revisions to keep. With --hours, what either keeps is kept.",
+    help="Revisions to keep. With --hours, the longer retention applies.",
 )
 @click.option(
     "--disk-percent",
@@ -71,9 +71,10 @@ def show(target: Target) -> None:
 def set_retention(
     target: Target, hours: float | None, revisions: int | None, disk_percent: float | None, forever: bool
 ) -> None:
-    """Replace the retention of the running cluster. Older history is removed within seconds, permanently.
+    """Set the retention of the running cluster.
 
-    An option that is left out takes its default, not its previous value.
+    Older history is deleted within seconds, permanently. An omitted option takes its default, not its
+    previous value.
     """
     if forever and (hours, revisions, disk_percent) != (None, None, None):
         raise misuse("--forever keeps everything: it takes no other limit")

@@ -25,12 +25,14 @@ UNREADABLE_SHOWN_MAX = 10
     ),
 )
 @target_options
-@click.option("--status", is_flag=True, help="Change nothing; exit code 1 unless one key seals everything.")
+@click.option(
+    "--status", is_flag=True, help="Change nothing; exit code 1 unless one key encrypts everything."
+)
 def rotate_key(target: Target, status: bool) -> int:
-    """Rotate the sealing key, and encrypt all secrets again.
+    """Rotate the encryption key, and re-encrypt all secrets.
 
-    That includes parameters, access keys, roles and webhooks. Their values do not change, and nothing is
-    restarted. Every node must be up. If it is interrupted, everything still opens: run it again.
+    That includes parameters, access keys, roles and webhooks. Values do not change, and nothing restarts.
+    Every node must be up. If it is interrupted, everything can still be decrypted: run it again.
     """
     from journal.errors import Unavailable
     from journal.security.access import Access
@@ -46,7 +48,10 @@ def rotate_key(target: Target, status: bool) -> int:
         with progress("rotating the sealing key", quiet=target.as_json) as tell:
             done = with_journal(target, lambda journal: rotate(journal, access, tell), forever=True)
     except Unavailable as error:
-        hint = "Every secret still opens. Run it again when all members are up; remove one that is gone."
+        hint = (
+            "Every secret can still be decrypted. Run it again when all members are up; remove one that "
+            "is gone."
+        )
         raise CommandFailed(str(error), code=UNAVAILABLE, hint=hint) from None
     unreadable = [to_text(key) for key in done.unreadable]
     if target.as_json:

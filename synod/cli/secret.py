@@ -20,7 +20,7 @@ from synod.cli.sealing import rotate_key
 
 @click.group(
     epilog=examples(
-        "synod secret put db-password                 asks for it",
+        "synod secret put db-password                 prompts for the value",
         "synod secret put db-password password.txt    from a file; from standard input: -",
         "synod secret list",
         "synod secret get db-password",
@@ -28,7 +28,10 @@ from synod.cli.sealing import rotate_key
     )
 )
 def secret() -> None:
-    """Keep secrets that tasks are given, by their `secrets` in a task definition."""
+    """Manage secrets for tasks.
+
+    A task definition refers to them in `secrets`.
+    """
 
 
 secret.add_command(rotate_key)
@@ -38,7 +41,7 @@ secret.add_command(rotate_key)
     epilog=examples(
         "synod secret put db-password password.txt",
         'printf %s "$PASSWORD" | synod secret put db-password -',
-        "synod secret put db-password --value hello   seen by whoever lists the processes here",
+        "synod secret put db-password --value hello   visible in the process list",
         "synod secret put db-password new.txt --stage AWSPENDING",
         "synod secret put arn:aws:secretsmanager:eu-west-1:123456789012:secret:db-AbCdEf db.json",
     )
@@ -46,14 +49,14 @@ secret.add_command(rotate_key)
 @target_or_key_options
 @click.argument("name")
 @click.argument("file", type=click.File("rb"), required=False)
-@click.option("--value", help="The value itself. The list of processes and the shell's history show it.")
+@click.option("--value", help="The value. It is visible in the process list and in shell history.")
 @click.option(
     "--stage",
     default="AWSCURRENT",
     show_default=True,
-    help="What the value is at once; another one leaves the present value in use.",
+    help="Staging label of the new version; any other than AWSCURRENT leaves the current value in use.",
 )
-@click.option("--description", help="A word on what it is for; everybody sees it.")
+@click.option("--description", help="Description; not encrypted.")
 def put(
     target: AnyTarget,
     name: str,
@@ -62,9 +65,10 @@ def put(
     stage: str,
     description: str | None,
 ) -> None:
-    """Give the secret NAME a value: from FILE, from standard input ("-"), or asked for. Prints the version.
+    """Create or update a secret.
 
-    With an ARN for NAME the secret has that ARN here, too, so that task definitions from elsewhere find it.
+    The value comes from FILE, from standard input ("-"), or from a prompt. Prints the version. If NAME is
+    an ARN, the secret gets that ARN, so existing task definitions find it.
     """
     data = base64.b64encode(_value(file, value)).decode()
     result = call(
@@ -82,12 +86,12 @@ def put(
 def _value(file: BinaryIO | None, value: str | None) -> bytes:
     """Return the value that is to be kept, from where it comes."""
     if file is not None and value is not None:
-        raise click.UsageError("--value does not go with a file.")
+        raise click.UsageError("--value cannot be combined with a file.")
     if value is not None:
         return value.encode("utf-8", "surrogateescape")
     if file is None:
         if not sys.stdin.isatty():
-            raise click.UsageError('Nobody can be asked for the value here: name a file, or "-".')
+            raise click.UsageError('Cannot prompt for the value without a terminal: name a file, or "-".')
         asked: str = click.prompt("Value", hide_input=True, confirmation_prompt=True, err=True)
         return asked.encode()
     data = file.read()
@@ -101,10 +105,13 @@ def _value(file: BinaryIO | None, value: str | None) -> bytes:
 )
 @target_or_key_options
 @click.argument("name")
-@click.option("--stage", default="AWSCURRENT", show_default=True, help="Which of its values.")
-@click.option("--version", default="", help="The value with this version, in whatever stage.")
+@click.option("--stage", default="AWSCURRENT", show_default=True, help="Staging label of the version.")
+@click.option("--version", default="", help="Version id, in place of --stage.")
 def get(target: AnyTarget, name: str, stage: str, version: str) -> int:
-    """Print the value of the secret NAME, and nothing else. Exit code 1 where there is none."""
+    """Print a secret's value.
+
+    Exit code 1 if there is none.
+    """
     result = call(target, "synod", "GetSecret", {"name": name, "stage": stage, "version": version})
     if "missing" in result:
         click.echo(f"synod: {result['missing']}", err=True)
@@ -141,13 +148,13 @@ def _day(seconds: float) -> str:
     return datetime.datetime.fromtimestamp(seconds).strftime("%Y-%m-%d %H:%M")
 
 
-@secret.command(epilog=examples("synod secret rm db-password        its values are gone at once, for good"))
+@secret.command(epilog=examples("synod secret rm db-password        immediately and permanently"))
 @target_or_key_options
 @click.argument("names", nargs=-1, required=True, metavar="NAME…")
 def rm(target: AnyTarget, names: tuple[str, ...]) -> int:
-    """Delete secrets with all their values. Tasks that run keep what they were given.
+    """Delete secrets with all their versions.
 
-    Exit code 1 where one does not exist.
+    Running tasks keep the values that they were given. Exit code 1 if a secret does not exist.
     """
     result = call(target, "synod", "DeleteSecrets", {"names": names})
     if target.as_json:

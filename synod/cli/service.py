@@ -22,23 +22,23 @@ EVENTS_SHOWN = 10
         "synod service list",
         "synod service show web",
         "synod service scale web 5 --wait",
-        "synod service restart web --wait       all tasks anew, within the service's bounds",
+        "synod service restart web --wait       replace all tasks in a rolling deployment",
         "synod service rollback web --wait      to the last version that was rolled out completely",
         "synod service rm web --force",
         "",
-        "Services are created with the ECS API: `aws ecs create-service`.",
+        "Create services with `synod apply` or `aws ecs create-service`.",
     )
 )
 def service() -> None:
-    """Show services, and change what is wanted of them."""
+    """List, scale, restart and roll back services."""
 
 
 @service.command("list", epilog=examples("synod service list --json | jq -r '.services[] | .service'"))
 @target_or_key_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Removed ones too.")
+@click.option("--all", "-a", "everything", is_flag=True, help="Include deleted services.")
 @cluster_name_option
 def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
-    """List the services: how many tasks each has, and is to have."""
+    """List services, with their running and desired counts."""
     result = call(target, "synod", "ListServices", {"cluster": cluster_name, "include_inactive": everything})
     _show(target, result, result["services"])
 
@@ -48,7 +48,7 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
 @click.argument("name")
 @cluster_name_option
 def show(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """Show a service: its deployments, its tasks, and what happened last."""
+    """Show a service's deployments, tasks and recent events."""
     result = call(target, "synod", "DescribeService", {"cluster": cluster_name, "name": name})
     _show(target, result, [result])
     if target.as_json:
@@ -73,7 +73,7 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
 @wait_option
 @cluster_name_option
 def scale(target: AnyTarget, name: str, count: int, wait: bool, cluster_name: str) -> int:
-    """Have a service run COUNT tasks."""
+    """Set a service's desired count."""
     return _update(target, "UpdateService", cluster_name, name, wait, changes={"desiredCount": count})
 
 
@@ -83,7 +83,7 @@ def scale(target: AnyTarget, name: str, count: int, wait: bool, cluster_name: st
 @wait_option
 @cluster_name_option
 def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
-    """Replace all tasks of a service by new ones, a few at a time."""
+    """Replace a service's tasks in a rolling deployment."""
     return _update(target, "UpdateService", cluster_name, name, wait, changes={"forceNewDeployment": True})
 
 
@@ -101,10 +101,10 @@ def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
 @wait_option
 @cluster_name_option
 def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, cluster_name: str) -> int:
-    """Have a service run what it ran before.
+    """Roll back a service.
 
-    The task definition and its image digests are found in the journal's history. If that is compacted, name
-    the definition with --to.
+    The previous task definition and its image digests come from the journal's history. If that is
+    compacted, name the definition with --to.
     """
     return _update(target, "RollBackService", cluster_name, name, wait, to=definition)
 
@@ -112,11 +112,14 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
 @service.command(epilog=examples("synod service rm web --force --wait"))
 @target_or_key_options
 @click.argument("names", nargs=-1, required=True, metavar="NAME…")
-@click.option("--force", is_flag=True, help="Even if it is to run tasks: they are stopped.")
+@click.option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
 @wait_option
 @cluster_name_option
 def rm(target: AnyTarget, names: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
-    """Remove services. Exit code 2 where one is to run tasks."""
+    """Delete services.
+
+    Exit code 2 if a desired count is not 0.
+    """
     params = {"cluster": cluster_name, "names": names, "force": force, "wait": wait}
     result = call(target, "synod", "DeleteServices", params, waits=wait)
     _show(target, result, result["services"])

@@ -36,20 +36,20 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 @click.group(
     epilog=examples(
         "synod snapshot save backup.synod          from a running cluster",
-        "synod snapshot save backup.synod --from-folder /var/lib/synod      from a node that does not run",
-        "synod verify backup.synod                 is it whole?",
-        "synod snapshot restore --help             a new cluster of it",
+        "synod snapshot save backup.synod --from-folder /var/lib/synod      from a stopped node",
+        "synod verify backup.synod                 check its integrity",
+        "synod snapshot restore --help             create a new cluster from it",
     )
 )
 def snapshot() -> None:
-    """Save the whole journal to a file, and make new clusters of it."""
+    """Back up and restore the journal."""
 
 
 @snapshot.command(
     epilog=examples(
         "synod snapshot save backup.synod",
         "synod snapshot save $(date +%F).synod --json",
-        "synod snapshot save backup.synod --from-folder /var/lib/synod      its node does not run",
+        "synod snapshot save backup.synod --from-folder /var/lib/synod      its node is stopped",
     )
 )
 @from_folder_option
@@ -57,13 +57,13 @@ def snapshot() -> None:
 @target_options
 @file_argument
 def save(target: Target, file: Path) -> None:
-    """Write a consistent copy of the whole journal to FILE, while it goes on.
+    """Save a consistent snapshot of the journal.
 
-    It holds everything that was answered before: keys with their kept history, leases, and what is
-    remembered of clients. FILE is there when it is whole and on the disk, or not at all.
+    It holds everything acknowledged before it began: keys with their retained history, leases and client
+    sessions. FILE appears only when it is complete and synced.
 
-    With --from-folder no node need run: the data folders of one or several stopped nodes are read, and
-    it is said what may be missing. They are not changed.
+    With --from-folder it reads the data directories of stopped nodes, without changing them, and reports
+    what may be missing.
     """
     from journal.snapshots.file import SnapshotWriter
     from journal.snapshots.verify import verify_file
@@ -105,7 +105,7 @@ def save(target: Target, file: Path) -> None:
         "synod snapshot restore backup.synod --dir restored --revision 4711   as it was then",
         "synod snapshot restore backup.synod --dir /var/lib/synod --only 1 --cluster prod-2 \\",
         "  --members 1=10.0.0.1:7401,2=10.0.0.2:7401,3=10.0.0.3:7401      on each machine its own node",
-        "synod snapshot restore --from-folder /var/lib/synod --dir new      what is left of a lost majority",
+        "synod snapshot restore --from-folder /var/lib/synod --dir new      after losing a majority",
     )
 )
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False), required=False)
@@ -115,7 +115,7 @@ def save(target: Target, file: Path) -> None:
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="Where the node folders are made: DIR/node-1, DIR/node-2, …",
+    help="Parent of the new data directories: DIR/node-1, DIR/node-2, …",
 )
 @click.option("--cluster", metavar="ID", help="The id of the new cluster.  [default: a new one]")
 @click.option(
@@ -130,7 +130,7 @@ def save(target: Target, file: Path) -> None:
     type=click.IntRange(1, 2**32 - 1),
     multiple=True,
     metavar="N",
-    help="Make the folder of this node only; repeatable. Give --cluster then, the same for all.",
+    help="Create only this node's directory; repeatable. Requires the same --cluster for all.",
 )
 @click.option(
     "--revision",
@@ -138,28 +138,28 @@ def save(target: Target, file: Path) -> None:
     "at",
     type=click.IntRange(0),
     metavar="REVISION",
-    help="Restore the state of this revision, of the history that the file holds.",
+    help="Restore this revision from the snapshot's history.",
 )
 @click.option(
     "--raise-revision",
     "raise_by",
     type=click.IntRange(0, 10**15),
     metavar="N",
-    help="Begin the new history so much above it, so that no revision means two things to programs of the old"
-    " cluster. What was before cannot be read there.  [default: 1000000000 if an address is one of the old"
-    " cluster's, else 0]",
+    help="Skip this many revisions, so that clients of the old cluster never see a revision reused. "
+    "Earlier history is not readable.  [default: 1000000000 if an address is one of the old "
+    "cluster's, else 0]",
 )
 @click.option(
     "--keys",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
-    help="The identity folder of an old node, or a copy: the new nodes get identities, and open the old"
-    " secrets.  [default: that of a --from-folder; else they have none]",
+    help="An old node's identity directory, or a copy: the new nodes get certificates and can decrypt "
+    "the old secrets.  [default: that of a --from-folder; else none]",
 )
 @click.option(
     "--ignore-key-mismatch",
     is_flag=True,
-    help="Restore even if the keys do not open all secrets; those secrets are lost.",
+    help="Restore even if the keys cannot decrypt all secrets; those secrets are lost.",
 )
 @json_option
 def restore(
@@ -175,10 +175,10 @@ def restore(
     ignore_key_mismatch: bool,
     as_json: bool,
 ) -> None:
-    """Make the nodes of a NEW cluster from FILE. Prints the commands that start them.
+    """Create a new cluster from a snapshot.
 
-    With --from-folder in place of FILE it is made from what is left of a cluster whose majority is lost:
-    of the furthest of these folders, and of what the others have above that. It is said what may be missing.
+    Prints the commands that start its nodes. With --from-folder in place of FILE, it recovers a cluster
+    that lost its majority: it merges the surviving data directories, and reports what may be missing.
     """
     import secrets
 
@@ -199,7 +199,7 @@ def restore(
     if only and cluster is None:
         raise misuse("--only needs --cluster: all nodes must be given the same id")
     if (file is None) == (not from_folders):
-        raise misuse("name either a snapshot FILE, or --from-folder with the folders of stopped nodes")
+        raise misuse("name either a snapshot FILE, or --from-folder with the directories of stopped nodes")
     name = cluster or f"restored-{secrets.token_hex(4)}"
     folders = {node: folder / f"node-{node}" for node in sorted(only or endpoints)}
     keys = _keys(keys, from_folders, name)
@@ -306,16 +306,17 @@ def _start_command(node: int, path: Path, endpoint: str, cluster: str) -> str:
 @click.command(
     epilog=examples(
         "synod verify backup.synod",
-        "synod verify /var/lib/synod            the folder of a node that does not run",
-        "synod verify .synod                    all nodes of a local cluster that does not run",
+        "synod verify /var/lib/synod            the directory of a stopped node",
+        "synod verify .synod                    all nodes of a stopped local cluster",
     )
 )
 @click.argument("path", type=click.Path(path_type=Path, exists=True), nargs=-1, required=True)
 @json_option
 def verify(path: tuple[Path, ...], as_json: bool) -> int:
-    """Check snapshot files and data folders: checksums, the hash chain, the fold, what points at what.
+    """Check snapshots and data directories for corruption.
 
-    Offline, and it only reads. Exit code 1 where something is damaged; it is said what.
+    Verifies checksums, the hash chain, the fold and references, offline and read-only. Exit code 1 if
+    something is damaged.
     """
     import trio
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.command(
     epilog=examples(
-        "synod sql                                       what tables and columns there are",
+        "synod sql                                       list the tables and columns",
         "synod sql 'select zone, sum(cpu_left) from instances group by zone'",
         "synod sql \"select id, reason from tasks where last_status = 'STOPPED' and exit_code <> 0\"",
         "synod sql --json 'select name, desired, running from services where running < desired'",
@@ -25,9 +25,10 @@ if TYPE_CHECKING:
 @target_options
 @click.argument("statement", required=False)
 def sql(target: Target, statement: str | None) -> None:
-    """Ask the cluster's state with one SELECT: it is a SQLite of one revision, that only reads.
+    """Query the cluster's state with SQL.
 
-    Times are seconds since the epoch: datetime(created_at, 'unixepoch').
+    Runs one SELECT on a read-only SQLite copy of one revision. Times are seconds since the epoch:
+    datetime(created_at, 'unixepoch').
     """
     from cluster.sql import TABLES, SqlInvalid, query
 

@@ -39,14 +39,14 @@ if TYPE_CHECKING:
         "synod status",
         "synod status --json | jq -r '.nodes[] | select(.role == \"leader\") | .pid'",
         "synod status --endpoints 10.0.0.1:7401,10.0.0.2:7401",
-        "synod status --wait && ./load-data        for scripts: go on when the cluster is ready",
+        "synod status --wait && ./load-data        for scripts: wait until the cluster is ready",
     )
 )
 @click.option(
     "--endpoints",
     envvar="SYNOD_ENDPOINTS",
     metavar="HOST:PORT,…",
-    help="Nodes to ask (env SYNOD_ENDPOINTS). Without it: those of the cluster in --dir.",
+    help="Nodes to ask (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
 )
 @dir_option
 @identity_options
@@ -62,9 +62,10 @@ def status(
     wait_s: float | None,
     as_json: bool,
 ) -> int:
-    """Show each node (role, ballot, revision, lag, disk, health), and how all other processes are.
+    """Show the health of nodes and other processes.
 
-    Exit code 3 where no node answers, and with --wait where they are not ready in time.
+    Lists each node's role, ballot, revision, lag and disk. Exit code 3 if no node responds, or with --wait
+    if they are not ready in time.
     """
     from journal.security.access import find_access
     from synod.local.api import view_api
@@ -184,8 +185,9 @@ def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
     said = [view.said for view in views if view.said is not None]
     if is_open := [str(status.node) for status in said if status.tls in ("off", "allow")]:
         yield (
-            f"\nalarm: who reaches {'node' if len(is_open) == 1 else 'nodes'} {', '.join(is_open)} may read,"
-            " change and delete everything: no identity is asked for (docs/security.md)"
+            f"alarm: anyone who reaches {('node' if len(is_open) == 1 else 'nodes')} "
+            f"{', '.join(is_open)} may read, change and delete everything: no identity is required "
+            "(docs/security.md)"
         )
     for status in said:
         if status.plain_callers:

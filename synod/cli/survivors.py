@@ -25,8 +25,7 @@ from_folder_option = click.option(
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     multiple=True,
     metavar="DIR",
-    help="Read the data folder of a stopped node (or all in a local cluster's folder); repeatable: each is of"
-    " another node, and the furthest counts.",
+    help="Read a stopped node's data directory (or all in a local cluster's); repeat it for further nodes.",
 )
 
 
@@ -43,7 +42,7 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
                 return command(*args, **options)
             except CommandFailed as error:
                 if options["endpoints"] is None and list(folder.glob("node-*/CURRENT")):
-                    error.hint += f" Or save what its folders hold: --from-folder {shown_path(folder)}"
+                    error.hint += f"Or save its data directories: --from-folder {shown_path(folder)}"
                 raise
         require_new(file)
         salvage = salvage_to(file, from_folders, as_json)
@@ -61,9 +60,9 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
 def require_new(file: Path) -> None:
     """Raise where ``file`` cannot be a new file."""
     if file.exists():
-        raise misuse(f"{file} is there already", "Choose another name, or remove it.")
+        raise misuse(f"{file} exists already", "Choose another name, or remove it.")
     if not file.parent.is_dir():
-        raise misuse(f"there is no folder {file.parent}")
+        raise misuse(f"there is no directory {file.parent}")
 
 
 def salvage_to(file: Path, folders: Sequence[Path], quiet: bool) -> Salvage:

@@ -29,15 +29,15 @@ DISK_FAILED = 3
         "synod systemd --user www api --endpoints 10.0.0.1:7401 --listen 10.0.0.1:8400",
     ),
 )
-@click.option("--user", help="Who runs it.  [default: synod; root for an agent]")
+@click.option("--user", help="User to run as.  [default: synod; root for an agent]")
 @click.argument("program", type=click.Choice(["node", "agent", "scheduler", "api", "blox", "balancer"]))
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
 def systemd(program: str, options: Sequence[str], user: str | None) -> None:
-    """Print a systemd unit that runs PROGRAM with OPTIONS, those of `synod PROGRAM`.
+    """Print a systemd unit for a Synod program.
 
-    It is started again when it fails, and stopped with SIGTERM. An agent's tasks run on while it is stopped.
-    An agent gets --confine, unless OPTIONS have --no-confine.
-    A node's --create or --join holds for its first start alone: the unit says how to give it.
+    OPTIONS are those of `synod PROGRAM`. The unit restarts it on failure and stops it with SIGTERM. An
+    agent's tasks keep running while it is stopped, and it gets --confine unless you pass --no-confine. A
+    node's --create or --join applies to its first start only: the unit says how to pass it.
     """
     from synod.cli.app import app
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     epilog=examples(
         "synod tail                        everything from now on, until Ctrl-C",
         "synod tail --after 0              the whole history first",
-        "synod tail jobs/ locks/           only changes of keys that begin so",
+        "synod tail jobs/ locks/           only keys with this prefix",
         "synod tail --key jobs/1           only changes of this one key",
         "synod tail --after 17 --limit 1   the first commit after revision 17",
         "synod tail --json | jq -c .changes",
@@ -29,15 +29,18 @@ if TYPE_CHECKING:
 )
 @target_options
 @click.argument("prefixes", nargs=-1)
-@click.option("--key", "keys", multiple=True, metavar="KEY", help="This one key; again for more.")
-@click.option("--after", type=click.IntRange(0), metavar="REVISION", help="Start after it.  [default: now]")
-@click.option("--limit", type=click.IntRange(1), metavar="COMMITS", help="End after so many commits.")
+@click.option("--key", "keys", multiple=True, metavar="KEY", help="Filter by exact key; repeatable.")
+@click.option(
+    "--after", type=click.IntRange(0), metavar="REVISION", help="Start after this revision.  [default: now]"
+)
+@click.option("--limit", type=click.IntRange(1), metavar="COMMITS", help="Exit after N commits.")
 def tail(
     target: Target, prefixes: tuple[str, ...], keys: tuple[str, ...], after: int | None, limit: int | None
 ) -> None:
-    """Follow the commits, one line each (with --json: one JSON document a line).
+    """Follow the journal's commits.
 
-    It goes on across failures of nodes and changes of leader, without a gap or a repetition.
+    Prints one line per commit, or one JSON document with --json. It continues across node failures and
+    leader changes, without gaps or duplicates.
     """
     begin, single = [key_bytes(prefix) for prefix in prefixes], [key_bytes(key) for key in keys]
     with until_interrupted():

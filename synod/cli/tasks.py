@@ -24,7 +24,7 @@ COLUMNS = ("task", "status", "instance", "definition", "cpu", "memory", "created
 NUMBERS = ("cpu", "memory", "exit")
 
 cluster_name_option = click.option(
-    "--cluster-name", default="default", show_default=True, help="The cluster of instances and tasks."
+    "--cluster-name", default="default", show_default=True, help="ECS cluster."
 )
 
 
@@ -32,15 +32,15 @@ strategy_option = click.option(
     "--strategy",
     multiple=True,
     metavar="STRATEGY",
-    help="random, spread:instanceId, spread:attribute:NAME, binpack:cpu or binpack:memory; repeatable, "
-    "the first decides first.  [default: random]",
+    help="Placement strategy: random, spread:instanceId, spread:attribute:NAME, binpack:cpu or "
+    "binpack:memory; repeatable, in order of precedence.  [default: random]",
 )
 constraint_option = click.option(
     "--constraint",
     "constraints",
     multiple=True,
     metavar="EXPRESSION",
-    help="What an instance must be, in the cluster query language, or distinctInstance; repeatable.",
+    help="Placement constraint in the cluster query language, or distinctInstance; repeatable.",
 )
 
 
@@ -52,45 +52,49 @@ constraint_option = click.option(
         "synod run --wait --cwd . -- ./job.sh       exit code 1 if the job's is not 0",
         "synod run --strategy binpack:memory --attributes rack=a -- sleep 60",
         "synod run --strategy spread:attribute:rack --constraint 'attribute:rack in [a,b]' -- sleep 60",
-        "synod run --wait-for-capacity --priority 5 -- ./job.sh     queued until there is room",
+        "synod run --wait-for-capacity --priority 5 -- ./job.sh     queued until there is capacity",
         "synod run --env GREETING=hello --port 8080 -- python3 -m http.server 8080",
     ),
 )
 @target_or_key_options
 @click.argument("command", nargs=-1, required=True)
-@click.option("--cpu", type=click.IntRange(1), default=128, show_default=True, help="1024 is one core.")
+@click.option(
+    "--cpu", type=click.IntRange(1), default=128, show_default=True, help="CPU units; 1024 is one core."
+)
 @click.option("--memory", type=click.IntRange(1), default=64, show_default=True, help="MiB.")
-@click.option("--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="How many tasks.")
+@click.option(
+    "--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="Number of tasks."
+)
 @strategy_option
 @constraint_option
 @click.option(
-    "--attributes", multiple=True, metavar="NAME=VALUE", help="What an instance must have; repeatable."
+    "--attributes", multiple=True, metavar="NAME=VALUE", help="Required instance attribute; repeatable."
 )
-@click.option("--env", multiple=True, metavar="NAME=VALUE", help="A variable for the command; repeatable.")
+@click.option("--env", multiple=True, metavar="NAME=VALUE", help="Environment variable; repeatable.")
 @click.option(
-    "--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="A host port it needs; repeatable."
+    "--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="Required host port; repeatable."
 )
-@click.option("--cwd", default="", help="Where it runs.  [default: a folder of its own]")
+@click.option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
 @click.option(
     "--stop-timeout",
     type=click.IntRange(1),
     default=30,
     show_default=True,
     metavar="SECONDS",
-    help="From SIGTERM to SIGKILL.",
+    help="Time between SIGTERM and SIGKILL.",
 )
-@click.option("--family", default="", help="The task definition's family.  [default: after the command]")
+@click.option("--family", default="", help="Task definition family.  [default: derived from the command]")
 @click.option("--wait", is_flag=True, help="Wait until the tasks have stopped.")
-@click.option("--gang", is_flag=True, help="All of --count together, or none of them.")
-@click.option("--wait-for-capacity", is_flag=True, help="Queue what has no room, until it has.")
+@click.option("--gang", is_flag=True, help="Place all --count tasks, or none.")
+@click.option("--wait-for-capacity", is_flag=True, help="Queue tasks that do not fit yet.")
 @click.option(
     "--priority",
     type=click.IntRange(0, 9_999),
     default=0,
     show_default=True,
-    help="In the queue: higher first.",
+    help="Priority in the queue; higher goes first.",
 )
-@click.option("--owner", default="", help="In the queue: whose turn it takes.  [default: your user name]")
+@click.option("--owner", default="", help="Owner, for fair sharing of the queue.  [default: your user name]")
 @cluster_name_option
 def run_task(
     target: AnyTarget,
@@ -105,13 +109,13 @@ def run_task(
     cluster_name: str,
     **what: Any,
 ) -> int:
-    """Run COMMAND as a task (or --count of them) wherever there is room.
+    """Run a command as one or more tasks.
 
-    Exit code 2 where some found no place: each instance's reason is printed. With --wait-for-capacity
-    they wait for one: by priority, and owners in turn. Ctrl-C leaves them in the queue.
+    Exit code 2 if some could not be placed; each instance's reason is printed. With --wait-for-capacity
+    they are queued by priority, and owners take turns. Ctrl-C leaves them in the queue.
     """
     if gang and wait_for_capacity:
-        raise misuse("--gang is not for the queue, which places the tasks of a run as they find room")
+        raise misuse("--gang cannot be combined with --wait-for-capacity: the queue places tasks one by one")
     params = {
         **what,
         "cluster": cluster_name,
@@ -145,10 +149,10 @@ def run_task(
 
 @click.command(epilog=examples("synod ps", "synod ps --all", "synod ps --json | jq -r '.tasks[] | .task'"))
 @target_or_key_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Stopped tasks too.")
+@click.option("--all", "-a", "everything", is_flag=True, help="Include stopped tasks.")
 @cluster_name_option
 def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
-    """List the tasks that run or should run."""
+    """List tasks."""
     from synod.cli.tables import Table
 
     printed = Table(COLUMNS, right=NUMBERS)
@@ -173,17 +177,20 @@ def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
 
 @click.command(
     epilog=examples(
-        "synod stop 3f2a91                the first letters of the task's id are enough",
+        "synod stop 3f2a91                a prefix of the task's id is enough",
         "synod stop 3f2a91 77b0 --wait --reason 'wrong version'",
     )
 )
 @target_or_key_options
 @click.argument("tasks", nargs=-1, required=True, metavar="TASK…")
-@click.option("--reason", default="Task stopped by user", help="Kept with the task.")
+@click.option("--reason", default="Task stopped by user", help="Reason to record with the task.")
 @click.option("--wait", is_flag=True, help="Wait until they have stopped.")
 @cluster_name_option
 def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, cluster_name: str) -> None:
-    """Stop tasks: SIGTERM, and SIGKILL after their stop timeout."""
+    """Stop tasks.
+
+    Sends SIGTERM, then SIGKILL after their stop timeout.
+    """
     params = {"cluster": cluster_name, "tasks": tasks, "reason": reason, "wait": wait}
     result = call(target, "synod", "StopTasks", params, waits=wait)
     if target.as_json:
@@ -217,7 +224,7 @@ def numbers(given: Iterable[str], option: str) -> dict[str, int]:
     found = pairs(given, option)
     for name, value in found.items():
         if not (value.isascii() and value.isdecimal()):
-            raise click.BadParameter(f"{name}={value}: a number is wanted", param_hint=f"'{option}'")
+            raise click.BadParameter(f"{name}={value}: expected a number", param_hint=f"'{option}'")
     return {name: int(value) for name, value in found.items()}
 
 

@@ -25,7 +25,7 @@ PROGRAMS = ("agent", "scheduler", "api", "balancer")
 
 @click.group(epilog=examples("synod token create agent", "synod token create api --host api.example"))
 def token() -> None:
-    """Make join tokens: each lets one process or person in."""
+    """Create join tokens for new processes and people."""
 
 
 @token.command(
@@ -38,7 +38,7 @@ def token() -> None:
 )
 @target_options
 @click.argument("role", type=click.Choice(ROLES))
-@click.option("--name", default="", help="Who it is for.  [default: whoever comes, under a name of its own]")
+@click.option("--name", default="", help="Name of the identity.  [default: a new name]")
 @host_option
 @click.option(
     "--minutes",
@@ -53,7 +53,10 @@ def token() -> None:
 def create(
     target: Target, role: str, name: str, hosts: tuple[str, ...], minutes: float, cluster_name: str | None
 ) -> None:
-    """Make a token by which a ROLE joins, once. Prints it, or the whole command where that is known."""
+    """Create a one-time join token for a role.
+
+    Prints the token, or the whole command if that is known.
+    """
     from journal.security.credentials import TRUSTED
     from journal.security.identity import Role, identity
     from journal.security.tokens import JoinToken
@@ -134,19 +137,19 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
     required=True,
     envvar="SYNOD_ENDPOINTS",
     metavar="HOST:PORT,…",
-    help="Nodes of the cluster.",
+    help="Addresses of the nodes.",
 )
 @click.option(
     "--dir",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="Where the identity is written: the folder for --identity.",
+    help="Directory to write the identity to, for use with --identity.",
 )
 def join_cluster(join_token: str, endpoints: str, folder: Path) -> None:
-    """Get an identity by a join TOKEN: for people, and programs of your own.
+    """Exchange a join token for a certificate.
 
-    The programs of a cluster do that by themselves (--join-token).
+    For people and your own programs. Synod's processes use --join-token instead.
     """
     if not join(join_token, "", folder, parse_endpoints(endpoints)):
         click.echo(f"{folder} already holds the identity that this token gave", err=True)
@@ -157,7 +160,7 @@ def join_cluster(join_token: str, endpoints: str, folder: Path) -> None:
         "synod revoke agent/5f0c…",
         "synod revoke operator/alice",
         "",
-        "To let it in again, make a new token: `synod token create agent --name 5f0c…`.",
+        "To readmit it, create a new token: `synod token create agent --name 5f0c…`.",
     )
 )
 @target_options
@@ -165,14 +168,15 @@ def join_cluster(join_token: str, endpoints: str, folder: Path) -> None:
 @click.option(
     "--unlisted",
     is_flag=True,
-    help="Revoke ROLE/NAME although the cluster has never seen it: made by `ca issue`, and not used.",
+    help="Revoke a ROLE/NAME that the cluster has never seen, such as an unused one from `ca issue`.",
 )
-@click.option("--force", is_flag=True, help="Revoke a node even if no majority of the voters is left.")
+@click.option("--force", is_flag=True, help="Revoke a node even if that loses the quorum.")
 def revoke(target: Target, name: str, unlisted: bool, force: bool) -> None:
-    """Put an identity out of the cluster, at once: also where it is connected now.
+    """Revoke an identity.
 
-    NAME is as `synod ca list` shows it. What it runs is left alone: an agent's tasks go on, and are replaced
-    elsewhere as those of one that is away. Unused join tokens that name it are cancelled.
+    It takes effect at once, also on open connections. NAME is as in `synod ca list`. A revoked agent's
+    tasks keep running, and are replaced as if it were disconnected. Unused join tokens for the name are
+    cancelled.
     """
     from synod.admin.identities import revoke as revoke_identity
 

@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     )
 )
 @target_options
-@click.option("--rule", default="", metavar="NAME", help="Only this rule's.")
+@click.option("--rule", default="", metavar="NAME", help="Filter by rule.")
 @click.option("--retry", is_flag=True, help="Send the dead letters again.")
 @click.option("--drop", is_flag=True, help="Delete the dead letters.")
 def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
-    """List events that could not be delivered to a rule's target, and why."""
+    """List, retry or drop undelivered events."""
     from api.events.retries import revive
     from cluster.ops import near
     from cluster.records.events import DEAD, OUTBOX, RULES
@@ -40,7 +40,7 @@ def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
     from synod.admin.names import names_below
 
     if retry and drop:
-        raise misuse("--retry and --drop exclude each other")
+        raise misuse("--retry and --drop cannot be combined")
 
     async def act(journal: Journal) -> None:
         dead = await _failed(journal, DEAD, rule)

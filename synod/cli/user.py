@@ -36,7 +36,7 @@ _TEAM = re.compile(r"[A-Za-z0-9_*-]{1,255}")
     )
 )
 def user() -> None:
-    """Manage the API's users and their access keys, and the roles of tasks."""
+    """Manage API users, access keys and task roles."""
 
 
 def _check_name(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
@@ -61,7 +61,7 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "teams",
         multiple=True,
         metavar="CLUSTER",
-        help="Allow everything in this ECS cluster, and on what is named after it. May be repeated.",
+        help="Allow everything in this ECS cluster, and on resources named after it; repeatable.",
     )
     @click.option("--admin", is_flag=True, help="Allow everything.")
     @click.option("--read-only", is_flag=True, help="Allow reading everything but the values of secrets.")
@@ -70,7 +70,7 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "files",
         multiple=True,
         type=click.Path(path_type=Path, dir_okay=False, exists=True),
-        help="An IAM policy document, in JSON. May be repeated.",
+        help="IAM policy document, in JSON; repeatable.",
     )
     @functools.wraps(command)
     def with_policies(
@@ -91,7 +91,7 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
         policies += [Attached(name=TEAM, clusters=teams)] if teams else []
         policies += map(_read_policy, files)
         if not policies:
-            raise misuse("say what it may do: --team CLUSTER, --admin, --read-only or --policy FILE")
+            raise misuse("choose its permissions: --team CLUSTER, --admin, --read-only or --policy FILE")
         if len(policies) > POLICIES_MAX or len(teams) > TEAMS_MAX:
             raise misuse(f"the limits are {POLICIES_MAX} policies and {TEAMS_MAX} clusters")
         return command(*args, policies=policies, **options)
@@ -121,7 +121,7 @@ def _each_once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:
-            raise ValueError(f"{name!r} is there twice")
+            raise ValueError(f"{name!r} appears twice")
         found[name] = value
     return found
 
@@ -147,7 +147,7 @@ def profile_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )
     none = click.option("--no-profile", is_flag=True, help="Only print the key.")
     url = click.option(
-        "--endpoint-url", metavar="URL", help="Where the API is.  [default: that of the cluster in --dir]"
+        "--endpoint-url", metavar="URL", help="URL of the API.  [default: that of the cluster in --dir]"
     )
     return name(none(url(command)))
 
@@ -233,10 +233,13 @@ def _done(target: Target, name: str, text: str) -> None:
 @target_options
 @name_argument
 @policy_options
-@click.option("--role", "is_role", is_flag=True, help="Make a role for tasks instead; it has no access key.")
+@click.option("--role", "is_role", is_flag=True, help="Create a task role instead; it has no access key.")
 @profile_options
 def create(target: Target, name: str, policies: list[Attached], is_role: bool, **where: Any) -> None:
-    """Create a user, print its access key, and write a profile for aws-cli and boto3."""
+    """Create a user with an access key.
+
+    Prints the key, and writes a profile for synod, aws-cli and boto3.
+    """
     from synod.admin import users
 
     delivery = None if is_role else _delivery(target, name, **where)
@@ -254,7 +257,10 @@ def create(target: Target, name: str, policies: list[Attached], is_role: bool, *
 @name_argument
 @profile_options
 def rotate(target: Target, name: str, **where: Any) -> None:
-    """Give a user a new access key. The old one works until it is removed."""
+    """Add a new access key to a user.
+
+    The old one works until it is removed.
+    """
     from synod.admin import users
 
     delivery = _delivery(target, name, **where)
@@ -266,7 +272,10 @@ def rotate(target: Target, name: str, **where: Any) -> None:
 @name_argument
 @policy_options
 def update(target: Target, name: str, policies: list[Attached]) -> None:
-    """Replace all policies of a user or a role. Its keys stay."""
+    """Replace the policies of a user or a role.
+
+    Its keys stay.
+    """
     from synod.admin import users
 
     with_journal(target, lambda journal: users.set_policies(journal, name, policies))
@@ -278,7 +287,7 @@ def update(target: Target, name: str, policies: list[Attached]) -> None:
 )
 @target_options
 def list_(target: Target) -> None:
-    """List users and roles, their policies and their access keys."""
+    """List users and roles, with their policies and keys."""
     from synod.admin import users
 
     found = with_journal(target, users.everybody)
@@ -297,7 +306,10 @@ def list_(target: Target) -> None:
 @name_argument
 @click.option("--key", metavar="ID", help="Remove only this access key.")
 def rm(target: Target, name: str, key: str | None) -> None:
-    """Remove a user or a role. Its keys stop working at once."""
+    """Remove a user or a role.
+
+    Its keys stop working at once.
+    """
     from synod.admin import users
 
     with_journal(target, lambda journal: users.remove(journal, name, key))

@@ -30,21 +30,21 @@ if TYPE_CHECKING:
         "synod volume pin shop_data 3f2a       of two copies, use this one",
         "synod volume rm shop_data",
         "",
-        "An instance is named by its id, by the first letters of that, or by its machine's name.",
+        "Name an instance by its id, a prefix of its id, or its host name.",
     )
 )
 def volume() -> None:
-    """List, move and remove the volumes that tasks are pinned to."""
+    """List, move and remove pinned volumes."""
 
 
 @volume.command(
     "list", epilog=examples("synod volume list --json | jq '.volumes[] | select(.state != \"ok\")'")
 )
 @target_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Also named volumes that are not pinned.")
+@click.option("--all", "-a", "everything", is_flag=True, help="Include named volumes that are not pinned.")
 @cluster_name_option
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
-    """List pinned volumes: where each one is, and what is wrong with it."""
+    """List pinned volumes, with their location and problems."""
 
     async def show(journal: Journal) -> None:
         from cluster.ops import find_cluster
@@ -79,14 +79,14 @@ def list_(target: Target, everything: bool, cluster_name: str) -> None:
 @volume.command(epilog=examples("synod volume move shop_data shop_uploads --to 77b0"))
 @target_options
 @click.argument("names", nargs=-1, required=True, metavar="VOLUME…")
-@click.option("--to", required=True, metavar="INSTANCE", help="Their new home.")
+@click.option("--to", required=True, metavar="INSTANCE", help="Destination instance.")
 @cluster_name_option
 def move(target: Target, names: tuple[str, ...], to: str, cluster_name: str) -> None:
-    """Move volumes, and the services that mount them, to another instance.
+    """Move volumes and their services to another instance.
 
-    Stops the services' tasks, copies the data, verifies the copy, changes the home, and deletes the old
-    copy. If it is interrupted, nothing is lost and the tasks wait: run it again, or cancel by moving the
-    volumes to the instance that they are on.
+    Stops the services' tasks, copies and verifies the data, pins the volumes to the new instance, and
+    deletes the old copy. If it is interrupted, nothing is lost and the tasks wait: run it again, or cancel
+    by moving the volumes to the instance that they are on.
     """
 
     async def act(volumes: Volumes, find: Find) -> tuple[dict[str, Any], list[str]]:
@@ -108,10 +108,10 @@ def move(target: Target, names: tuple[str, ...], to: str, cluster_name: str) -> 
 @click.option("--empty", is_flag=True, help="The instance has no copy: start with an empty volume.")
 @cluster_name_option
 def pin(target: Target, name: str, instance: str, empty: bool, cluster_name: str) -> None:
-    """Choose the instance whose copy of a volume counts.
+    """Choose which instance's copy of a volume is used.
 
-    For copies that have diverged, a volume that was restored from a backup, or a machine that is gone.
-    Nothing is copied or deleted. Services that use another copy are restarted on this one.
+    For copies that have diverged, a volume restored from a backup, or a lost machine. Nothing is copied or
+    deleted. Services that use another copy are restarted on this one.
     """
 
     async def act(volumes: Volumes, find: Find) -> tuple[dict[str, Any], list[str]]:
@@ -127,10 +127,10 @@ def pin(target: Target, name: str, instance: str, empty: bool, cluster_name: str
 @target_options
 @click.argument("name", metavar="VOLUME")
 @click.option("--on", metavar="INSTANCE", help="Delete only the unused copy on this instance.")
-@click.option("--forget", is_flag=True, help="Go on if a machine is gone; its data is not deleted.")
+@click.option("--forget", is_flag=True, help="Continue if a machine is gone; its data is not deleted.")
 @cluster_name_option
 def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: str) -> None:
-    """Delete a volume and its data, on every instance that has a copy.
+    """Delete a volume and all copies of its data.
 
     Exit code 2 while a task or a service uses it.
     """

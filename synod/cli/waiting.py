@@ -24,8 +24,8 @@ wait_option = click.option(
     is_flag=False,
     flag_value=WAIT_S,
     metavar="[SECONDS]",
-    help="Return when every node that is asked (of a local cluster: that runs) follows the same leader and"
-    f" has caught up; exit code 3 where that takes longer.  [without SECONDS: {WAIT_S:g}]",
+    help="Wait until all queried nodes (of a local cluster: all running ones) follow the same leader "
+    f"and have caught up; exit code 3 on timeout.  [without SECONDS: {WAIT_S:g}]",
 )
 
 

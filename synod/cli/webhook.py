@@ -28,7 +28,7 @@ KEY_BYTES = 32
     epilog=examples("synod webhook add chat https://chat.example.com/hooks/abc", "synod webhook list")
 )
 def webhook() -> None:
-    """Allow addresses that rules may send events to."""
+    """Manage the webhooks that rules can send events to."""
 
 
 @webhook.command(
@@ -46,11 +46,14 @@ def webhook() -> None:
     "networks",
     multiple=True,
     metavar="CIDR",
-    help="A private network that its host may be in; repeatable.",
+    help="Private network that the host may resolve to; repeatable.",
 )
 @click.option("--replace", is_flag=True, help="Replace the webhook of that name, and its signing secret.")
 def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace: bool) -> None:
-    """Add a webhook; print its ARN and, this once, its signing secret. URL - reads standard input."""
+    """Add a webhook.
+
+    Prints its ARN and, only this once, its signing secret. URL "-" reads standard input.
+    """
     from cluster.records.events import Endpoint, Webhook
     from journal.client import OfferRejected
     from journal.errors import VaultClosed
@@ -69,7 +72,8 @@ def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace:
                 raise
             packed, sealed = endpoint.pack(), False
             click.echo(
-                "This cluster has no keys: whoever reads the journal sees the URL and secret.", err=True
+                "This cluster has no encryption key: anyone who reads the journal sees the URL and secret.",
+                err=True,
             )
         record = Webhook(
             origin=origin, endpoint=packed, sealed=sealed, networks=networks, created_at=time.time()
@@ -110,7 +114,10 @@ def _checked_origin(url: str, networks: tuple[str, ...]) -> str:
 @webhook.command("list", epilog=examples("synod webhook list"))
 @target_options
 def list_webhooks(target: Target) -> None:
-    """List the webhooks. The path of a URL is secret, and not shown."""
+    """List webhooks.
+
+    The path of a URL is secret, and not shown.
+    """
     from cluster.records.events import WEBHOOKS, Webhook, readable
     from journal.offers import prefix_range
 
@@ -132,7 +139,10 @@ def list_webhooks(target: Target) -> None:
 @target_options
 @click.argument("name")
 def remove(target: Target, name: str) -> None:
-    """Remove a webhook. Events that rules still send to it become dead letters."""
+    """Remove a webhook.
+
+    Events that rules still send to it become dead letters.
+    """
     from cluster.ops import near
     from cluster.records.events import WEBHOOKS
     from synod.admin.names import names_below

@@ -78,7 +78,7 @@ def test_up_chaos_in_the_background_is_misuse(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "synod", "up", "--chaos", "--detach", "--dir", str(tmp_path / "c")]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S, check=False)
     assert done.returncode == 64
-    assert "--chaos needs the foreground" in done.stderr
+    assert "--chaos cannot be combined with --detach" in done.stderr
     assert not (tmp_path / "c").exists()
 
 

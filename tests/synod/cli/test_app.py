@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import reduce
 from pathlib import Path
 
 import click
@@ -41,6 +43,20 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
         assert f"\n  {name} " in text
 
 
+def test_help_lists_workloads_first_and_cuts_off_no_summary(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    for path in commands(app):
+        command = reduce(lambda group, name: group.commands[name], path, app)
+        assert run([*path[:-1], "--help"]) == 0
+        listing = " ".join(capsys.readouterr().out.split())
+        summary = " ".join(command.help.partition("\n\n")[0].split())
+        assert f" {path[-1]} {summary}" in listing
+    assert run(["--help"]) == 0
+    assert re.findall(r"^(\S.*):$", capsys.readouterr().out, re.M)[:2] == ["Options", "Workloads"]
+
+
 def test_help_imports_nothing_heavy() -> None:
     program = (
         "import sys\nfrom synod.cli.app import run\nrun(['--help'])\nrun(['put', '--help'])\n"
@@ -65,15 +81,18 @@ def test_help_imports_nothing_heavy() -> None:
         (["up", "--timeout", "nan"], "'nan' is not a number"),
         (["get", "k", "--endpoints", "nowhere"], "'nowhere' is not host:port"),
         (["get", "k", "--endpoints", "a:1,b:99999"], "'b:99999' is not host:port"),
-        (["get", "k", "--endpoints", ","], "no endpoint in it"),
+        (["get", "k", "--endpoints", ","], "expected at least one endpoint"),
         (["get", "k", "--endpoints", "https://a:1"], "'https://a:1' is not host:port (such as 127.0.0.1"),
         (["get", "k", "--endpoints", "::1:7401"], "or [::1]:7401)"),
         (["agent", "--dir", "x", "--endpoints", "a"], "'a' is not host:port"),
-        (["get", "k", "--endpoints", "a:1", "--consistency", "eventual"], "'eventual' is none of"),
+        (
+            ["get", "k", "--endpoints", "a:1", "--consistency", "eventual"],
+            "a revision, got 'eventual'",
+        ),
         (["scan", "p", "--start", "a", "--endpoints", "a:1"], "not both"),
-        (["del", "p", "--prefix", "--expect", "3", "--endpoints", "a:1"], "does not go with --prefix"),
+        (["del", "p", "--prefix", "--expect", "3", "--endpoints", "a:1"], "cannot be combined with --prefix"),
         (["put", "k", "[1]", "--map", "--endpoints", "a:1"], "--map takes a JSON object"),
-        (["put", "k", "{", "--map", "--endpoints", "a:1"], "VALUE: is not JSON"),
+        (["put", "k", "{", "--map", "--endpoints", "a:1"], "VALUE: is not valid JSON"),
         (["lease", "grant", "0.1", "--endpoints", "a:1"], "must be 0.5 to 86400, not 0.1"),
         (["lease", "grant", "nan", "--endpoints", "a:1"], "must be 0.5 to 86400, not nan"),
         (["offer", "/no/such/file", "--endpoints", "a:1"], "cannot read /no/such/file: No such file"),

@@ -34,7 +34,7 @@ REFUSES = {
     "member replace 9 1={node}": "node 9 is not a member",
     "transfer-leader 9": "node 9 is not a member",
     "compact 999999": "in the future",
-    "snapshot save nowhere/backup": "there is no folder nowhere",
+    "snapshot save nowhere/backup": "there is no directory nowhere",
     "snapshot restore nothing --dir new": "No such file",
     "offer nothing.json": "nothing.json",
     "apply nothing.json": "cannot read nothing.json",

@@ -137,7 +137,7 @@ def test_an_instance_is_drained_and_removed_and_an_absent_agent_is_told(
     assert [row["status"] for row in done.json["instances"]] == ["INACTIVE"]
     assert fleet.agents == [1] and fleet.first_agents(2) == [1, 3], "another one takes its place"
     again = synod("instance", "activate", instances[2])
-    assert again.code == 2 and "that is for good" in again.err
+    assert again.code == 2 and "removed permanently" in again.err
 
 
 def test_unknown_names_are_told_what_there_is(synod: Synod, fleet: LocalCluster) -> None:

@@ -51,7 +51,7 @@ def test_one_node_moves_and_then_all_do(synod: Synod, moving: LocalCluster) -> N
     assert again.out == f"node 2 is at 127.0.0.1:{port} for the cluster already\n"
     for arguments, code, why in (
         (("9", "127.0.0.1:1"), 64, "node 9 is not a member"),
-        (("2", moving.endpoint(1)), 64, f"at {moving.endpoint(1)} runs node 1, not node 2"),
+        (("2", moving.endpoint(1)), 64, f"at {moving.endpoint(1)} is node 1, not node 2"),
         (("2", "nowhere"), 64, "is not host:port"),
     ):
         wrong = synod("member", "move", *arguments, *here)

@@ -114,7 +114,7 @@ def test_bytes_that_are_no_text_are_named() -> None:
         ('{"changes": [], "at": 1}', "offer.json: offer.at: is unknown here"),
         ("", "offer.json:1:1: Expecting value"),
         ('{\n  "mutations": [}', "offer.json:2:17: Expecting value"),
-        ('{"at": 1, "at": 2}', "offer.json: 'at' stands twice in one object"),
+        ('{"at": 1, "at": 2}', "offer.json: 'at' appears twice in one object"),
         ('{"at": NaN}', "offer.json: NaN is not JSON"),
         ("[" * 100_000, "offer.json: it is nested too deeply"),
         ("[]", "offer.json: offers: the list is empty"),

@@ -100,7 +100,7 @@ def test_what_is_due_runs_and_says_how_it_ended(synod):
         (("add", "0 25 * * *", "--", "true"), "hours: '25'"),
         (("add", "@daily", "--timezone", "Europe/Atlantis", "--", "true"), "no time zone"),
         (("add", "@daily", "--timezone", "../../etc/passwd", "--", "true"), "no time zone"),
-        (("add", "@daily"), "say what to run"),
+        (("add", "@daily"), "expected either a command"),
         (("add", "@daily", "--definition", "none"), "no task definition none"),
         (("rm", "nightly"), "has no schedule nightly"),
     ):

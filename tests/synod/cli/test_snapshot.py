@@ -68,7 +68,7 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
     assert saved["bytes"] == file.stat().st_size
     assert synod("snapshot", "save", str(file)).code == 64, "nothing is overwritten"
     nowhere = synod("snapshot", "save", str(tmp_path / "no" / "saved.synod"))
-    assert nowhere.code == 64 and f"there is no folder {tmp_path / 'no'}" in nowhere.err
+    assert nowhere.code == 64 and f"there is no directory {tmp_path / 'no'}" in nowhere.err
     whole = synod("verify", str(file))
     assert whole.code == 0 and "whole" in whole.out
 

@@ -134,8 +134,8 @@ def test_a_plan_places_nothing_and_says_what_would_help(synod: Synod) -> None:
     assert synod("run", "--family", "known", "--cpu", "4000", *SLEEP).code == 2
     assert "needs 4000 CPU units, 2048 left" in synod("plan", "known").out
     assert "no ACTIVE task definition nobody" in synod("plan", "nobody").err
-    assert "leave --cpu" in synod("plan", "known", "--cpu", "1").err
-    assert "a number is wanted" in synod("plan", "--resource", "GPU=x").err
+    assert "omit --cpu" in synod("plan", "known", "--cpu", "1").err
+    assert "expected a number" in synod("plan", "--resource", "GPU=x").err
     assert "at character" in synod("plan", "--constraint", "x").err
 
 

@@ -34,7 +34,7 @@ def test_a_profile_is_written_and_all_else_is_kept() -> None:
 @pytest.mark.parametrize(
     ("words", "policy", "why"),
     [
-        ("ann", "", "say what it may do"),
+        ("ann", "", "choose its permissions"),
         ("a/b --admin", "", "1 to 64 letters"),
         ("ann --team a:b", "", "not a cluster's name"),
         ("work --admin", "", "it is not Synod's"),
@@ -43,7 +43,7 @@ def test_a_profile_is_written_and_all_else_is_kept() -> None:
         ("ann --admin --endpoint-url https://a/\nregion=b", "", "--endpoint-url"),
         ("ann --admin --endpoint-url http://[", "", "--endpoint-url"),
         ("ann --policy p", "{", "p: Expecting property name"),
-        ("ann --policy p", '{"Statement": [], "Statement": []}', "'Statement' is there twice"),
+        ("ann --policy p", '{"Statement": [], "Statement": []}', "'Statement' appears twice"),
         ("ann --policy p", '{"Statement": {"Effect": "Allow"}}', "p: Statement[0].Action"),
         pytest.param("ann --policy p", "[" * 30_000, "p: ", id="deep"),
         pytest.param("ann --policy p", " " * 40_000, "at most 32768 bytes", id="large"),
