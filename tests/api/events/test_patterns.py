@@ -127,7 +127,7 @@ def transformer(template, **paths):
 def test_what_fills_a_template_stays_text(text):
     template = r'{"in": "\"<t><none>", "bare": [<t>, <none>, <o>], "o": "<o>", "r": <aws.events.rule-name>}'
     target = transformer(template, t="$.a[0]", none="$.a[1].b", o="$.a")
-    assert json.loads(inputs.payload(target, {"a": [text]}, "rule/r")) == {
+    assert json.loads(inputs.payload(target, {"a": [text]}, "arn:aws:events:us-east-1:1:rule/r")) == {
         "in": f'"{text}',
         "bare": [text, None, [text]],
         "o": json.dumps([text]),
