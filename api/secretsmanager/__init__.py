@@ -23,7 +23,7 @@ from api.secretsmanager import listing, rights, secrets, values
 from api.secretsmanager.lookup import exactly, sealing
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
-    name: sealing(handler)
+    name: sealing(handler, "EncryptionFailure")
     for name, handler in {**secrets.HANDLERS, **values.HANDLERS, **listing.HANDLERS}.items()
 }
 

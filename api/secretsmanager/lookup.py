@@ -34,8 +34,8 @@ def not_found(what: str = ".") -> ApiError:
     return ApiError("ResourceNotFoundException", f"Secrets Manager can't find the specified secret{what}")
 
 
-def sealing(handler: Handler[Arns]) -> Handler[Arns]:
-    """Return a handler that says clearly where the cluster has no vault: no repetition cures that."""
+def sealing(handler: Handler[Arns], code: str) -> Handler[Arns]:
+    """Return a handler that fails with ``code`` if the cluster has no sealing key: a retry cannot help."""
 
     @wraps(handler)
     async def call(call: Call[Arns]) -> Mapping[str, Any]:
@@ -43,7 +43,7 @@ def sealing(handler: Handler[Arns]) -> Handler[Arns]:
             return await handler(call)
         except VaultClosed as error:
             raise ApiError(
-                "EncryptionFailure", f"The cluster cannot encrypt or decrypt secrets: {error}"
+                "EncryptionFailure", f"The cluster cannot encrypt or decrypt values: {error}"
             ) from None
 
     return call

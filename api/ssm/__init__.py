@@ -17,11 +17,12 @@ from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
 from api.core.calls import Handler, Service
+from api.secretsmanager.lookup import sealing
 from api.ssm import reading, rights, writing
-from api.ssm.names import sealing
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
-    name: sealing(handler) for name, handler in {**reading.HANDLERS, **writing.HANDLERS}.items()
+    name: sealing(handler, "InvalidKeyId")
+    for name, handler in {**reading.HANDLERS, **writing.HANDLERS}.items()
 }
 
 NAMES = {

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from functools import wraps
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from cluster import keys
 from cluster.arn import name_in
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.update import Table
-from journal.errors import VaultClosed
 
 PARAMETERS: Final = Table(StoredParameter, keys.parameter, keys.PARAMETERS)
 SECRETS: Final = "/aws/reference/secretsmanager/"
@@ -45,21 +42,6 @@ class Found(NamedTuple):
     asked: Asked
     parameter: StoredParameter
     version: ParameterVersion
-
-
-def sealing(handler: Handler[Arns]) -> Handler[Arns]:
-    """Return a handler that says clearly where the cluster has no vault: no repetition cures that."""
-
-    @wraps(handler)
-    async def call(call: Call[Arns]) -> Mapping[str, Any]:
-        try:
-            return await handler(call)
-        except VaultClosed as error:
-            raise ApiError(
-                "InvalidKeyId", f"The cluster cannot encrypt or decrypt parameters: {error}"
-            ) from None
-
-    return call
 
 
 def read_name(text: str) -> Asked:
