@@ -42,9 +42,7 @@ def sealing(handler: Handler[Arns], code: str) -> Handler[Arns]:
         try:
             return await handler(call)
         except VaultClosed as error:
-            raise ApiError(
-                "EncryptionFailure", f"The cluster cannot encrypt or decrypt values: {error}"
-            ) from None
+            raise ApiError(code, f"The cluster cannot encrypt or decrypt values: {error}") from None
 
     return call
 

@@ -472,3 +472,11 @@ def test_nothing_that_is_kept_or_shown_holds_a_secret(
     assert any("node" in str(path) for path in files) and snapshot in files
     for path in files:
         assert MARKER.encode() not in path.read_bytes(), path
+
+
+async def test_each_service_names_a_missing_sealing_key(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        with pytest.raises(Failed, match="EncryptionFailure: The cluster cannot encrypt"):
+            await VirtualClient(app, "secretsmanager")("CreateSecret", Name="a", SecretString="b")
+        with pytest.raises(Failed, match="InvalidKeyId: The cluster cannot encrypt"):
+            await VirtualClient(app, "ssm")("PutParameter", Name="a", Value="b", Type="String")
