@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -18,16 +19,17 @@ from api.auth.gate import OPEN, Auth, Gate
 from api.auth.limits import Shares
 from api.auth.users import follow_users
 from api.core.app import App, refusal
-from api.core.calls import Api
+from api.core.calls import Api, Service
 from api.core.live import LiveState
 from api.core.queues import Queues
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
 from api.ecs.arns import EcsArns
-from api.ecs.sweep import sweep
-from api.events.dispatcher import Dispatcher
 from api.services import BUILTIN, SERVICES, routes
 from api.stream.hub import Hub
 from api.stream.route import Stream
+from cluster.controller import Controller
+from cluster.controller.program import run_watched
+from cluster.controller.runtime import Runtime
 from cluster.feed import SharedFeed, share
 from journal.client import Journal
 from journal.collector import calm_the_collector
@@ -79,21 +81,44 @@ Serve = Callable[[Process], Awaitable[None]]
 
 def run(options: ApiOptions, name: str = "api", serve: Serve | None = None) -> int:
     """Serve until SIGTERM or SIGINT; return the exit code. ``serve``: in place of AWS's services."""
-    return run_with(name, options, partial(_run, name, serve or _serve), expected=(OSError,))
+    return run_with(
+        name, options, partial(_run, name, serve or _serve, () if serve else SERVICES), expected=(OSError,)
+    )
 
 
-async def _run(name: str, serve: Serve, options: ApiOptions) -> None:
+async def _run(name: str, serve: Serve, services: Sequence[Service[Any]], options: ApiOptions) -> None:
     async with open_program(name, options) as program, program.connect() as journal:
         program.log.info("api.connects", pid=os.getpid(), endpoints=",".join(options.endpoints))
         watched, access, clock = program.watched, program.access, program.watched.clock
         await clock.compared.wait()
-        async with share(journal) as feed, _gate(options.settings, access, journal, clock) as gate:
+        followed = [prefix for service in services for prefix in service.follows]
+        async with (
+            share(journal, also=followed) as feed,
+            _gate(options.settings, access, journal, clock) as gate,
+            trio.open_nursery() as background,
+        ):
             stop = trio.Event()
             program.on_stop = stop.set  # from here on, requests that are being served may finish
             calm_the_collector()
             watched.replica = lambda: feed.revision
             app = _bare_app(options, journal, LiveState(journal, feed), access, gate, clock)
+            _start(background, app.api, services, feed, watched)
             await serve(Process(options, app, Door(access, gate.is_revoked), watched, stop, feed))
+            background.cancel_scope.cancel()
+
+
+def _start(
+    nursery: trio.Nursery, api: Api, services: Sequence[Service[Any]], feed: SharedFeed, watched: Watched
+) -> None:
+    """Start the services' background work. All of it acts on the time, and waits until that is known."""
+    controllers: list[Controller] = [replays.Sweep()]
+    for work in (service.background(api) for service in services):
+        controllers += work.controllers
+        watched.metrics.append(work.metrics)
+        for task in work.tasks:
+            nursery.start_soon(watched.clock.when_certain, task)
+    runtime = Runtime(api.journal, feed, controllers, rng=api.rng, wall=api.wall, log=api.log)
+    nursery.start_soon(run_watched, runtime, watched)
 
 
 @asynccontextmanager
@@ -111,13 +136,8 @@ async def _gate(
         return
     per_s = settings.user_requests_per_s
     shares = Shares(per_s, max(1, int(per_s * BURST_S)), max(1, settings.requests_inflight_max // USER_SHARE))
-    async with (
-        follow_users(journal, journal.open_sealed, BUILTIN, log) as users,
-        trio.open_nursery() as nursery,
-    ):
-        nursery.start_soon(clock.when_certain, replays.sweep, journal, clock.now)
+    async with follow_users(journal, journal.open_sealed, BUILTIN, log) as users:
         yield Gate(mode, users, shares, clock.now, journal)
-        nursery.cancel_scope.cancel()
 
 
 def _bare_app(
@@ -142,24 +162,19 @@ async def _serve(process: Process) -> None:
     api, options, door, watched = process.app.api, process.options, process.door, process.watched
     journal, live, log = api.journal, api.live, api.log
     hub = Hub(journal, EcsArns(api.settings.region, api.settings.account), log)
-    stream, dispatcher = Stream(hub), Dispatcher(api)
+    stream = Stream(hub)
     app = replace(process.app, services=SERVICES)
     if options.http_listen:
-        from api.metrics import metrics_of, metrics_of_events
+        from api.metrics import metrics_of
 
-        watched.metrics.append(partial(metrics_of, app))
-        watched.metrics.append(partial(metrics_of_events, stream, dispatcher))
+        watched.metrics.append(partial(metrics_of, app, stream))
     server = HttpServer(app.respond, log, limits_of(options.settings), refusal, door, lambda: stream.readers)
     sockets = await listeners(options.settings.listen)
     _announce(options, sockets, live, door.scheme)
     async with trio.open_nursery() as background:
         app.routes = routes(api, process.feed, stream, background)
         background.start_soon(live.run)
-        when_certain = watched.clock.when_certain  # for all that acts on the time
-        background.start_soon(when_certain, api.queues.run, journal, api.wall, log)
         background.start_soon(hub.run)
-        background.start_soon(when_certain, dispatcher.run)
-        background.start_soon(when_certain, sweep, api, watched.rounds_of("sweep"))
         await server.serve(sockets, process.stop)
         background.cancel_scope.cancel()
 

@@ -8,17 +8,16 @@ from typing import TYPE_CHECKING
 from prometheus_client.core import HistogramMetricFamily
 
 from cluster.metrics import metrics_of as metrics_of_state
-from journal.program.families import add, counter_by, gauge
+from journal.program.families import add, gauge
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from api.core.app import App
-    from api.events.dispatcher import Dispatcher
     from api.stream.route import Stream
 
 
-def metrics_of(app: App) -> Iterator[Metric]:
+def metrics_of(app: App, stream: Stream) -> Iterator[Metric]:
     """Yield how requests went, and how the clusters are."""
     family = HistogramMetricFamily(
         "synod_api_request_seconds",
@@ -29,15 +28,5 @@ def metrics_of(app: App) -> Iterator[Metric]:
         add(family, labels, served)
     yield family
     yield gauge("synod_api_requests_pending", "Requests that are being served.", app.inflight)
-    yield from metrics_of_state(app.api.live.state)
-
-
-def metrics_of_events(stream: Stream, dispatcher: Dispatcher) -> Iterator[Metric]:
     yield gauge("synod_api_event_readers", "Readers of the event stream.", stream.readers)
-    yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", dispatcher.backlog)
-    yield counter_by(
-        "synod_api_event_attempts",
-        "Attempts to deliver an event to a target, by result (delivered, retried, dead).",
-        "result",
-        dispatcher.attempts,
-    )
+    yield from metrics_of_state(app.api.live.state)

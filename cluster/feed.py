@@ -50,7 +50,7 @@ class ClusterFeed:
         self.listener: Callable[[Commit | None], None] | None = None
         """Told of each commit once it is folded; of None where a snapshot took the place of everything."""
         self._tail = tail
-        self._also = tuple(also)
+        self.also = tuple(also)
         self._loading: Loading | None = None
         self._loaded_records: dict[bytes, tuple[bytes, Revision]] = {}
 
@@ -64,8 +64,8 @@ class ClusterFeed:
             if message.first or self._loading is None:
                 self._loading, self._loaded_records = self.state.loading(), {}
             self._loading.put((key, record.value or b"", record.mod) for key, record in message.items)
-            for key, record in message.items if self._also else ():
-                if key.startswith(self._also):
+            for key, record in message.items if self.also else ():
+                if key.startswith(self.also):
                     self._loaded_records[key] = record.value or b"", record.mod
             if message.last:
                 self._loading.finish(message.revision)
@@ -76,10 +76,10 @@ class ClusterFeed:
             return
         for commit in message.commits:
             self.state.apply(commit)
-            for key, value, _lease in commit.changes if self._also else ():
+            for key, value, _lease in commit.changes if self.also else ():
                 if value is None:
                     self.records.pop(key, None)
-                elif key.startswith(self._also):
+                elif key.startswith(self.also):
                     self.records[key] = value, commit.revision
             if self.listener:
                 self.listener(commit)
@@ -102,6 +102,7 @@ class SharedFeed:
     """A state that one background task keeps up to date, for any number of readers."""
 
     def __init__(self, feed: ClusterFeed) -> None:
+        self.also = feed.also
         self._feed = feed
         self._waiting: list[tuple[int, int, trio.Event]] = []
         """A heap of (revision, number, event): only those whose revision came are woken."""

@@ -14,16 +14,14 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from typing import NamedTuple
-
-import trio
 
 from api.aws.errors import SIGNATURE, THROTTLED, ApiError
 from api.aws.signature import SKEW_MAX, Signature
+from cluster.controller.scan import Page, Scan
 from journal.client import Journal, OfferRejected
-from journal.errors import JournalError, SpaceFull
+from journal.errors import SpaceFull
 from journal.offers import DeleteRange, Offer, Put
 
 SIGNATURES = b"signature/"
@@ -33,8 +31,6 @@ REPEAT_S = 5.0
 KEEP_S = 2 * SKEW_MAX.total_seconds()
 REMEMBERED_MAX = 100_000
 SWEEP_INTERVAL_S = 60.0
-SWEPT_MAX = 1_000
-"""Keys that one offer deletes."""
 
 
 class Use(NamedTuple):
@@ -102,16 +98,17 @@ async def enter(journal: Journal, use: Use, now: float) -> None:
                 raise
 
 
-async def sweep(journal: Journal, wall: Callable[[], float]) -> None:
-    """Delete signatures that have long expired, until cancelled. Any number of processes may do it."""
-    while True:
-        await trio.sleep(SWEEP_INTERVAL_S)
-        end = SIGNATURES + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(wall() - KEEP_S)).encode()
-        start: bytes | None = SIGNATURES
-        with suppress(JournalError):  # the next round tries again
-            while start is not None:
-                page = await journal.scan_page(start, end, limit_keys=SWEPT_MAX)
-                if page.items:
-                    piece = DeleteRange(start, page.next_key or end)
-                    await journal.offer(Offer((piece,), label="signatures expired"))
-                start = page.next_key
+class Sweep(Scan):
+    """Deletes signatures that have long expired."""
+
+    name = "signatures"
+
+    def __init__(self) -> None:
+        super().__init__(SIGNATURES, SWEEP_INTERVAL_S)
+
+    def end(self, now: float) -> bytes:
+        return SIGNATURES + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now - KEEP_S)).encode()
+
+    def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
+        first, last = page[0][0], page[-1][0]
+        return {first: Offer((DeleteRange(first, last + b"\0"),), label="signatures expired")}

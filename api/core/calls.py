@@ -8,9 +8,9 @@ a newer state, where somebody else was faster; so it must have no effect of its 
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
@@ -25,9 +25,16 @@ from api.core.live import LiveState
 from api.core.queues import Queues
 from api.core.settings import ApiSettings
 from cluster import update
+from cluster.controller import Controller
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+if TYPE_CHECKING:
+    pass
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Arns)
@@ -156,6 +163,16 @@ Needs = Callable[[Call[A]], Iterable[Need]]
 """Returns what a call would do, by its parameters and the state, before it does it. Raises ``ApiError``."""
 
 
+@dataclass(frozen=True, slots=True)
+class Background:
+    """What a service does in each API process besides answering calls."""
+
+    controllers: Sequence[Controller] = ()
+    tasks: Sequence[Callable[[], Awaitable[None]]] = ()
+    """Work that is no controller, such as delivering events. Each runs until it is cancelled."""
+    metrics: Callable[[], Iterable[Metric]] = tuple
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service(Generic[A]):
     """One of AWS's services, as it is served here."""
@@ -179,6 +196,9 @@ class Service(Generic[A]):
     """Whether calls wait for the cluster's state to be up to date. It hears late of commits to other keys."""
     waits_s: Mapping[str, float] = field(default_factory=dict)
     """Operations that wait by design, and how much longer than others they may take."""
+    background: Callable[[Api], Background] = lambda _api: Background()
+    follows: Sequence[bytes] = ()
+    """The ``prefixes`` of its controllers."""
 
 
-__all__ = ["CHANGES_MAX", "Api", "ApiError", "Call", "Decide", "Handler", "Needs", "Service"]
+__all__ = ["CHANGES_MAX", "Api", "ApiError", "Background", "Call", "Decide", "Handler", "Needs", "Service"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
@@ -13,31 +13,26 @@ from structlog.typing import FilteringBoundLogger
 
 from api.auth.policy.teams import NO_TEAMS, Teams
 from api.core.quotas import SHARE_RULE, Tally, Usage
-from cluster.codec import RecordInvalid
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
 from cluster.messages.records import (
     ENVELOPES,
     QUEUES,
-    SENT,
     TOTAL_BYTES_MAX,
     TOTAL_MESSAGES_MAX,
     VISIBILITY_S_MAX,
     Envelope,
     Message,
     Queue,
-    Sent,
 )
-from journal.client import Journal, OfferRejected
+from journal.client import Journal
 from journal.client.replica import Replica
 from journal.clocks import FUTURE_MIN_S
-from journal.errors import JournalError
-from journal.offers import Delete, Offer, prefix_range
+from journal.offers import Offer
 from journal.versions import Record
 
 INDEXED_AT_ONCE = 100
-SWEEP_S = 30.0
 SWEPT_AT_ONCE = 300
 TOTAL_MAX = Usage(TOTAL_MESSAGES_MAX, TOTAL_BYTES_MAX)
 LEAST = Usage(1, 1)
@@ -106,15 +101,15 @@ class Queues:
                 sizes[team] += store.backlog.size
         return Tally((team, Usage(count, sizes[team])) for team, count in counts.items())
 
-    def _share_marks(self) -> Iterator[Offer]:
-        """Yield the offers that bring each queue's ``is_over_share`` up to date."""
+    def share_marks(self) -> Iterator[tuple[str, Offer]]:
+        """Yield each queue whose ``is_over_share`` is out of date, with the offer that corrects it."""
         held = self._held()
         if self._teams is NO_TEAMS and not (held.total + LEAST).within(TOTAL_MAX - held.total - LEAST):
             return  # some team may be over its share, and only a process that knows the teams can tell
         for queue, revision in self.by_name.values():
             is_over = not held.admits(self._teams.owner(queue.name), LEAST, TOTAL_MAX)
             if is_over != queue.is_over_share:
-                yield offers.put_queue(replace(queue, is_over_share=is_over), queue, revision)
+                yield queue.name, offers.put_queue(replace(queue, is_over_share=is_over), queue, revision)
 
     def expiry(self, queue: Queue, now: float) -> Offer | None:
         """Return the offer that deletes some of the messages that are past their retention, if any are."""
@@ -136,8 +131,8 @@ class Queues:
         label = f"queue {queue.name}: reset {len(reset)} from the future"
         return offers.hide(queue, reset)._replace(label=label) if reset else None
 
-    async def run(self, journal: Journal, wall: Callable[[], float], log: FilteringBoundLogger) -> None:
-        """Follow the journal, and delete what has expired or was purged, until cancelled."""
+    async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
+        """Follow the journal until cancelled."""
         async with journal.replica(QUEUES, ENVELOPES) as replica:
             replica.subscribe(partial(self._hear, log))
             for number, key in enumerate([key for key, _ in replica.scan()]):
@@ -146,26 +141,13 @@ class Queues:
                 self._hear(log, key, replica.get(key))
             self._replica = replica
             self._loaded.set()
-            while True:
-                await trio.sleep(SWEEP_S)
-                try:
-                    while offer := next(self._outlived(wall()), None):
-                        await replica.wait_for(await journal.offer(offer))
-                    if marks := list(self._share_marks()):
-                        await journal.offer_many(marks)
-                    await _forget_deduplication_ids(journal, wall())
-                except OfferRejected:
-                    continue  # another process is at it
-                except (JournalError, RecordInvalid) as error:
-                    log.info("api.queues_not_swept", reason=str(error))
+            await trio.sleep_forever()
 
-    def _outlived(self, now: float) -> Iterator[Offer]:
-        for queue, _ in self.by_name.values():
-            if offer := self.expiry(queue, now) or self.repair(queue, now):
-                yield offer
+    def discards(self) -> Iterator[tuple[str, Offer]]:
+        """Yield each store that a purge or a deletion left behind, with the offer that empties some of it."""
         for name in self._stores.keys() - {queue.store for queue, _ in self.by_name.values()}:
             if left := list(islice(self._stores[name].backlog.messages.values(), SWEPT_AT_ONCE)):
-                yield offers.discard(name, left)
+                yield name, offers.discard(name, left)
             else:
                 del self._stores[name]
 
@@ -194,14 +176,3 @@ class Queues:
             queue = Queue.unpack(record.value)
             self.by_name[name] = queue, record.mod
             self.store(queue.store).queue = name
-
-
-async def _forget_deduplication_ids(journal: Journal, now: float) -> None:
-    start: bytes | None = SENT
-    while start is not None:
-        page = await journal.scan_page(start, prefix_range(SENT)[1], limit_keys=SWEPT_AT_ONCE)
-        old = [(key, at.mod) for key, at in page.items if Sent.unpack(at.value).has_expired(now)]
-        if old:
-            deletes = tuple(Delete(key) for key, _ in old)
-            await journal.offer(Offer(deletes, expect=tuple(old), label="forget deduplication ids"))
-        start = page.next_key

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from api.core.calls import Service
+from api.core.calls import Background, Service
 from api.ecs import (
     account,
     agents,
@@ -22,6 +22,7 @@ from api.ecs import (
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Handler
 from api.ecs.errors import NAMES
+from api.ecs.sweep import Sweep
 
 HANDLERS: Mapping[str, Handler] = {
     **account.HANDLERS,
@@ -47,4 +48,5 @@ SERVICE = Service(
     permissions=rights.PERMISSIONS,
     rights=rights.RIGHTS,
     errors=NAMES,
+    background=lambda api: Background([Sweep(api.settings)]),
 )

@@ -49,15 +49,14 @@ class GracePeriod:
         ]
 
 
-def unused(state: ClusterState) -> Iterator[Unused]:
-    """Yield the INACTIVE services, instances and clusters that nothing refers to."""
-    for cluster in state.cluster_names():
-        yield from _services(state, cluster)
-        yield from _instances(state, cluster)
-        at = state.cluster(cluster)
-        if at and at.record.status is ClusterStatus.INACTIVE and state.is_empty(cluster):
-            erase = partial(offers.forget_cluster, at.record, at.revision, at=state.revision)
-            yield Unused(keys.cluster(cluster), at.revision, erase)
+def unused(state: ClusterState, cluster: str) -> Iterator[Unused]:
+    """Yield a cluster's INACTIVE services and instances that nothing refers to, and lastly itself."""
+    yield from _services(state, cluster)
+    yield from _instances(state, cluster)
+    at = state.cluster(cluster)
+    if at and at.record.status is ClusterStatus.INACTIVE and state.is_empty(cluster):
+        erase = partial(offers.forget_cluster, at.record, at.revision, at=state.revision)
+        yield Unused(keys.cluster(cluster), at.revision, erase)
 
 
 def _services(state: ClusterState, cluster: str) -> Iterator[Unused]:

@@ -7,31 +7,24 @@
   for good, with its machine. That harms nothing if it is not: the instance cannot connect again, so nothing
   is placed there, and its agent stops what was reported STOPPED.
 * Deleted task definitions, services, instances and clusters are erased (``api.ecs.deleted``).
-* So are secrets whose recovery window is over.
 
 Tokens and tasks that a wrong clock dated in the future are kept as long, counted from when they were seen.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain, islice
 
-import trio
-
-from api.aws.errors import ApiError
-from api.core.calls import Api
 from api.core.settings import ApiSettings
 from api.ecs import deleted
 from api.ecs.instances import give_up
 from cluster import keys, offers
+from cluster.controller import Context, Controller, Key, Result
 from cluster.records import InstanceStatus, LastStatus
-from cluster.secrets.store import erase_expired
 from cluster.state import ClusterState, Phase, TaskView
-from journal.client.reach import delayed
 from journal.clocks import is_future
-from journal.errors import JournalError
 from journal.offers import Offer
 
 SWEPT_MAX = 500
@@ -40,57 +33,57 @@ GIVEN_UP_S = 120.0
 """So long after a task was asked to stop, an agent that can still stop it has done so."""
 
 
-async def sweep(api: Api, came_round: Callable[[], None] = lambda: None) -> None:
-    """Sweep now and then until cancelled. What fails is tried again the next time."""
-    grace = deleted.GracePeriod(api.settings.deleted_keep_s)
-    while True:
-        await trio.sleep(api.settings.sweep_interval_s * api.rng.uniform(0.8, 1.2))
-        try:
-            records = await sweep_once(api, grace)
-        except (JournalError, ApiError) as error:
-            delayed(api.log, api.journal, "api.sweep_failed", error)
-            continue
-        came_round()
-        if records:
-            api.log.info("api.swept", records=records)
+class Sweep(Controller):
+    """Its keys are ("cluster", name) and ("definitions",); each record is a part."""
+
+    name = "sweep"
+
+    def __init__(self, settings: ApiSettings) -> None:
+        self.resync_s = settings.sweep_interval_s
+        self._settings = settings
+        self._grace: dict[str, deleted.GracePeriod] = {}
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        clusters = context.state.cluster_names()
+        self._grace = {name: self._grace[name] for name in clusters if name in self._grace}
+        return [("definitions",), *(("cluster", name) for name in clusters)]
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        state, now, settings = context.state, context.now, self._settings
+        if key == ("definitions",):
+            due = deleted.definitions(state, now - settings.sweep_interval_s, now)
+        else:
+            grace = self._grace.setdefault(cluster := key[1], deleted.GracePeriod(settings.deleted_keep_s))
+            unused = chain(
+                deleted.unused(state, cluster), _dated_in_the_future(state, cluster, now, settings)
+            )
+            due = chain(
+                outlived(
+                    state,
+                    cluster,
+                    now,
+                    token_keep_s=settings.token_keep_s,
+                    stopped_keep_s=settings.stopped_keep_s,
+                ),
+                (record.erase() for record in grace.expired(unused, context.monotonic)),
+            )
+        named = ((_record_of(offer), offer) for offer in due)
+        return Result(parts=dict(islice((it for it in named if it[0] not in context.held), SWEPT_MAX)))
 
 
-async def sweep_once(api: Api, grace: deleted.GracePeriod) -> int:
-    """Delete all that is due, in batches; return how many records. Raises ``JournalError``, ``ApiError``."""
-    records = await erase_expired(api.journal, api.wall())
-    while due := _next_batch(api, await api.live.latest(), grace):
-        accepted = sum(isinstance(verdict, int) for verdict in await api.journal.offer_many(due))
-        records += accepted
-        if accepted < SWEPT_MAX:  # that was all, or another process is sweeping too
-            break
-    return records
+def _record_of(offer: Offer) -> str:
+    """Return the key, without its cluster, of the record that an offer is first conditional on."""
+    key = offer.expect[0][0].decode()
+    return key.split("/", 2)[-1] if key.startswith("cluster/") else key
 
 
-def _next_batch(api: Api, state: ClusterState, grace: deleted.GracePeriod) -> list[Offer]:
-    settings, now = api.settings, api.wall()
-    unused = chain(deleted.unused(state), _dated_in_the_future(state, now, settings))
-    due = chain(
-        outlived(state, now, token_keep_s=settings.token_keep_s, stopped_keep_s=settings.stopped_keep_s),
-        (record.erase() for record in grace.expired(unused, trio.current_time())),
-        deleted.definitions(state, now - settings.sweep_interval_s, now),
-    )
-    return list(islice(due, SWEPT_MAX))
-
-
-def outlived(state: ClusterState, now: float, *, token_keep_s: float, stopped_keep_s: float) -> list[Offer]:
-    """Return an offer for each record that is to end, at most ``SWEPT_MAX``. ``now``: wall clock, seconds."""
-    found: list[Offer] = []
-    for cluster in state.cluster_names():
-        for due in (
-            _tokens(state, cluster, now - token_keep_s),
-            _tasks(state, cluster, now - stopped_keep_s),
-            _lost(state, cluster, now),
-        ):
-            for offer in due:
-                if len(found) == SWEPT_MAX:
-                    return found
-                found.append(offer)
-    return found
+def outlived(
+    state: ClusterState, cluster: str, now: float, *, token_keep_s: float, stopped_keep_s: float
+) -> Iterator[Offer]:
+    """Yield an offer for each token and task that is to end. ``now``: seconds since the epoch."""
+    yield from _tokens(state, cluster, now - token_keep_s)
+    yield from _tasks(state, cluster, now - stopped_keep_s)
+    yield from _lost(state, cluster, now)
 
 
 def _tokens(state: ClusterState, cluster: str, before: float) -> Iterator[Offer]:
@@ -120,18 +113,17 @@ def _forget(view: TaskView) -> Offer:
     )
 
 
-def _dated_in_the_future(state: ClusterState, now: float, settings: ApiSettings) -> Iterator[deleted.Unused]:
-    for cluster in state.cluster_names():
-        for key, at in state.tokens(cluster).items():
-            if is_future(at.record.created_at, now):
-                erase = partial(offers.forget_token, key, at.revision)
-                yield deleted.Unused(key, at.revision, erase, settings.token_keep_s)
-        for view, stopped_at in _stopped(state, cluster):
-            if view.observed is not None and is_future(stopped_at, now):
-                key = keys.status(cluster, view.instance, view.id)
-                yield deleted.Unused(
-                    key, view.observed.revision, partial(_forget, view), settings.stopped_keep_s
-                )
+def _dated_in_the_future(
+    state: ClusterState, cluster: str, now: float, settings: ApiSettings
+) -> Iterator[deleted.Unused]:
+    for key, at in state.tokens(cluster).items():
+        if is_future(at.record.created_at, now):
+            erase = partial(offers.forget_token, key, at.revision)
+            yield deleted.Unused(key, at.revision, erase, settings.token_keep_s)
+    for view, stopped_at in _stopped(state, cluster):
+        if view.observed is not None and is_future(stopped_at, now):
+            key = keys.status(cluster, view.instance, view.id)
+            yield deleted.Unused(key, view.observed.revision, partial(_forget, view), settings.stopped_keep_s)
 
 
 def _lost(state: ClusterState, cluster: str, now: float) -> Iterator[Offer]:

@@ -6,10 +6,10 @@
 ``bus``         PutEvents, TestEventPattern, and the list of webhooks
 ``patterns``    event patterns; ``inputs``: what a target gets; ``documents``. PURE
 ``routing``     from events to deliveries in the outbox. PURE
-``timing``      rules with a schedule. PURE
+``timing``      rules with a schedule; ``timers``: their controller. PURE
 ``retries``     what becomes of a delivery that failed. PURE
 ``gaps``        dead letters for what an outage has lost. PURE
-``dispatcher``  the loop around these four
+``dispatcher``  routes events, and runs the outbox
 ``outbox``      a worker for each target; ``deliver``: one attempt
 ``webhooks``    the signed request; ``addresses``: where it may go. PURE
 ==============  =================================================================
@@ -22,6 +22,8 @@ from api.aws import errors
 from api.core.calls import Service
 from api.ecs.arns import EcsArns
 from api.events import bus, rights, rules, targets
+from api.events.dispatcher import background
+from api.events.timers import RuleTimers
 
 PERMISSIONS = Permissions(
     read=("events:Describe*", "events:List*", "events:TestEventPattern"),
@@ -37,4 +39,6 @@ SERVICE = Service(
     permissions=PERMISSIONS,
     rights=rights.RIGHTS,
     errors={errors.SERVER: "InternalException", errors.CONTENDED: "ConcurrentModificationException"},
+    background=background,
+    follows=RuleTimers.prefixes,
 )

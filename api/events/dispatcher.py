@@ -2,44 +2,44 @@
 
 One of them works at a time, under a lock, so that a webhook is not called once by each. Nothing else rests
 on the lock: every offer stands on what it replaces. Until there is a rule, it does nothing.
+
+It is not a controller: it must see every commit in order, from a stored cursor, and it calls other servers.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from contextlib import suppress
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import trio
 
-from api.core.calls import Api
+from api.core.calls import Api, Background
 from api.ecs.arns import EcsArns
-from api.events import gaps, routing, timing
+from api.events import gaps, routing
 from api.events.outbox import Outbox
+from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
 from api.stream.reading import earliest, read_after
 from cluster.records.events import (
-    DEAD,
     DISPATCHER,
-    FIRED,
     ROUTED,
     RULES,
     Delivery,
-    Fired,
     Routed,
     Rule,
-    fired_key,
     readable,
     routed,
 )
-from cluster.state import At
-from journal.client import OfferRejected
 from journal.client.reach import delayed
-from journal.clocks import Repairs
 from journal.commits import Commit
 from journal.errors import JournalError
-from journal.offers import Offer, Put, prefix_range
+from journal.offers import Offer, prefix_range
 from journal.recipes import lock
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
 
 LOCK_TTL_S = 10.0
 RETRY_S = 1.0
@@ -48,9 +48,6 @@ CURSOR_REVISIONS = 1_000
 """Where nothing matches, the cursor is still written after so many: a successor reads no more than that."""
 CURSOR_S = 60.0
 """...or so long after the first of them: else a quiet journal's compaction would look like a loss."""
-CLOCK_LOOK_S = 10.0
-"""How soon it notices a new schedule, or that the wall clock was set."""
-FROM_THE_FUTURE = "a clock that was far ahead had put its progress in the future"
 
 
 class Dispatcher:
@@ -88,7 +85,6 @@ class Dispatcher:
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._outbox.run)
-                nursery.start_soon(self._keep_time)
                 await self._route(self._outbox)
         finally:
             self._outbox = None
@@ -96,9 +92,7 @@ class Dispatcher:
     async def _offer(self, offer: Offer) -> int:
         """Offer what may hold dead letters, and count them."""
         revision = await self._api.journal.offer(offer)
-        self.attempts["dead"] += sum(
-            isinstance(it, Put) and it.key.startswith(DEAD) for it in offer.mutations
-        )
+        self.attempts["dead"] += dead_letters(offer)
         return revision
 
     async def _cursor(self) -> tuple[Routed, int]:
@@ -163,42 +157,14 @@ class Dispatcher:
                 await trio.lowlevel.checkpoint()
         return due
 
-    async def _keep_time(self) -> None:
-        """Publish the scheduled events of rules when they are due."""
-        journal, repairs = self._api.journal, Repairs()
-        async with journal.replica(RULES, FIRED) as replica:
-            while True:
-                repairs.forget(trio.current_time())
-                now, pause_s, due = self._api.wall(), CLOCK_LOOK_S, []
-                for _, at in replica.scan(*prefix_range(RULES)):
-                    if (rule := readable(Rule, at.value)) is None:
-                        continue
-                    last = replica.get(fired_key(rule.name))
-                    progress, fired = (readable(Fired, last.value), last.mod) if last else (None, 0)
-                    due_at = timing.next_due(rule, progress)
-                    if repair := timing.repair(At(rule, at.mod), progress, fired, now):
-                        if (wait_s := repairs.wait_s(rule.name, trio.current_time())) > 0:
-                            pause_s = min(pause_s, wait_s)
-                            continue
-                        self._api.log.warning("events.rule_repaired", rule=rule.name, reason=FROM_THE_FUTURE)
-                        due.append(repair)
-                    elif due_at is not None and due_at <= now:
-                        due.append(
-                            gaps.overdue(
-                                At(rule, at.mod), due_at, now, fired_revision=fired, revision=replica.revision
-                            )
-                            or timing.fire(
-                                rule, due_at, self._arns, rule_revision=at.mod, fired_revision=fired
-                            )
-                        )
-                    elif due_at is not None:
-                        pause_s = min(pause_s, due_at - now)
-                if due:
-                    for offer in due:
-                        with suppress(
-                            OfferRejected
-                        ):  # the rule has changed, or another dispatcher was faster
-                            await self._offer(offer)
-                    await replica.wait_for(await journal.revision())
-                else:
-                    await trio.sleep(pause_s)
+
+def background(api: Api) -> Background:
+    dispatcher = Dispatcher(api)
+
+    def metrics() -> Iterable[Metric]:
+        from api.events.metrics import metrics_of  # only a process that is scraped pays for it
+
+        return metrics_of(dispatcher.backlog, dispatcher.attempts)
+
+    timers = RuleTimers(EcsArns(api.settings.region, api.settings.account), dispatcher.attempts)
+    return Background([timers], [dispatcher.run], metrics)

@@ -18,8 +18,9 @@ from collections.abc import Mapping
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Handler, Service
+from api.core.calls import Background, Handler, Service
 from api.secretsmanager import listing, rights, secrets, values
+from api.secretsmanager.erasure import Erasure
 from api.secretsmanager.lookup import exactly, sealing
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
@@ -50,4 +51,5 @@ SERVICE = Service(
     resolve=exactly,
     rights=rights.RIGHTS,
     errors=NAMES,
+    background=lambda api: Background([Erasure(api.settings.sweep_interval_s)]),
 )

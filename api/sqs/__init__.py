@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Call, Handler, Service
+from api.core.calls import Background, Call, Handler, Service
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
+from api.sqs.upkeep import Deduplication, Upkeep
 
 
 def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
@@ -46,4 +47,7 @@ SERVICE = Service(
     },
     reads_state=False,
     waits_s={"ReceiveMessage": WAIT_S_MAX},
+    background=lambda api: Background(
+        [Upkeep(api.queues), Deduplication()], [partial(api.queues.run, api.journal, api.log)]
+    ),
 )

@@ -66,6 +66,9 @@ class Runtime:
     ) -> None:
         self.journal, self.feed, self.rng, self.wall, self.log = journal, feed, rng, wall, log
         self.workers = [Worker(self, controller) for controller in controllers]
+        self._hears_state = any(worker.controller.kinds for worker in self.workers)
+        if missing := set(prefixes_of(it.controller for it in self.workers)) - set(feed.also):
+            raise ValueError(f"the feed does not follow {sorted(missing)}")
 
     def context(self) -> Context:
         return Context(self.feed.state, self.wall(), self.rng, trio.current_time(), self.feed.records)
@@ -92,7 +95,8 @@ class Runtime:
             stop_listening()
 
     def _hear(self, commit: Commit | None) -> None:
-        changed = commit and [(change.key, keys.parse(change.key)) for change in commit.changes]
+        parse = keys.parse if self._hears_state else lambda _key: None
+        changed = commit and [(change.key, parse(change.key)) for change in commit.changes]
         context = self.context()
         for worker in self.workers:
             worker.hear(context, changed)
@@ -225,6 +229,8 @@ class Worker:
         left = iter(verdicts)
         for attempt in attempts:
             self._conclude(attempt, [next(left) for _ in attempt.offers])
+        if isinstance(self.controller, Reading):
+            return  # it reads what became of them
         revisions = (it.revision if isinstance(it, Rejected) else it for it in verdicts)
         await self._runtime.feed.reached(max((it for it in revisions if isinstance(it, int)), default=0))
 
@@ -270,7 +276,7 @@ class Worker:
             log.info("controller.recovered", controller=name, key=shown(each))
 
 
-def prefixes_of(controllers: Iterable[Controller | type[Controller]]) -> list[bytes]:
+def prefixes_of(controllers: Iterable[Controller]) -> list[bytes]:
     return sorted({prefix for controller in controllers for prefix in controller.prefixes})
 
 

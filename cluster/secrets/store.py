@@ -9,13 +9,10 @@ from cluster import keys
 from cluster.codec import Record
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.references import Found, find, parse, records_of
-from cluster.secrets.versions import is_expired
 from cluster.update import transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import Delete, DeleteRange, Offer, prefix_range
-
-SCANNED_AT_ONCE = 200
 
 
 class Change(NamedTuple):
@@ -63,22 +60,6 @@ async def change(journal: Journal, key: bytes, decide: Decide, label: str) -> No
             transaction.put(place, await journal.seal(place, wanted.value))
 
     await transact(journal, write, label)
-
-
-async def erase_expired(journal: Journal, now: float) -> int:
-    """Erase the secrets whose recovery window is over, with their values; return how many this call erased.
-
-    Raises ``JournalError``.
-    """
-    erased, end = 0, prefix_range(keys.NAMED_SECRETS)[1]
-    start: bytes | None = keys.NAMED_SECRETS
-    while start is not None:
-        page = await journal.scan_page(start, end, limit_keys=SCANNED_AT_ONCE)
-        due = [erasure(key, at.mod) for key, at in page.items if is_expired(at.value, now)]
-        if due:
-            erased += sum(isinstance(verdict, int) for verdict in await journal.offer_many(due))
-        start = page.next_key
-    return erased
 
 
 def erasure(key: bytes, revision: int) -> Offer:

@@ -33,9 +33,10 @@ SHARED_MIN = 4
 PROGRAMS = (
     ("all", "journal/program/watched.py"),
     ("scheduler, api", "cluster/metrics.py"),
-    ("scheduler", "cluster/controller/metrics.py"),
+    ("scheduler, api", "cluster/controller/metrics.py"),
     ("scheduler", "schedulers/metrics.py"),
     ("api", "api/metrics.py"),
+    ("api", "api/events/metrics.py"),
     ("balancer", "balancer/metrics.py"),
     ("agent", "agent/serve/metrics.py"),
 )

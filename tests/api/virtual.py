@@ -14,6 +14,7 @@ import trio
 from botocore.loaders import Loader
 from botocore.model import ServiceModel
 
+from api import sqs
 from api.auth.gate import OPEN
 from api.auth.policy import documents
 from api.auth.policy.principals import Principal
@@ -26,6 +27,7 @@ from api.core.queues import Queues
 from api.core.settings import ApiSettings
 from api.services import SERVICES
 from cluster import offers
+from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from journal.program.logs import get_logger
 from tests.agent.world import World
@@ -81,7 +83,11 @@ async def api_process(here: World, teams: Teams = NO_TEAMS, **settings: Any) -> 
             queues=Queues(teams),
         )
         nursery.start_soon(api.live.run)
-        nursery.start_soon(api.queues.run, journal, api.wall, api.log)
+        queues = sqs.SERVICE.background(api)
+        nursery.start_soon(*queues.tasks)
+        nursery.start_soon(
+            Runtime(journal, feed, queues.controllers, rng=api.rng, wall=api.wall, log=api.log).run
+        )
         yield App(api, SERVICES)
         nursery.cancel_scope.cancel()
 

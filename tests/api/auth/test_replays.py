@@ -14,6 +14,7 @@ from journal.http import Reply
 from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.auth.test_gate import NOW, World, signed
+from tests.support.controllers import run_controllers
 
 REPLAY = "InvalidSignatureException: The request was already made"
 
@@ -77,7 +78,7 @@ async def test_of_copies_at_several_processes_at_once_one_is_served(tmp_path, au
 async def test_the_journal_keeps_only_allowed_changes_until_they_expire(
     tmp_path, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(replays, "SWEPT_MAX", 2)
+    monkeypatch.setattr("cluster.controller.scan.PAGE_KEYS_MAX", 2)
     async with world(tmp_path) as here:
         process, read = World(journal=here.journal), named(signed(at=NOW + 9), "a")
         assert await process.ask(read) == "" and REPLAY in await process.ask(read)
@@ -85,6 +86,6 @@ async def test_the_journal_keeps_only_allowed_changes_until_they_expire(
         for second in range(6):
             assert await process.ask(change(at=NOW + second)) == ""
         with trio.move_on_after(SWEEP_INTERVAL_S + 5):
-            await replays.sweep(here.journal, lambda: NOW + KEEP_S + 5)
+            await run_controllers(here.journal, [replays.Sweep()], wall=lambda: NOW + KEEP_S + 5)
         kept = (await here.journal.scan(*prefix_range(SIGNATURES))).items
         assert [key.split(b"/")[1] for key, _ in kept] == [b"20260301T120005Z"]

@@ -23,6 +23,7 @@ from api.events.backlog import Backlog
 from api.events.dispatcher import Dispatcher
 from api.services import BUILTIN
 from api.sqs import queues as queue_calls
+from api.sqs.upkeep import SWEEP_S
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
 from tests.agent.world import world
@@ -86,7 +87,7 @@ async def test_a_team_fills_half_of_the_queues_room_and_another_still_sends(
         with pytest.raises(Failed, match="its share"):
             await two.send(body)  # purged messages take room until they are swept
         await other.send(body, body)
-        await trio.sleep(queues.SWEEP_S + 1)
+        await trio.sleep(SWEEP_S + 1)
         await two.send(body)
         await operators.send(body, body, body)
 
@@ -113,7 +114,7 @@ async def test_a_process_that_knows_no_teams_removes_marks_that_cannot_be_true(t
         await new_queue(app, "q")
         queue, revision = app.api.queues.by_name["q"]
         await app.api.journal.offer(put_queue(replace(queue, is_over_share=True), queue, revision))
-        await trio.sleep(queues.SWEEP_S + 1)
+        await trio.sleep(SWEEP_S + 1)
         assert not app.api.queues.by_name["q"][0].is_over_share
 
 

@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from api.ecs import deleted
-from api.ecs.sweep import SWEPT_MAX, sweep, sweep_once
+from api.ecs.sweep import SWEPT_MAX, Sweep
+from api.secretsmanager.erasure import Erasure
 from cluster import keys, offers
 from cluster.records import (
     LastStatus,
@@ -34,6 +35,7 @@ from journal.offers import Offer, Put, prefix_range
 from journal.types import Revision
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process
+from tests.support.controllers import run_controllers
 
 KEEP_S, INTERVAL_S = 20.0, 2.0
 RESOURCES = [{"name": name, "type": "INTEGER", "integerValue": 1024} for name in ("CPU", "MEMORY")]
@@ -84,7 +86,9 @@ def staged(tmp_path):
             trio.open_nursery() as nursery,
         ):
             for app in (one, two)[:sweepers]:
-                nursery.start_soon(sweep, app.api)
+                nursery.start_soon(
+                    run_controllers, app.api.journal, [Sweep(app.api.settings), Erasure(INTERVAL_S)]
+                )
             await Client(one, "ecs")("CreateCluster", clusterName="c")
             yield Stage(one)
             nursery.cancel_scope.cancel()
@@ -224,7 +228,7 @@ async def test_an_instance_stays_while_a_volume_is_pinned_to_it(staged, autojump
 async def test_a_cluster_that_changes_under_the_sweep_is_not_erased(staged, autojump_clock, meanwhile):
     async with staged(sweepers=0) as it:
         await it.ecs("DeleteCluster", cluster="c")
-        (unused,) = deleted.unused(await it.api.live.latest())
+        (unused,) = deleted.unused(await it.api.live.latest(), "c")
         offer = unused.erase()
         if meanwhile == "created again":
             await it.ecs("CreateCluster", clusterName="c")
@@ -266,7 +270,8 @@ async def test_one_sweep_erases_more_than_a_batch(staged, autojump_clock):
         copies = (replace(record, revision=number) for number in range(2, SWEPT_MAX + 50))
         await it.journal.offer_many([offers.register_task_definition(copy) for copy in copies])
         await trio.sleep(2 * INTERVAL_S)
-        await sweep_once(it.api, deleted.GracePeriod(KEEP_S))
+        with trio.move_on_after(INTERVAL_S / 2):
+            await run_controllers(it.journal, [Sweep(it.api.settings)])
         assert await it.keys(b"taskdef/") == [f"taskdef/app/{SWEPT_MAX + 49}"]
 
 
@@ -284,7 +289,7 @@ def test_the_state_keeps_no_deleted_record_alive():
 async def test_a_secret_is_erased_on_its_deletion_date_unless_it_was_restored(
     staged, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(store, "SCANNED_AT_ONCE", 1)
+    monkeypatch.setattr("cluster.controller.scan.PAGE_KEYS_MAX", 1)
     async with staged() as it:
         now = trio.current_time()
         for name, goes_at in (("kept", None), ("soon", now + 20), ("later", now + 9e9), ("also", now + 20)):

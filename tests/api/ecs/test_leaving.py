@@ -104,7 +104,7 @@ async def test_what_ran_on_a_lost_machine_ends_and_ends_there_too_if_it_comes_ba
         async with calling(here, force=True) as call:
             await deregister_container_instance(call)
             await trio.sleep(GIVEN_UP_S + 1)
-            due = outlived(call.state, call.now(), token_keep_s=9e9, stopped_keep_s=9e9)
+            due = list(outlived(call.state, CLUSTER, call.now(), token_keep_s=9e9, stopped_keep_s=9e9))
             await here.journal.offer_many(due)
         assert (await here.now()).counts(CLUSTER).live == 0
         assert runtime.look(task, "main").phase is Phase.RUNNING

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import random
+
+from api.core.settings import ApiSettings
 from api.ecs.instances import NO_AGENT
-from api.ecs.sweep import GIVEN_UP_S, SWEPT_MAX, outlived
+from api.ecs.sweep import GIVEN_UP_S, SWEPT_MAX, Sweep
 from cluster import keys
 from cluster.codec import Record
+from cluster.controller import Context
 from cluster.offers import stopped
 from cluster.records import (
     Alive,
@@ -22,6 +26,7 @@ from cluster.records import (
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision
+from tests.support.controllers import offers_of
 
 NOW = 1_000_000.0
 HOUR = 3600.0
@@ -38,7 +43,8 @@ def state_of(records: dict[bytes, Record]) -> ClusterState:
 
 
 def swept(state: ClusterState) -> list[Offer]:
-    return outlived(state, NOW, token_keep_s=24 * HOUR, stopped_keep_s=3 * HOUR)
+    settings = ApiSettings(token_keep_s=24 * HOUR, stopped_keep_s=3 * HOUR)
+    return list(offers_of(Sweep(settings), Context(state, NOW, random.Random(0))))
 
 
 def deleted(offers: list[Offer]) -> set[bytes]:

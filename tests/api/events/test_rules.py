@@ -3,6 +3,7 @@
 import json
 import random
 import re
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -14,7 +15,7 @@ from api.aws.errors import ApiError
 from api.core.quotas import Usage
 from api.events import backlog, deliver, outbox, retries, routing, store, webhooks
 from api.events.arns import rule_arn, webhook_arn
-from api.events.dispatcher import Dispatcher
+from api.events.dispatcher import Dispatcher, background
 from api.events.retries import Undelivered
 from api.services import BUILTIN
 from cluster import keys
@@ -24,6 +25,7 @@ from cluster.records.events import DEAD, Endpoint, Webhook, rule_key, webhook_ke
 from cluster.state import At
 from journal.client import OfferRejected
 from tests.api.events.world import ARNS, site
+from tests.support.controllers import run_controllers
 
 ECHO = {
     "InputPathsMap": {"n": "$.detail.n"},
@@ -237,8 +239,9 @@ async def test_a_scheduled_rule_fires_once_for_each_due_time_and_catches_up(auto
         await here.rule("a.b", *targets, ScheduleExpression="rate(20 minutes)")
         await here.rule("other", await here.queue("other"), pattern={"source": [{"exists": True}]})
         here.start(here.schedule, "schedule")
-        for _ in range(2):
-            here.start(Dispatcher(here.api)._keep_time)
+        for _ in range(3):
+            timers = background(here.api).controllers
+            here.start(partial(run_controllers, here.journal, timers, wall=here.api.wall))
         here.start(Dispatcher(here.api).run)
 
         async def after(minutes):

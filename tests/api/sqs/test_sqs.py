@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.core.queues import SWEEP_S
+from api.sqs.upkeep import SWEEP_S
 from cluster import keys
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog

@@ -1,0 +1,62 @@
+"""Publishes the scheduled events of rules when they are due. PURE."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from api.aws.arns import Arns
+from api.events import gaps, timing
+from cluster.controller import Context, Controller, Key, Result
+from cluster.records.events import DEAD, FIRED, RULES, Fired, Rule, fired_key, readable, rule_key
+from cluster.state import At
+from journal.clocks import Repairs
+from journal.offers import Offer, Put
+from journal.types import Revision
+
+FROM_THE_FUTURE = "a clock that was far ahead had put its progress in the future"
+
+
+class RuleTimers(Controller):
+    """Its keys are (rule,). ``attempts``: where it counts its dead letters."""
+
+    name = "rules"
+    prefixes = (RULES, FIRED)
+
+    def __init__(self, arns: Arns, attempts: Counter[str]) -> None:
+        self._arns, self._attempts = arns, attempts
+        self._repairs = Repairs()
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        self._repairs.forget(context.monotonic)
+        return [_key(key) for key in context.records if key.startswith(RULES)]
+
+    def keys_for_record(self, context: Context, changed: bytes) -> Iterable[Key]:
+        return [_key(changed)]
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        (name,), now = key, context.now
+        if (rule := readable(Rule, context.value(rule_key(name)))) is None:
+            return Result()
+        at = At(rule, context.records[rule_key(name)][1])
+        value, revision = context.records.get(fired_key(name), (None, Revision(0)))
+        fired = readable(Fired, value)
+        if repair := timing.repair(at, fired, revision, now):
+            wait_s = self._repairs.wait_s(name, context.monotonic)
+            return Result(wake_at=now + wait_s) if wait_s > 0 else Result([repair], warning=FROM_THE_FUTURE)
+        due_at = timing.next_due(rule, fired)
+        if due_at is None or due_at > now:
+            return Result(wake_at=due_at)
+        if late := gaps.overdue(at, due_at, now, fired_revision=revision, revision=context.state.revision):
+            return Result([late], on_accepted=lambda _: self._attempts.update(dead=dead_letters(late)))
+        return Result(
+            [timing.fire(rule, due_at, self._arns, rule_revision=at.revision, fired_revision=revision)]
+        )
+
+
+def dead_letters(offer: Offer) -> int:
+    return sum(isinstance(it, Put) and it.key.startswith(DEAD) for it in offer.mutations)
+
+
+def _key(record: bytes) -> Key:
+    return (record.removeprefix(RULES).removeprefix(FIRED).decode(errors="replace"),)
