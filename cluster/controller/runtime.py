@@ -207,7 +207,8 @@ class Worker:
         if result.pause_s:
             queue.pause(key, now + result.pause_s)
         offers += [(part, made) for part, made in parts.items() if isinstance(made, Offer)]
-        if offers and queue.yields(key, [offer for _, offer in offers], now):
+        races = offers and not isinstance(controller, Reading)  # copies read at different times
+        if races and queue.yields(key, [offer for _, offer in offers], now):
             return None
         failures = {part: self._failure(key, it) for part, it in parts.items() if isinstance(it, Exception)}
         if offers:

@@ -168,12 +168,16 @@ class WorkQueue:
         if won or receipts:
             pace.attempted_at, pace.has_lost = now, not won
             pace.contention = min(max(0, pace.contention + (1 if receipts else -1)), CONTENTION_MAX)
+        elif chronic & failures.keys():
+            pace.has_lost = False  # it was not to another copy
         held = pace.held(began)
         pace.backoffs = {part: it for part, it in pace.backoffs.items() if part in failures or part in held}
         for part, failure in failures.items():
             self._back_off(pace, part, failure, now)
         for backoff in pace.backoffs.values():
             self.add_at(key, backoff.until)
+        if failures.keys() & pace.held(now):
+            self.add(key)  # the others may have its turn
 
     def _back_off(self, pace: Pace, part: str, failure: Failure, now: float) -> None:
         backoff = pace.backoffs.setdefault(part, _Backoff(failure))

@@ -149,7 +149,7 @@ class Watched:
         yield gauge("synod_replica_lag_revisions", "How far the journal is ahead of that.", seen - known)
         yield gauge_by(
             "synod_loop_silence_seconds",
-            "Since a control loop last completed a pass without an error.",
+            "Since a control loop last completed a pass.",
             "loop",
             {name: now - at for name, at in self._rounds.items()},
         )

@@ -70,7 +70,9 @@ def call_with(monkeypatch: pytest.MonkeyPatch, policy: dict[str, Any]) -> None:
 
 
 @asynccontextmanager
-async def api_process(here: World, teams: Teams = NO_TEAMS, **settings: Any) -> AsyncIterator[App]:
+async def api_process(
+    here: World, teams: Teams = NO_TEAMS, *, sweeps: bool = True, **settings: Any
+) -> AsyncIterator[App]:
     async with here.client() as journal, share(journal) as feed, trio.open_nursery() as nursery:
         api = Api(
             settings=ApiSettings(**settings),
@@ -86,7 +88,9 @@ async def api_process(here: World, teams: Teams = NO_TEAMS, **settings: Any) -> 
         queues = sqs.SERVICE.background(api)
         nursery.start_soon(*queues.tasks)
         nursery.start_soon(
-            Runtime(journal, feed, queues.controllers, rng=api.rng, wall=api.wall, log=api.log).run
+            Runtime(
+                journal, feed, queues.controllers if sweeps else (), rng=api.rng, wall=api.wall, log=api.log
+            ).run
         )
         yield App(api, SERVICES)
         nursery.cancel_scope.cancel()

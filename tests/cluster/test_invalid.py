@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from cluster import keys
-from cluster.controller.runtime import Runtime
+from cluster.controller.runtime import Runtime, prefixes_of
 from cluster.feed import share
 from schedulers.main import controllers
 from tests.agent.world import world
@@ -21,7 +21,7 @@ async def test_it_is_logged_once_and_listed(tmp_path: Path, autojump_clock: Mock
     async with world(tmp_path) as here:
         journal = here.journal
         await journal.put(early, b"\x80")
-        async with share(journal) as feed, trio.open_nursery() as nursery:
+        async with share(journal, also=prefixes_of(controllers())) as feed, trio.open_nursery() as nursery:
             runtime = Runtime(
                 journal, feed, controllers(), rng=random.Random(0), wall=trio.current_time, log=log
             )

@@ -1,0 +1,316 @@
+"""The contract of every controller, on a real journal and virtual time: a key that is denied, raises or
+always conflicts delays no other, is listed with its error, and recovers."""
+
+from __future__ import annotations
+
+import random
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from api.auth import replays
+from api.services import SERVICES
+from cluster import keys
+from cluster.controller import Controller, Result
+from cluster.controller.metrics import metrics_of
+from cluster.controller.work import BACKOFF_MAX_S, RETRY_MAX_S, YIELD_S, Failure, WorkQueue
+from cluster.keys import Kind
+from cluster.messages import offers as messages
+from cluster.messages.records import Message, Queue, Sent, sent_key
+from cluster.records import (
+    Alive,
+    Cluster,
+    ContainerDefinition,
+    ContainerInstance,
+    Deployment,
+    LastStatus,
+    PortMapping,
+    QueuedRun,
+    Schedule,
+    Secret,
+    Service,
+    ServiceTask,
+    Tag,
+    TaskDefinition,
+    TaskStatus,
+    Token,
+    resources,
+    task_of,
+)
+from cluster.records.events import Rule, rule_key
+from cluster.records.names import Namespace, Registry
+from cluster.records.secrets import SecretVersion, StoredSecret
+from journal.client import OffersUnresolved
+from journal.errors import PermissionDenied
+from journal.heartbeats import ERRORS_MAX, abridged
+from journal.offers import Offer, Put, Reason, Rejected
+from schedulers.main import controllers
+from schedulers.queue import reconcile as queue_rules
+from schedulers.queue.order import task_id
+from schedulers.service.secrets import FOLLOWS
+from tests.agent.world import world
+from tests.api.virtual import api_process
+from tests.support.controllers import count, run_controllers
+
+NOW = 1_800_000_000.0
+LONG_AGO = NOW - 30 * 86_400
+MAIN = ContainerDefinition(
+    name="main",
+    port_mappings=(PortMapping(container_port=80, name="http"),),
+    secrets=(Secret(name="PASSWORD", value_from="db"),),
+)
+JOB = TaskDefinition(family="job", revision=1, cpu=1, memory=1, container_definitions=(MAIN,))
+MACHINE = ContainerInstance(registered_resources=resources(1000, 1000), address="10.0.0.1")
+SHOP = Namespace(name="shop.local")
+REGISTRY = Registry(name="web", namespace=SHOP.id, ttls={"A": 7})
+RUN = QueuedRun(task_definition="job:1", count=1)
+VERSION = SecretVersion(id="one", stages=("AWSCURRENT",), created_at=NOW, current_at=NOW)
+SHARED = {
+    keys.task_definition("job:1"): JOB,
+    keys.namespace(SHOP.id): SHOP,
+    keys.registry(REGISTRY.id): REGISTRY,
+    keys.secret("db"): StoredSecret(name="db", versions=(VERSION,)),
+}
+
+
+def wall():
+    return NOW + trio.current_time()
+
+
+def puts(records):
+    return Offer(tuple(Put(key, record.pack()) for key, record in records.items()))
+
+
+def cluster_of(name):
+    return {
+        keys.cluster(name): Cluster(cluster_name=name),
+        keys.instance(name, "i"): MACHINE,
+        keys.capacity(name, "i"): MACHINE.capacity(),
+        keys.alive(name, "i"): Alive(incarnation="a"),
+    }
+
+
+def work_for_all(name):
+    """Return offers that give every controller something to do in the name of ``name``."""
+    port = {"portName": "http", "clientAliases": [{"port": 80, "dnsName": name}]}
+    service = Service(
+        service_name="web",
+        task_definition="job:1",
+        desired_count=2,
+        deployments=(Deployment(id="ecs-svc/1", task_definition="job:1", created_at=LONG_AGO),),
+        tags=(Tag(key=FOLLOWS, value="true"),),
+        extra={
+            "serviceRegistries": [{"registryArn": f"arn:service/{REGISTRY.id}"}],
+            "serviceConnectConfiguration": {"enabled": True, "namespace": name, "services": [port]},
+        },
+    )
+    target = {"Id": "t", "Arn": "arn:aws:sqs:us-east-1:123456789012:q"}
+    records = {
+        **cluster_of(name),
+        keys.instance(name, "away"): MACHINE,
+        keys.namespace(Namespace(name=name).id): Namespace(name=name),
+        keys.service(name, "web"): service,
+        keys.task(name, "i", "t"): task_of(JOB, created_at=NOW, group="service:web", started_by="ecs-svc/1"),
+        keys.status(name, "i", "t"): TaskStatus(last_status=LastStatus.RUNNING, started_at=NOW),
+        keys.service_task(name, "web", "t"): ServiceTask(instance="i", deployment="ecs-svc/1"),
+        keys.queued(name, "run"): RUN,
+        keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
+        keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
+        keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
+        sent_key(name, "id"): Sent(id="m", position=0, sent_at=LONG_AGO),
+        rule_key(name): Rule(name=name, schedule="rate(1 day)", targets={"t": target}, scheduled_at=LONG_AGO),
+    }
+    queue = Queue(name=name, store=name)
+    signature = Offer((Put(replays.SIGNATURES + f"20200101T000000Z/{name}".encode(), b"0"),))
+    old = messages.send(queue, [Message(id="m", body="b")], LONG_AGO)
+    return [puts(records), signature, messages.put_queue(queue), old]
+
+
+def is_for(name, offer):
+    written = [getattr(mutation, "key", None) or mutation.start for mutation in offer.mutations]
+    return any(name.encode() in key or key == keys.secret(name) for key in written)
+
+
+class Faulty:
+    """A journal, and a controller's ``reconcile``, that have a fault for all that is named "faulty"."""
+
+    def __init__(self, journal, controller, fault):
+        self.fault, self.accepted, self.attempts = fault, [], 0
+        self._journal, self._reconcile = journal, controller.reconcile
+        controller.reconcile = self.reconcile
+
+    def __getattr__(self, name):
+        return getattr(self._journal, name)
+
+    def reconcile(self, context, key):
+        result, bug = self._reconcile(context, key), ZeroDivisionError("planted")
+        tried = [*result.offers, *(offer for part, offer in result.parts.items() if part not in context.held)]
+        self.attempts += any(is_for("faulty", offer) for offer in tried)
+        if self.fault != "raises":
+            return result
+        if "faulty" in key and (result.offers or result.parts):
+            raise bug
+        return replace(
+            result, parts={n: bug if is_for("faulty", it) else it for n, it in result.parts.items()}
+        )
+
+    async def offer_many(self, batch):
+        verdicts = []
+        for offer in batch:
+            fault = self.fault if is_for("faulty", offer) else ""
+            if fault == "denied":
+                verdicts.append(PermissionDenied("planted"))
+                continue
+            conditions = (*offer.expect, (b"planted", 1)) if fault == "conflicts" else offer.expect
+            verdicts += await self._journal.offer_many([offer._replace(expect=conditions)])
+            self.accepted += [offer] if isinstance(verdicts[-1], int) else []
+        if any(isinstance(verdict, Exception) for verdict in verdicts):
+            raise OffersUnresolved(verdicts)
+        return verdicts
+
+    def has_done(self, name):
+        return any(is_for(name, offer) for offer in self.accepted)
+
+
+SWEEP_S = 2.0
+WITHIN_S = {
+    **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "schedule", "rules"), 0.3),
+    "absences": 3.1,
+    **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
+}
+"""Every controller, and how long it may take when nothing is wrong."""
+
+
+@asynccontextmanager
+async def stage(path):
+    """A journal whose ``nursery`` ends before its client does."""
+    async with world(path) as here, trio.open_nursery() as here.nursery:
+        yield here
+        here.nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def every_controller(path):
+    async with stage(path) as here, api_process(here, sweeps=False, sweep_interval_s=SWEEP_S) as app:
+        await here.journal.offer_many([puts(SHARED), messages.start_counting()])
+        of_api = [each for service in SERVICES for each in service.background(app.api).controllers]
+        yield here, {each.name: each for each in (*controllers(), *of_api, replays.Sweep())}
+
+
+@pytest.mark.parametrize("fault", ["denied", "raises", "conflicts"])
+@pytest.mark.parametrize("name", WITHIN_S)
+async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
+    name, fault, tmp_path, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("cluster.controller.scan.PAGE_KEYS_MAX", 1 if name != "erasure" else 10)
+    for interval in ("auth.replays.SWEEP_INTERVAL_S", "sqs.upkeep.SWEEP_S", "sqs.upkeep.Upkeep.resync_s"):
+        monkeypatch.setattr(f"api.{interval}", SWEEP_S)
+    async with every_controller(tmp_path) as (here, every):
+        assert every.keys() == WITHIN_S.keys()
+        controller, runtimes = every[name], []
+        journal = Faulty(here.journal, controller, fault)
+        for offer in work_for_all("faulty"):
+            await here.journal.offer(offer)
+        here.nursery.start_soon(
+            lambda: run_controllers(journal, [controller], wall=wall, started=runtimes.append)
+        )
+        await trio.sleep(20)
+        assert 1 < journal.attempts < 60 and not journal.has_done("faulty"), "it is retried, calmly"
+        [runtime], [error] = runtimes, runtimes[0].errors()
+        assert error.startswith(f"{name} ") and "planted" in error
+        samples = {family.name: family.samples for family in metrics_of(runtime)}
+        assert [it.value for it in samples["synod_controller_failing_keys"]] == [1]
+        assert ["planted" in it.labels["error"] for it in samples["synod_controller_error"]] == [True]
+
+        for offer in work_for_all("healthy"):
+            await here.journal.offer(offer)
+        await trio.sleep(WITHIN_S[name])
+        assert journal.has_done("healthy")
+
+        journal.fault = ""
+        await trio.sleep(BACKOFF_MAX_S + SWEEP_S + 1)
+        assert journal.has_done("faulty") and runtime.errors() == []
+
+
+@pytest.mark.parametrize("fault", ["raises", "conflicts"])
+async def test_a_failing_run_delays_no_other_of_its_queue(fault, tmp_path, autojump_clock, monkeypatch):
+    def need(run, definition, real=queue_rules._need):
+        return real(run, definition) if fault != "raises" or not run.priority else 1 / 0
+
+    monkeypatch.setattr(queue_rules, "_need", need)
+    async with stage(tmp_path) as here:
+        runtimes, taken = [], keys.task("c", "i", task_id("first", 0))  # the id that its first task would get
+        first = {keys.queued("c", "first"): replace(RUN, priority=9, count=200, group="g")}
+        await here.journal.offer(
+            puts({**SHARED, **cluster_of("c"), **first, taken: task_of(JOB, created_at=0.0)})
+        )
+        here.nursery.start_soon(
+            lambda: run_controllers(here.journal, controllers(["queue"]), started=runtimes.append)
+        )
+        await trio.sleep(20)
+        assert [error.partition(":")[0] for error in runtimes[0].errors()] == ["queue c/first"]
+        for number in range(5):
+            await here.journal.offer(puts({keys.queued("c", f"r{number}"): RUN}))
+            await trio.sleep(0.2)
+            assert (await here.now()).task("c", task_id(f"r{number}", 0))
+        await here.journal.delete(keys.queued("c", "first"))
+        await trio.sleep(31)
+        assert runtimes[0].errors() == []
+
+
+class Alarm(Controller):
+    """Writes a key at a time of day."""
+
+    name, kinds, is_broken = "alarm", (Kind.CLUSTER,), False
+
+    def keys(self, context):
+        return [(name,) for name in context.state.clusters] if not self.is_broken else 1 / 0
+
+    def keys_for(self, context, changed):
+        raise KeyError("planted")
+
+    def reconcile(self, context, key):
+        if context.now < 3_600:
+            return Result(wake_at=3_600)
+        return Result([Offer((Put(b"rang", b""),))], pause_s=600)
+
+
+async def test_no_bug_in_listing_keys_ends_it_and_timers_follow_the_wall_clock(tmp_path, autojump_clock):
+    async with stage(tmp_path) as here:
+        alarm, runtimes, ahead_s = Alarm(), [], 0
+        alarm.is_broken = True
+        here.nursery.start_soon(
+            lambda: run_controllers(
+                here.journal, [alarm], wall=lambda: trio.current_time() + ahead_s, started=runtimes.append
+            )
+        )
+        await trio.sleep(60)
+        assert runtimes[0].errors() == ["alarm *: ZeroDivisionError: division by zero"]
+        alarm.is_broken = False
+        await here.journal.offer(puts(cluster_of("c")))
+        await trio.sleep(RETRY_MAX_S + 0.1)
+        assert runtimes[0].errors() == [] and count(runtimes, "reconciles") == 1
+        ahead_s = 3_600
+        await trio.sleep(11)
+        assert await here.journal.get(b"rang") and count(runtimes, "accepted") == 1
+
+
+def test_a_copy_that_lost_yields_while_the_winner_makes_steps_and_no_longer():
+    queue, key = WorkQueue(random.Random(0)), ("k",)
+
+    def yields(revision, now):
+        return queue.yields(key, [Offer((), expect=((b"record", revision),))], now)
+
+    assert not yields(1, 0.0)
+    queue.settle(key, {"": Failure("lost", True, Rejected(Reason.EXPECT, "expect[0]"))}, 0.0, 0.0, won=False)
+    assert all(yields(step, step * YIELD_S[0] / 2) for step in range(1, 21))
+    assert not yields(20, 1.0 + YIELD_S[1])
+    queue.settle(key, {}, 2.0, 2.0, won=True)
+    assert not yields(21, 2.0)
+
+
+def test_a_heartbeat_says_how_many_errors_it_leaves_out():
+    errors = abridged(["x" * 10_000] * 1_000)
+    assert len(errors) == ERRORS_MAX and errors[-1] == "and 991 more failing keys" and len(errors[0]) <= 300
