@@ -12,9 +12,9 @@ from cluster import keys, offers
 from cluster.feed import Feed
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun, TaskDefinition
 from cluster.state import At, ClusterState
-from journal.client import Journal, OfferRejected
-from journal.offers import Reason
-from journal.types import Revision
+from cluster.update import transact
+from journal.client import Journal
+from journal.client.transactions import Transaction
 from schedulers.queue.order import RUN_TASKS_MAX, task_id
 from schedulers.queue.reconcile import why_waiting
 from schedulers.run_task import Failure, Placed, RunResult, define_command
@@ -130,17 +130,14 @@ async def wait_placed(
 
 async def take_out(journal: Journal, cluster: str, name: str) -> bool:
     """Take a run out of the queue; what it was given stays. False: it is not in it (any more)."""
-    while True:
-        record = await journal.get(keys.queued(cluster, name))
-        if record is None or record.value is None:
-            return False
-        try:
-            await journal.offer(offers.dequeue(cluster, name, Revision(record.mod)))
-        except OfferRejected as rejected:
-            if rejected.receipt.reason is not Reason.EXPECT:
-                raise
-        else:
-            return True
+    key = keys.queued(cluster, name)
+
+    async def delete(transaction: Transaction) -> bool:
+        if is_queued := await transaction.get(key) is not None:
+            transaction.delete(key)
+        return is_queued
+
+    return await transact(journal, delete, f"dequeue {name}")
 
 
 def find_run(queue: Mapping[str, At[QueuedRun]], text: str) -> list[str]:
