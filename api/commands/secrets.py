@@ -14,10 +14,11 @@ from dataclasses import replace
 from api.auth.policy.needs import ANY_SUFFIX
 from api.commands.session import Json, Misused, Session, validating
 from cluster import keys
+from cluster.arn import name_in
 from cluster.ops import near
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
-from cluster.secrets.references import SECRET_ARN, SUFFIX
+from cluster.secrets.references import SUFFIX
 from cluster.secrets.versions import VALUE_BYTES_MAX, living, new_secret, with_version
 from journal.offers import prefix_range
 
@@ -47,8 +48,8 @@ async def put_secret(
 ) -> Json:
     """Add a version to a secret, creating it if need be. ``name`` may be the ARN that it is to have."""
     suffix, version = "", str(uuid.uuid4())
-    if arn := SECRET_ARN.fullmatch(name):
-        name, suffix = match.groups() if (match := SUFFIX.fullmatch(arn[1])) else (arn[1], "")
+    if in_arn := name_in(name, "secretsmanager", "secret:"):
+        name, suffix = match.groups() if (match := SUFFIX.fullmatch(in_arn)) else (in_arn, "")
 
     async def decide(stored: bytes | None) -> store.Change:
         now = time.time()

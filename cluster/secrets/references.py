@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from cluster import keys
+from cluster.arn import Arn, name_in
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerDefinition, TaskDefinition
 from cluster.records.secrets import StoredParameter, StoredSecret
@@ -32,8 +33,6 @@ FAILED: Final = (
 """How the reason begins that such a task stops for."""
 SUFFIX: Final = re.compile(r"(.+)-([A-Za-z0-9]{6})")
 """A secret's name as its ARN has it."""
-SECRET_ARN: Final = re.compile(r"arn:[^:]*:secretsmanager:[^:]*:[^:]*:secret:(.+)", re.DOTALL)
-PARAMETER_ARN: Final = re.compile(r"arn:[^:]*:ssm:([^:]*):[^:]*:parameter/(.+)", re.DOTALL)
 
 
 class SecretMissing(Exception):
@@ -105,8 +104,8 @@ def needs_of(container: ContainerDefinition) -> Iterator[Need]:
 
 def parse(value_from: str) -> Reference:
     """Return what a ``valueFrom`` means. Raises ``SecretMissing`` where it means nothing."""
-    if match := SECRET_ARN.fullmatch(value_from):
-        name, *selectors = match[1].split(":")
+    if selected := name_in(value_from, "secretsmanager", "secret:"):
+        name, *selectors = selected.split(":")
         if name and len(selectors) in (0, 3):
             return Reference(value_from, name, True, *selectors)
         raise SecretMissing(
@@ -114,8 +113,8 @@ def parse(value_from: str) -> Reference:
             " in error: an invalid ARN format for the AWS Secrets Manager secret was specified. Specify a"
             " valid ARN and try again."
         )
-    if match := PARAMETER_ARN.fullmatch(value_from):
-        return Reference(value_from, keys.parameter_name(f"/{match[2]}"), False, region=match[1])
+    if (arn := Arn.parse(value_from)) and (path := name_in(value_from, "ssm", "parameter/")):
+        return Reference(value_from, keys.parameter_name(f"/{path}"), False, region=arn.region)
     return Reference(value_from, value_from, False)
 
 
