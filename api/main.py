@@ -21,10 +21,10 @@ from api.auth.users import follow_users
 from api.core.app import App, refusal
 from api.core.calls import Api, Service
 from api.core.live import LiveState
-from api.core.queues import Queues
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
 from api.ecs.arns import EcsArns
 from api.services import BUILTIN, SERVICES, routes
+from api.sqs.replica import Queues
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.controller import Controller

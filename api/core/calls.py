@@ -22,8 +22,8 @@ from api.aws import pages
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, contended, invalid, server
 from api.core.live import LiveState
-from api.core.queues import Queues
 from api.core.settings import ApiSettings
+from api.sqs.replica import Queues
 from cluster import update
 from cluster.controller import Controller
 from cluster.state import ClusterState

@@ -10,7 +10,7 @@ from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.core.queues import Queues
+from api.sqs.replica import Queues
 from cluster import update
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,

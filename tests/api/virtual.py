@@ -23,9 +23,9 @@ from api.aws.model import load
 from api.core.app import App
 from api.core.calls import Api
 from api.core.live import LiveState
-from api.core.queues import Queues
 from api.core.settings import ApiSettings
 from api.services import SERVICES
+from api.sqs.replica import Queues
 from cluster import offers
 from cluster.controller.runtime import Runtime
 from cluster.feed import share

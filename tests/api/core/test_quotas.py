@@ -16,13 +16,13 @@ from api.auth.limits import Shares
 from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import Teams
-from api.core import queues
 from api.core.quotas import Tally, Usage
 from api.events import backlog, store
 from api.events.backlog import Backlog
 from api.events.dispatcher import Dispatcher
 from api.services import BUILTIN
 from api.sqs import queues as queue_calls
+from api.sqs import replica as queues
 from api.sqs.upkeep import SWEEP_S
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
