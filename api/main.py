@@ -24,7 +24,6 @@ from api.core.live import LiveState
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
 from api.ecs.arns import EcsArns
 from api.services import BUILTIN, SERVICES, routes
-from api.sqs.replica import Queues
 from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.controller import Controller
@@ -151,7 +150,6 @@ def _bare_app(
         rng=random.SystemRandom(),
         log=get_logger(),
         teams=gate.teams,
-        queues=Queues(gate.teams),
     )
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
     return App(api, (), gate, ApiAudit(audit_log), clock=clock)

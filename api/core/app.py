@@ -188,7 +188,7 @@ class App:
         settings = self.api.settings
         if self.clock and (doubt := self.clock.doubt()):
             raise server(f"This API process serves no requests: {doubt}.")
-        if self.inflight - self.api.queues.long_polls.total.count >= settings.requests_inflight_max:
+        if self.inflight - self.api.long_polls.total.count >= settings.requests_inflight_max:
             raise throttled()
         self.inflight += 1
         try:

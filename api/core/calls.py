@@ -22,8 +22,8 @@ from api.aws import pages
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, contended, invalid, server
 from api.core.live import LiveState
+from api.core.quotas import Tally
 from api.core.settings import ApiSettings
-from api.sqs.replica import Queues
 from cluster import update
 from cluster.controller import Controller
 from cluster.state import ClusterState
@@ -32,9 +32,6 @@ from journal.errors import JournalError, OfferInvalid
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
-
-if TYPE_CHECKING:
-    pass
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Arns)
@@ -57,7 +54,16 @@ class Api:
     rng: random.Random
     log: FilteringBoundLogger
     teams: Teams = NO_TEAMS
-    queues: Queues = field(default_factory=Queues)
+    long_polls: Tally = field(default_factory=Tally)
+    """The calls that are waiting by design, by team. They do not count among the requests being served."""
+    _local: dict[Callable[[Api], Any], Any] = field(default_factory=dict)
+
+    def local(self, create: Callable[[Api], T]) -> T:
+        """Return a service's own state in this process: what ``create`` returned when it was first given."""
+        if create not in self._local:
+            self._local[create] = create(self)
+        state: T = self._local[create]
+        return state
 
 
 @dataclass(frozen=True, kw_only=True)  # without slots: ``Call[EcsArns](...)`` fails with them

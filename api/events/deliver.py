@@ -17,6 +17,7 @@ from api.events.arns import Sink, rule_arn, sink_of
 from api.events.retries import Undelivered
 from api.events.targets import dead_letter_arn
 from api.events.timing import started_by
+from api.sqs.replica import queues_of
 from cluster import keys, offers
 from cluster.messages.offers import is_full, send
 from cluster.messages.records import MESSAGE_BYTES_MAX, Attribute, Message, Queue, queue_key
@@ -101,7 +102,7 @@ class Courier:
         return queue
 
     async def _send(self, queue: Queue, messages: Sequence[Message], done: Offer) -> None:
-        if refusal := self.api.queues.refusal(queue, messages):
+        if refusal := queues_of(self.api).refusal(queue, messages):
             raise Undelivered(f"queue {queue.name} is full: {refusal}")
         try:
             await self.api.journal.offer(offers.together(done, send(queue, messages, self.api.wall())))

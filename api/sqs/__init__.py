@@ -12,6 +12,7 @@ from api.aws.arns import Arns
 from api.core.calls import Background, Call, Handler, Service
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
+from api.sqs.replica import queues_of
 from api.sqs.upkeep import Deduplication, Upkeep
 
 
@@ -20,7 +21,7 @@ def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
 
     @wraps(handler)
     async def handle(call: Call[Arns]) -> Mapping[str, Any]:
-        await call.api.queues.reached(await call.api.journal.revision())
+        await queues_of(call.api).reached(await call.api.journal.revision())
         return await handler(call)
 
     return handle
@@ -48,6 +49,6 @@ SERVICE = Service(
     reads_state=False,
     waits_s={"ReceiveMessage": WAIT_S_MAX},
     background=lambda api: Background(
-        [Upkeep(api.queues), Deduplication()], [partial(api.queues.run, api.journal, api.log)]
+        [Upkeep(queues_of(api)), Deduplication()], [partial(queues_of(api).run, api.journal, api.log)]
     ),
 )

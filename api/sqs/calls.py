@@ -10,7 +10,7 @@ from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
-from api.sqs.replica import Queues
+from api.sqs.replica import Queues, queues_of
 from cluster import update
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,
@@ -43,7 +43,7 @@ def name_of(call: Call[Arns]) -> str:
 
 def queue_of(call: Call[Arns]) -> tuple[Queue, int]:
     """Return the call's queue, and the revision of its record. Raises ``ApiError``."""
-    found = call.api.queues.by_name.get(name_of(call))
+    found = queues_of(call.api).by_name.get(name_of(call))
     if found is None:
         raise ApiError("QueueDoesNotExist", "The specified queue does not exist.")
     return found
@@ -53,7 +53,7 @@ async def change(call: Call[Arns], decide: update.Decide[Queues, T]) -> T:
     """As ``Call.change``, on this process's copy of the queues. Raises ``ApiError``."""
     try:
         return await update.change(
-            call.api.journal, call.api.queues, decide, final={*update.FINAL, Reason.BOUNDS}
+            call.api.journal, queues_of(call.api), decide, final={*update.FINAL, Reason.BOUNDS}
         )
     except OfferInvalid as error:
         raise invalid(f"The request is too large to be stored: {error}") from None

@@ -14,7 +14,7 @@ from api.core.calls import Call, Handler
 from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, change, name_of, queue_of
-from api.sqs.replica import Queues
+from api.sqs.replica import Queues, queues_of
 from cluster.keys import NameInvalid
 from cluster.messages import offers
 from cluster.messages.records import TOTAL, Queue, queue_key
@@ -72,7 +72,9 @@ async def list_dead_letter_source_queues(call: Call[Arns]) -> Mapping[str, Any]:
 @acts_on("QueueUrl AttributeNames")
 async def get_queue_attributes(call: Call[Arns]) -> Mapping[str, Any]:
     queue, _ = queue_of(call)
-    every = attributes.shown(queue, call.api.queues.store(queue.store).backlog.counts(call.now()), call.arns)
+    every = attributes.shown(
+        queue, queues_of(call.api).store(queue.store).backlog.counts(call.now()), call.arns
+    )
     wanted = set(call.get("AttributeNames", []))
     if strange := wanted - {"All", *every}:
         raise attributes.unknown(min(strange))
@@ -119,7 +121,7 @@ async def _update(call: Call[Arns], changed: Callable[[Queue], Queue]) -> Mappin
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
     queue = attributes.changed(queue, given)
     if given.get("RedrivePolicy"):
-        dead, _ = call.api.queues.by_name.get(queue.dead_letter_queue, (None, 0))
+        dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:
             why = f"{queue.dead_letter_queue} must be another queue that exists, of the same type"
             raise attributes.bad_value("RedrivePolicy", why)
@@ -136,7 +138,7 @@ def _tagged(call: Call[Arns], queue: Queue) -> Queue:
 
 
 def _listed(call: Call[Arns], member: str, is_wanted: Callable[[Queue], bool]) -> dict[str, Any]:
-    queues = call.api.queues.by_name
+    queues = queues_of(call.api).by_name
     names, more = call.paginate(queues, keep=lambda name: is_wanted(queues[name][0]), most=QUEUES_MAX)
     return {member: [_url(call, name) for name in names], **more} if names else {}
 

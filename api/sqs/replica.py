@@ -12,6 +12,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from api.auth.policy.teams import NO_TEAMS, Teams
+from api.core.calls import Api
 from api.core.quotas import SHARE_RULE, Tally, Usage
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
@@ -58,8 +59,6 @@ class Queues:
         self._teams = teams
         self.by_name: dict[str, tuple[Queue, int]] = {}
         """Each with the revision of its record."""
-        self.long_polls = Tally()
-        """Those that wait, by the team of their queue."""
         self._stores: dict[str, Store] = {}
         self._replica: Replica | None = None
         self._loaded = trio.Event()
@@ -176,3 +175,12 @@ class Queues:
             queue = Queue.unpack(record.value)
             self.by_name[name] = queue, record.mod
             self.store(queue.store).queue = name
+
+
+def queues_of(api: Api) -> Queues:
+    """Return this process's copy."""
+    return api.local(_create)
+
+
+def _create(api: Api) -> Queues:
+    return Queues(api.teams)

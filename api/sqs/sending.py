@@ -14,7 +14,7 @@ from api.core.calls import Call
 from api.sqs.attributes import DELAY_S_MAX
 from api.sqs.calls import FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
 from api.sqs.contents import checked_text, md5, md5_of_attributes, read_attributes, sequence_number
-from api.sqs.replica import Queues
+from api.sqs.replica import Queues, queues_of
 from cluster.keys import uuid_of
 from cluster.messages import offers
 from cluster.messages.records import MESSAGE_BYTES_MAX, Message, Queue, Sent, sent_key
@@ -90,7 +90,7 @@ async def _fifo_ids(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> 
 def _sending(call: Call[Arns], queue: Queue, drafts: Sequence[Draft]) -> Offer:
     """Return the offer that sends messages. Raises ``ApiError`` if the queue's team has no room for them."""
     messages = [it.message for it in drafts]
-    if refusal := call.api.queues.refusal(queue, messages):
+    if refusal := queues_of(call.api).refusal(queue, messages):
         raise ApiError(FULL, f"The queue is full: {refusal}.", status=403)
     return offers.send(queue, messages, call.now(), () if queue.is_fifo else [it.delay_s for it in drafts])
 

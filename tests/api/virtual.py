@@ -25,7 +25,6 @@ from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
 from api.services import SERVICES
-from api.sqs.replica import Queues
 from cluster import offers
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
@@ -82,7 +81,6 @@ async def api_process(
             rng=random.Random(here.clients),
             log=get_logger(),
             teams=teams,
-            queues=Queues(teams),
         )
         nursery.start_soon(api.live.run)
         queues = sqs.SERVICE.background(api)

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from api.sqs.replica import queues_of
 from api.sqs.upkeep import SWEEP_S
 from cluster import keys
 from cluster.messages import offers
@@ -127,7 +128,7 @@ async def test_consumers_that_race_and_fail_handle_each_resources_events_once_an
         async with trio.open_nursery() as nursery:
             for queue in (one, two, one, two):
                 nursery.start_soon(consume, queue)
-            record, _ = one.app.api.queues.by_name["q"]
+            record, _ = queues_of(one.app.api).by_name["q"]
             for first in range(0, 90, 9):  # neither ids nor the sender's clock are in order
                 events = [
                     Message(id=f"{rng.random()}", body=f"{n}", group=f"r{n % 3}")
@@ -229,7 +230,7 @@ async def test_an_expired_handle_of_a_fifo_queue_is_refused(queues, autojump_clo
 async def test_a_stale_handle_does_not_release_a_group_of_a_standard_queue(queues, autojump_clock):
     async with queues() as (one, two):
         events = [Message(id=body, body=body, group="task") for body in "12"]
-        await one.app.api.journal.offer(offers.send(one.app.api.queues.by_name["q"][0], events, 0))
+        await one.app.api.journal.offer(offers.send(queues_of(one.app.api).by_name["q"][0], events, 0))
         (stale,) = await one.receive(1, VisibilityTimeout=0)
         assert await two.bodies(1) == ["1"]
         await one.delete(stale)
