@@ -11,6 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from cluster import keys, offers
+from cluster.kinds import Kind
 from cluster.records import ClusterStatus, InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
 from journal.clocks import is_future
@@ -94,6 +95,8 @@ def definitions(state: ClusterState, before: float, now: float) -> Iterator[Offe
     highest revision of a family leaves a placeholder, so that its number is not used again. A deletion that
     a wrong clock dated in the future counts as past.
     """
+    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE):
+        return
     named: set[str] | None = None
     for at, is_highest in state.deleted_definitions():
         definition = at.record

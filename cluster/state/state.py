@@ -135,6 +135,10 @@ class ClusterState:
         """Return the keys whose record breaks its form (and counts as absent), with the reason."""
         return self._tables.invalid
 
+    def has_invalid(self, *kinds: Kind) -> bool:
+        """Say whether a record of these kinds is set aside: then nobody knows all that they refer to."""
+        return any(parsed.kind in kinds for parsed in filter(None, map(keys.parse, self.invalid)))
+
     def is_set_aside(self, cluster: str, task: str) -> bool:
         """Say whether a task may well be running, but a record that would tell is invalid: its own, its
         instance's or its service's. Such a task is left as it is: it is not stopped and keeps its traffic."""

@@ -80,10 +80,7 @@ class AliasController(Controller):
     def reconcile(self, context: Context, key: Key) -> Result:
         state, parts = context.state, {}
         desired = seen_by_clusters(state)
-        # A service that is set aside may own any alias, so none is withdrawn meanwhile.
-        is_partial = any(
-            parsed.kind is Kind.SERVICE for parsed in filter(None, map(keys.parse, state.invalid))
-        )
+        is_partial = state.has_invalid(Kind.SERVICE)  # which may own any alias, so none is withdrawn
         for cluster in sorted(desired.keys() | state.names.aliases.keys()):
             at, numbers, where = state.names.aliases.get(cluster), desired.get(cluster), keys.aliases(cluster)
             if at and is_partial:

@@ -1,4 +1,4 @@
-"""A cluster at work, with a record of every replicated kind."""
+"""A cluster at work, with a record of every kind that is replicated or that a controller reads."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ CONTAINER = {
     "memory": 10,
     "command": ["serve"],
     "stopTimeout": 5,
+    "secrets": [{"name": "S", "valueFrom": "s"}, {"name": "P", "valueFrom": "p"}],
     "portMappings": [{"containerPort": 80, "name": "http", "protocol": "tcp"}],
     "firelensConfiguration": {"type": "fluentbit", "options": {"a": "b"}},
 }
@@ -101,6 +102,7 @@ def _service(name: str, **more: Any) -> dict[bytes, Any]:
             "deployments": [deployment],
             "deploymentConfiguration": {"maximumPercent": 200, "deploymentCircuitBreaker": breaker},
             "healthCheckGracePeriodSeconds": 5,
+            "tags": [{"key": "synod:follow-secrets", "value": "true"}],
             "serviceRegistries": [{"registryArn": REGISTRY, "containerName": "main", "containerPort": 80}],
             **balanced,
             **more,
@@ -173,5 +175,21 @@ RECORDS: dict[bytes, Any] = {
     keys.registry(REGISTRY): {"name": "web", "namespace": NAMESPACE, "ttls": {"A": 5}},
     Kind.ENDPOINT.key(REGISTRY, "e"): {"id": "e", "address": "10.0.0.9", "port": 80},
     keys.aliases(C): {"numbers": {"web": 5}},
+    keys.secret("s"): {
+        "name": "s",
+        "versions": [{"id": "v", "stages": ["AWSCURRENT"], "currentAt": 1.0}],
+        "goesAt": NOW + 60,
+    },
+    keys.parameter("p"): {"name": "p", "versions": [{"version": 1, "type": "String", "modifiedAt": 1.0}]},
+    Kind.MESSAGE_QUEUE.key("q"): {"name": "q", "store": "s", "delaySeconds": 1, "maximumMessageSize": 1024},
+    Kind.SENT.key("s", "d"): {"id": "m", "position": 0, "sentAt": THEN},
+    Kind.RULE.key("r"): {
+        "name": "r",
+        "schedule": "rate(1 minute)",
+        "targets": {"t": {"Id": "t", "Arn": "arn:aws:sqs:r:0:q"}},
+        "createdAt": THEN,
+        "scheduledAt": THEN,
+    },
+    Kind.FIRED.key("r"): {"dueAt": NOW - 120},
 }
 """By key, as maps under their names on the journal."""

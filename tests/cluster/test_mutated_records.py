@@ -8,6 +8,8 @@ serve must also be left alone.
 from __future__ import annotations
 
 import random
+import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,6 +18,12 @@ import pytest
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.reconcile import Report, View, WriteDown, reconcile
+from api.aws.arns import Arns
+from api.core.settings import ApiSettings
+from api.ecs.sweep import Sweep
+from api.events.timers import RuleTimers
+from api.secretsmanager.erasure import Erasure
+from api.sqs.upkeep import Deduplication
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside
 from balancer.config import config_of
@@ -24,12 +32,13 @@ from balancer.seen import see
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys, offers
 from cluster.controller import Context
-from cluster.kinds import REPLICATED, Kind
+from cluster.kinds import PLACEHOLDER, REPLICATED, Kind
 from cluster.metrics import metrics_of
 from cluster.ops import list_tasks
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 from journal.types import Revision
+from journal.versions import Record
 from schedulers.main import controllers
 from tests.cluster.examples import BALANCER, INSTANCE, NOW, RECORDS, REGISTRY, RUN, SERVING, C
 from tests.support.controllers import concerned, offers_of
@@ -44,7 +53,15 @@ STRANGE: dict[type, list[Any]] = {
     list: [[], ["x"], [{}]],
     dict: [{}, "x"],
 }
+READ_BY_CONTROLLERS = (Kind.SECRET, Kind.PARAMETER, Kind.MESSAGE_QUEUE, Kind.SENT, Kind.RULE, Kind.FIRED)
 PACKED = {key: msgpack.packb(value) for key, value in RECORDS.items()}
+
+
+def keys_of(kind: Kind) -> list[bytes]:
+    pattern = PLACEHOLDER.sub("[^/]+", kind.declared.pattern).encode()
+    found = [key for key in RECORDS if re.fullmatch(pattern, key)]
+    assert found, f"tests/cluster/examples.py has no {kind}"
+    return found
 
 
 def mutations(value: Any) -> Iterator[Any]:
@@ -66,12 +83,20 @@ def state_of(changed: dict[bytes, bytes]) -> ClusterState:
     return state
 
 
-def run_controllers(state: ClusterState, changed: bytes) -> list[Offer]:
-    made = []
-    for controller in controllers(grace_s=0.0):
-        context = Context(state, NOW, random.Random(0))
-        made += offers_of(controller, context, {*concerned(controller, context, [changed])})
+def run_controllers(state: ClusterState, changed: dict[bytes, bytes]) -> list[Offer]:
+    made, records = [], {key: (value, Revision(1)) for key, value in (PACKED | changed).items()}
+    context = Context(state, NOW, random.Random(0), records=records)
+    for controller in (
+        *controllers(grace_s=0.0),
+        Sweep(ApiSettings()),
+        RuleTimers(Arns("r", "0"), Counter()),
+    ):
+        made += offers_of(controller, context, concerned(controller, context, changed))
         made += offers_of(controller, context)
+    for scan in (Erasure(1.0), Deduplication()):
+        ((prefix,),) = scan.keys(context)
+        stored = (it for it in records.items() if it[0].startswith(prefix.encode()))
+        made += scan.expire([(key, Record(value, at, at, 1, 0)) for key, (value, at) in stored], NOW).values()
     return made
 
 
@@ -113,7 +138,7 @@ def run_agent(state: ClusterState) -> None:
 def check(key: bytes, value: bytes, before: Wanted) -> bool:
     """Return whether the record is set aside."""
     state = state_of({key: value})
-    made = run_controllers(state, key)
+    made = run_controllers(state, {key: value})
     wanted, holds = run_balancer(state, before)
     run_agent(state)
     list_tasks(state, C), list(metrics_of(state))
@@ -127,6 +152,8 @@ def check(key: bytes, value: bytes, before: Wanted) -> bool:
         if key != keys.registry(REGISTRY):
             assert written.get(keys.task_endpoint(C, task, REGISTRY)) is not Delete, f"{task} leaves DNS"
     assert wanted.listeners == before.listeners
+    if keys.parse(key).kind in (Kind.TASK, Kind.SERVICE):
+        assert keys.task_definition("old:1") not in written, "the record may refer to it"
     if keys.parse(key).kind is Kind.SERVICE:
         assert wanted.aliases == before.aliases and written.get(keys.aliases(C)) is not Delete
     return True
@@ -135,17 +162,20 @@ def check(key: bytes, value: bytes, before: Wanted) -> bool:
 def test_the_examples_are_valid_and_of_every_kind() -> None:
     state = state_of({})
     assert state.invalid == {}
-    assert {keys.parse(key).kind for key in RECORDS} == set(REPLICATED)
-    labels = " ".join(offer.label for offer in run_controllers(state, keys.cluster(C)))
-    assert all(word in labels for word in ("queue: place", "schedule", "service", "names")), labels
+    assert {parsed.kind for parsed in filter(None, map(keys.parse, RECORDS))} == set(REPLICATED)
+    assert all(kind.record.from_map(RECORDS[key]) for kind in READ_BY_CONTROLLERS for key in keys_of(kind))
+    labels = " ".join(offer.label for offer in run_controllers(state, {}))
+    assert all(
+        word in labels for word in ("queue: place", "schedule", "service", "names", "rule r", "old:1")
+    ), labels
 
 
-@pytest.mark.parametrize("kind", REPLICATED)
+@pytest.mark.parametrize("kind", [*REPLICATED, *READ_BY_CONTROLLERS])
 def test_no_record_ends_a_process_or_stops_traffic(kind: Kind) -> None:
     before, _ = run_balancer(state_of({}), Wanted((), {}, {}, ()))
-    for key in (key for key in RECORDS if keys.parse(key).kind is kind):
+    for key in keys_of(kind):
         values = list(mutations(RECORDS[key]))
-        assert check(key, b"hello", before)
+        assert check(key, b"hello", before) is kind.declared.replicated
         for value in random.Random(key).sample(values, min(len(values), MUTATIONS_MAX)):
             try:
                 check(key, msgpack.packb(value), before)
