@@ -1,4 +1,4 @@
-"""``synod service``: what is wanted of services, and how far they are."""
+"""``synod service``: list, inspect and change services."""
 
 from __future__ import annotations
 

@@ -15,7 +15,10 @@ import pytest
 
 from api.commands.expose import NOT_FOUND, Exposure, overlapped
 from cluster.records import Action, ForwardTo, Listener, Rule
+from synod.cli.api_client import KeyTarget, settings_of
 from synod.cli.app import run
+from synod.cli.client import call
+from synod.cli.failures import CommandFailed
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
@@ -115,7 +118,7 @@ def serve(people: People, name: str, tmp_path) -> None:
     assert done.code == 0, done
 
 
-def test_tasks_are_run_listed_and_stopped(people):
+def test_tasks_are_run_listed_and_stopped(people, monkeypatch):
     ran = people.member("run", "--wait", "--json", "--", "sh", "-c", "exit 3")
     assert ran.code == 1 and ran.json["tasks"][0]["exit_code"] == 3, ran
     assert ran.json["tasks"][0]["definition"] == "default-run-sh:1"
@@ -124,6 +127,8 @@ def test_tasks_are_run_listed_and_stopped(people):
     ]
     assert task[:12] in people.member("ps").out
     alike(people, "ps", "--all")
+    monkeypatch.setattr("api.commands.tasks.PAGE_ROWS", 1)  # for the operator, whose process this is
+    assert task in [row["task"] for row in people.operator("ps", "--all", "--json").json["tasks"][1:]]
     for words in (("stop", "nothing"), ("queue",), ("unqueue", "nothing")):
         alike(people, *words)
     assert people.member("run", "--memory", "99999999", "--", "true").code == 2
@@ -245,9 +250,39 @@ def test_which_routes_overlap(theirs, ours, takes):
     assert any(overlapped(listener, new)) is takes
 
 
+@pytest.mark.parametrize(
+    ("service", "operation", "params", "code", "words"),
+    [
+        ("synod", "ListTasks", {}, 64, "cluster"),
+        ("synod", "ListTasks", {"cluster": 7}, 64, "cluster"),
+        ("synod", "ListTasks", {"cluster": "default", "newer": 1}, 64, "does not know the parameter newer"),
+        ("synod", "ExposeService", {"cluster": "default", "name": "a", "port": 0}, 64, "expected 1 to 65535"),
+        ("synod", "Newer", {}, 1, "has no operation synod:Newer"),
+        ("ecs", "ListTasks", {"cluster": 7}, 2, "cluster"),
+        ("ecs", "ListTasks", {"cluster": "db"}, 1, DENIED),
+    ],
+)
+def test_calls_are_validated(site, service, operation, params, code, words):
+    settings = settings_of("ann")
+    with pytest.raises(CommandFailed, match=words) as failure:
+        call(KeyTarget(settings["endpoint_url"], settings, DEADLINE_S), service, operation, params)
+    assert failure.value.code == code
+
+
+def test_following_ends_with_its_reader(people):
+    assert people.operator("run", "--wait", "--", "true").code == 0
+    with synod_process("events", "--follow", "--after", "0", "--profile", "ann") as process:
+        try:
+            assert process.stdout.readline()
+            process.stdout.close()
+            assert process.wait(DEADLINE_S) == 0
+        finally:
+            process.kill()
+
+
 def test_following_ends_with_the_users_key(people):
     assert people.operator("user", "create", "eve", "--team", "default").code == 0
-    assert people.operator("run", "--", "true").code == 0
+    assert people.operator("run", "--wait", "--", "true").code == 0
     with synod_process("events", "--follow", "--after", "0", "--profile", "eve") as process:
         try:
             assert process.stdout.readline()
