@@ -145,8 +145,14 @@ def service(ecs: Ecs, cluster: str, name: str, **params: Any) -> dict[str, Any]:
         **{"taskDefinition": "planned:1", **params}, cluster=cluster, serviceName=name, desiredCount=0
     )
     found = ecs.describe_services(cluster=cluster, services=[name], include=["TAGS"])["services"][0]
-    assert found == created["service"]
+    assert without_progress(found) == without_progress(created["service"])
     return dict(found)
+
+
+def without_progress(service: dict[str, Any]) -> dict[str, Any]:
+    """Leave out what the scheduler may have written between two calls."""
+    progress = dict.fromkeys(("rolloutState", "rolloutStateReason", "updatedAt"))
+    return {**service, "events": [], "deployments": [one | progress for one in service["deployments"]]}
 
 
 def test_what_ecs_fills_in_for_a_service(ecs: Ecs, planned: str) -> None:
