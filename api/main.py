@@ -152,7 +152,7 @@ def _bare_app(
         teams=gate.teams,
     )
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
-    return App(api, (), gate, ApiAudit(audit_log), clock=clock)
+    return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads), clock=clock)
 
 
 async def _serve(process: Process) -> None:

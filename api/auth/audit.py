@@ -13,15 +13,13 @@ from api.auth.policy.principals import Principal
 from journal.security.audit import Audit
 from journal.security.policy import Caller
 
-SECRET_READS = ("secretsmanager:GetSecretValue", "ssm:GetParameter")
-"""What the actions begin with that show a value."""
-
 
 class ApiAudit:
     """The audit log of one process; without a path, nothing is written."""
 
-    def __init__(self, path: Path | None = None) -> None:
+    def __init__(self, path: Path | None = None, secret_reads: tuple[str, ...] = ()) -> None:
         self._log = Audit(path)
+        self._secret_reads = secret_reads
 
     def heard(self, caller: Caller, who: Principal) -> None:
         if who.name:
@@ -29,7 +27,7 @@ class ApiAudit:
 
     def allowed(self, caller: Caller, who: Principal, what: str, needs: Iterable[Need]) -> None:
         for need in needs:
-            if need.action.startswith(SECRET_READS):
+            if need.action.startswith(self._secret_reads):
                 self._log.write("secret", caller, who=who.label, what=what, resource=need.resource)
             elif need.action == "ecs:ExecuteCommand":  # each keystroke needs it; the agent sees only the API
                 self._log.hourly("exec", caller, who=who.label, resource=need.resource)

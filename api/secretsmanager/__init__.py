@@ -37,6 +37,7 @@ NAMES = {
 
 PERMISSIONS = Permissions(
     read=("secretsmanager:DescribeSecret", "secretsmanager:List*"),
+    secret_reads=["secretsmanager:GetSecretValue"],
     # In a batch, each secret takes GetSecretValue besides.
     shared=[f"secretsmanager:{name}" for name in ("ListSecrets", "GetRandomPassword", "BatchGetSecretValue")],
     named={"secretsmanager:*": ["secret:"]},

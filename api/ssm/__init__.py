@@ -33,6 +33,7 @@ NAMES = {
 
 PERMISSIONS = Permissions(
     read=("ssm:DescribeParameters", "ssm:List*"),
+    secret_reads=["ssm:GetParameter"],
     shared=["ssm:DescribeParameters"],
     named={"ssm:*": ["parameter/"]},
 )

@@ -125,7 +125,9 @@ class World:
         names = ("ListClusters", "DescribeClusters", "DeleteCluster", "CreateCluster")
         app = app_of(dict.fromkeys(names, answer), allow_reset=True)
         nothing: Any = SimpleNamespace()
-        self.app = App(replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit))
+        self.app = App(
+            replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit, BUILTIN.secret_reads)
+        )
 
     async def ask(self, request: Request) -> str:
         """Return "" for a good answer, else the error's name and text."""
