@@ -7,6 +7,7 @@ import random
 from cluster.controller import Context
 from journal.offers import Offer, Rejected
 from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
+from schedulers.service.losses import Losses
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.controllers import offers_of
 
@@ -78,3 +79,13 @@ def test_of_two_copies_one_writes_and_none_writes_what_is_not_so() -> None:
     here.connect("b")
     assert isinstance(here.offer(late), Rejected)
     assert notes(copies[0], here, 20.0 + LATEST_S) == []
+
+
+def test_the_grace_period_begins_only_when_some_agent_is_connected() -> None:
+    here, losses = world(), Losses(60.0)
+    here.disconnect("a")
+    here.disconnect("b")
+    losses.look(here.truth, [CLUSTER], 0.0)
+    here.connect("a")
+    losses.look(here.truth, [CLUSTER], 59.0)
+    assert [losses.lost(here.truth, CLUSTER, "b", now) for now in (118.0, 119.0)] == [False, True]

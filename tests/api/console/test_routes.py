@@ -261,6 +261,20 @@ async def test_why_is_answered_as_of_the_revision(tmp_path, autojump_clock):
         ] == "500 more MiB on any of 2 instances"
 
 
+async def test_the_row_of_a_queued_run_follows_the_room_that_is_left(tmp_path, autojump_clock):
+    async with console(tmp_path) as it:
+        big = await it.here.define(family="big", memory=1400)
+        await it.here.journal.put(
+            keys.queued(CLUSTER, "r"), QueuedRun(task_definition=big.name, count=1).pack()
+        )
+        await trio.sleep(1)
+        assert "1400" in (await it.go())["jobs", "r"]["reason"]
+        await it.here.start_agent(memory_runtime(), "c", memory=2000)
+        await it.here.until_connected(3)
+        await trio.sleep(1)
+        assert (await it.go())["jobs", "r"]["reason"] == ""
+
+
 async def test_terminals_are_their_owners_are_few_and_end_unwatched(tmp_path, autojump_clock, monkeypatch):
     running = []
 

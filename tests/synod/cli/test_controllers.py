@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -65,3 +66,14 @@ def test_the_manuals_controller_stops_a_task_at_its_time_limit(cluster: LocalClu
         finally:
             controller.terminate()
     assert controller.returncode == 0
+
+
+def test_a_third_partys_controller_is_listed_while_it_fails(cluster: LocalCluster, synod: Synod) -> None:
+    assert synod("run", "--", "sleep", "300").code == 0
+    with subprocess.Popen([sys.executable, EXAMPLE, ",".join(cluster.endpoints), "soon"]) as controller:
+        try:
+            until(
+                lambda: re.search(r"controller \S+ time-limit default/\w+: ValueError", synod("status").err)
+            )
+        finally:
+            controller.terminate()
