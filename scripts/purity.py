@@ -91,8 +91,9 @@ def forbidden_imports(root: Path, files: list[Path]) -> Iterator[str]:
     for file in files:
         module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
         if reached := sorted(graph.find_upstream_modules(module) & forbidden):
-            chains = [list(graph.find_shortest_chain(module, name) or ()) for name in reached]
-            yield " -> ".join(min(chains, key=len))
+            chains = (graph.find_shortest_chain(module, name) or () for name in reached)
+            shortest = min(chains, key=len)
+            yield " -> ".join(shortest)
 
 
 def main() -> int:
