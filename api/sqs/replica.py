@@ -60,6 +60,8 @@ class Queues:
         self.by_name: dict[str, tuple[Queue, int]] = {}
         """Each with the revision of its record."""
         self._stores: dict[str, Store] = {}
+        self._unreadable: set[str] = set()
+        """Queues whose record does not decode."""
         self._replica: Replica | None = None
         self._loaded = trio.Event()
 
@@ -144,6 +146,8 @@ class Queues:
 
     def discards(self) -> Iterator[tuple[str, Offer]]:
         """Yield each store that a purge or a deletion left behind, with the offer that empties some of it."""
+        if self._unreadable:  # any store may be theirs
+            return
         for name in self._stores.keys() - {queue.store for queue, _ in self.by_name.values()}:
             if left := list(islice(self._stores[name].backlog.messages.values(), SWEPT_AT_ONCE)):
                 yield name, offers.discard(name, left)
@@ -172,9 +176,11 @@ class Queues:
         if record is None:
             self.by_name.pop(name, None)
         else:
+            self._unreadable.add(name)
             queue = Queue.unpack(record.value)
             self.by_name[name] = queue, record.mod
             self.store(queue.store).queue = name
+        self._unreadable.discard(name)
 
 
 def queues_of(api: Api) -> Queues:

@@ -16,7 +16,7 @@ from cluster import keys
 from cluster.messages import offers
 from cluster.messages.backlog import Backlog
 from cluster.messages.offers import Stored
-from cluster.messages.records import SQS, TOTAL, Envelope, Message
+from cluster.messages.records import QUEUES, SQS, TOTAL, Envelope, Message
 from journal.offers import prefix_range
 from tests.agent.world import world
 from tests.api.virtual import Client, Failed, api_process, call_with
@@ -80,6 +80,19 @@ async def test_a_message_comes_again_until_it_is_deleted(queues, autojump_clock)
         await two.delete(last)
         await one.delete(last)
         assert await one.kinds() == ["queue", "size"]
+
+
+async def test_the_messages_of_a_queue_whose_record_is_invalid_are_kept(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        async with api_process(here) as app:
+            await Client(app, "sqs")("CreateQueue", QueueName="q")
+            await Queue(app, "q").send("kept")
+        [(key, record)] = (await here.journal.scan(*prefix_range(QUEUES))).items
+        await here.journal.put(key, b"\xc1")
+        async with api_process(here) as app:
+            await trio.sleep(3 * SWEEP_S)
+            await here.journal.put(key, record.value)
+            assert await Queue(app, "q").bodies() == ["kept"]
 
 
 async def test_a_new_process_goes_on_where_the_last_one_ended(tmp_path, autojump_clock):
