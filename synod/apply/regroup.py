@@ -7,6 +7,7 @@ nothing makes that one wait for the old one.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -44,13 +45,18 @@ def conflict(described: Described, service: Service, wanted: Json, old: Json, ru
         for before, written in _containers(definition)
         if before["name"] not in kept
         for after, data in _containers(wanted)
-        if data & written and (before["name"] == after["name"] or before.get("image") == after.get("image"))
+        if data & written and (before["name"] == after["name"] or _repository(before) == _repository(after))
     )
     found = next(moved, None)
     advice = _advice(old, service.cluster, stays) if found else ""
     if found is None or not advice:
         return ""
     return f"takes over container {found[0]} from {name}, and both would write to {found[1]}: {advice}"
+
+
+def _repository(container: Json) -> str:
+    """Return its image without tag and digest."""
+    return re.sub(r"(:[^/:@]*)?(@.*)?$", "", container.get("image", ""))
 
 
 def _advice(old: Json, cluster: str, stays: bool) -> str:

@@ -392,6 +392,7 @@ SCALE, REMOVE = "`synod service scale shop-%s 0 --wait`", "`synod service rm sho
         ([TIED, BOUND], [APP, BOUND], {}, "write to /srv/shop/d"),
         ([TIED, DB.replace("/d", "/d:ro")], [APP, DB.replace("/d", "/d:ro")], {}, ""),
         ([DB], [DB.replace("db", "renamed")], {}, SCALE % "db"),
+        ([DB], [DB.replace("db", "renamed").replace("pg", "pg:2")], {}, SCALE % "db"),
         ([DB], [DB, "more: {image: pg, scale: 2, volumes: ['d:/d']}"], {}, ""),
         ([DB], ["backup: {image: tar, volumes: ['d:/d']}"], {}, ""),
     ],
