@@ -65,10 +65,15 @@ def taken_in_writers(state: ClusterState, cluster: str, name: str) -> list[str]:
     No service counts them, so it would start its own task beside them. Those on any instance count: agents
     may share an engine, and elsewhere such a task has the newer data.
     """
+
+    def is_stopping(view: TaskView) -> bool:
+        instance = state.instance(cluster, view.instance)
+        return instance is not None and instance.connected
+
     return [
         view.id
         for view in state.tasks(cluster, started_by=TAKEN_IN)
-        if not view.stopped and view.task.desired_status is DesiredStatus.RUNNING
+        if not view.stopped and (view.task.desired_status is DesiredStatus.RUNNING or is_stopping(view))
         if any(one.name == name and one.writes for one in volumes_of_task(state, view))
     ]
 

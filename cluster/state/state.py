@@ -461,6 +461,16 @@ class ClusterState:
         views = (self.task(cluster, task_id) for task_id in self.service_index(cluster, name))
         return [view for view in views if view is not None]
 
+    def has_unreadable_tasks(self, cluster: str, name: str) -> bool:
+        """Say whether ``service_tasks`` lacks a task because its record or its index line is set aside."""
+        if not self.invalid:
+            return False
+        index = keys.service_tasks_of(cluster, name)
+        return any(key.startswith(index) for key in self.invalid) or any(
+            self.task(cluster, task) is None and self.is_set_aside(cluster, task)
+            for task in self.service_index(cluster, name)
+        )
+
     def cohorts(self, cluster: str, group: str) -> list[tuple[TaskView, int]]:
         """Return the first task and the size of each cohort of a service's group, in the order of ids."""
         of = self._of(cluster)

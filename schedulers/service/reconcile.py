@@ -45,6 +45,8 @@ from schedulers.service.rolling import (
 from schedulers.service.rollout import Progress
 from schedulers.service.view import Lost, Tasks, ends_of, goal_of, running_since, tasks_of
 
+UNREADABLE_AGAIN_S = 30.0
+"""How often a service with an invalid task record is reconciled: deleting that record names no service."""
 STARTS_MAX = 32
 """Tasks that one step starts at most: the rest follows in the next."""
 TASK_ID_BITS = 128
@@ -168,8 +170,13 @@ def reconcile(
         making.wake(task.task.protected_until)
     making.wake(tasks.changes_at)
     announce(progress, tasks.views.values())
+    is_incomplete = state.has_unreadable_tasks(cluster, name)
+    if is_incomplete:
+        making.wake(now + UNREADABLE_AGAIN_S)
     if view.service.status is ServiceStatus.DRAINING:
-        _drain(making)
+        _drain(making, is_incomplete)
+    elif is_incomplete and _has_volumes(making):
+        _unable(making, "the record of one of its tasks is invalid, and that task may still use its volumes")
     else:
         progress.observe(tasks.members)
         _look_at_health(making)
@@ -208,6 +215,11 @@ def _step(making: _Making) -> Step:
         wake_at=making.wake_at,
         why=making.why,
     )
+
+
+def _has_volumes(making: _Making) -> bool:
+    definitions = (_definition(making, deployment) for deployment in making.service.deployments)
+    return any(definition is None or definition.volumes for definition in definitions)
 
 
 def _pin_found_volumes(making: _Making) -> None:
@@ -278,11 +290,11 @@ def _missing(making: _Making) -> int:
     return max(0, min(missing, goal.maximum - len(members) - len(making.starts)))
 
 
-def _drain(making: _Making) -> None:
-    """The service is deleted: stop everything, then make it INACTIVE."""
+def _drain(making: _Making, is_incomplete: bool) -> None:
+    """The service is deleted: stop everything, then make it INACTIVE, unless a task is unaccounted for."""
     active = [member for member in making.tasks.members if member.active]
     making.stop(active[:STOPS_MAX], "Service deleted")
-    if not making.tasks.members and not making.tasks.lost:
+    if not making.tasks.members and not making.tasks.lost and not is_incomplete:
         making.progress.service = replace(making.service, status=ServiceStatus.INACTIVE, deployments=())
 
 

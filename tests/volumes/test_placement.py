@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from api.stream.actions import action
-from cluster import offers
+from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.feasible import need_of
 from cluster.records import (
@@ -17,6 +17,7 @@ from cluster.records import (
     InstanceSettings,
     InstanceStatus,
     QueuedRun,
+    ServiceStatus,
     StopCode,
     TaskDefinition,
     Volume,
@@ -26,11 +27,14 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.pins import pinned_volumes
+from cluster.volumes import taken_in_writers
 from journal.offers import Offer, Rejected
 from journal.types import Revision
 from schedulers.dry_run import dry_run
 from schedulers.placement import Request, place
 from schedulers.queue.reconcile import reconcile as reconcile_queue
+from schedulers.service.reconcile import reconcile
+from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
 from tests.support.volumes import DATA, KEPT, definition
 
@@ -340,6 +344,37 @@ def test_a_move_that_a_restore_undid_leads_to_the_copy_and_to_one_writer(home_is
     world.must(offers.stop(CLUSTER, "b", task.id, task.task, at, code=code, reason="", now=world.now))
     world.run_until(world.tasks, 120)
     assert world.truth.counts(CLUSTER).live == 1 and world.used() == {"b"}
+
+
+def test_a_task_that_was_taken_in_counts_as_a_writer_until_it_has_stopped() -> None:
+    world = World()
+    world.register(definition())
+    world.must(offers.take_in(CLUSTER, "b", "adopted", task_of(definition(), created_at=0)))
+    [task] = world.truth.tasks(CLUSTER)
+    at, code = task.desired.revision, StopCode.USER_INITIATED
+    world.must(offers.stop(CLUSTER, "b", task.id, task.task, at, code=code, reason="", now=world.now))
+    assert taken_in_writers(world.truth, CLUSTER, DATA) == ["adopted"]
+    world.disconnect("b")
+    assert taken_in_writers(world.truth, CLUSTER, DATA) == []
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("record", ["task", "index line"])
+def test_a_service_waits_while_the_record_of_its_task_is_invalid(record: str, is_deleted: bool) -> None:
+    world = World()
+    world.serve(definition())
+    world.settle()
+    [task] = world.tasks()
+    is_line = record == "index line"
+    key = (
+        keys.service_task(CLUSTER, "web", task.id) if is_line else keys.task(CLUSTER, task.instance, task.id)
+    )
+    if is_deleted:
+        world.delete()
+    world.truth.apply(NaiveCommit(world.truth.revision + 1, (NaiveChange(key, b"\xc1"),)))
+    step = reconcile(world.truth, CLUSTER, "web", lost=lambda _: False, now=world.now, rng=random.Random(0))
+    assert not step.starts and step.service.status is not ServiceStatus.INACTIVE
+    assert is_deleted or "may still use its volumes" in step.why
 
 
 def test_a_volume_without_autoprovision_is_found_or_waited_for() -> None:
