@@ -10,12 +10,10 @@ import json
 import os
 import random
 import re
-import traceback
 from collections.abc import Iterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
@@ -28,13 +26,13 @@ from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
 from journal.http import Request
-from journal.security.vault import Vault
-from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.api.auth.test_matrix import arn, model_of
-from tests.api.auth.test_matrix_routes import of_blox
-from tests.api.aws.test_protocols import sent
-from tests.api.virtual import Client, Failed, api_process
+from tests.agent.world import CLUSTER
+from tests.api.virtual import Client, Failed
 from tests.api.world import RESOURCES
+from tests.support.api.blox_requests import of_blox
+from tests.support.api.callers import arn, model_of
+from tests.support.api.served import CONTAINER, served
+from tests.support.api.wire import sent
 
 VALUES = int(os.environ.get("SYNOD_HOSTILE_VALUES", "2"))
 """Tried in each place."""
@@ -68,32 +66,9 @@ def texts(good: str) -> list[str]:
     ]
 
 
-@asynccontextmanager
-async def served(path, monkeypatch):
-    """Yield an API with an agent and a task, and that task's id."""
-    monkeypatch.setattr("api.aws.pages._after", lambda token, _: token or "")  # anybody can forge a token
-    async with world(path) as here, api_process(here) as app:
-        log = Mock(wraps=app.api.log, error=lambda *_, exc_info, **__: traceback.print_exception(exc_info))
-        app.api = replace(app.api, log=log)  # the usual log takes seconds to draw a traceback
-        vault = Vault.make(path / "identity")
-
-        async def seal(name, data, **_):
-            return vault.seal(name, data)
-
-        async def unseal(name, sealed, **_):
-            return vault.open(name, sealed)
-
-        monkeypatch.setattr(app.api.journal, "seal", seal)
-        monkeypatch.setattr(app.api.journal, "open_sealed", unseal)
-        await here.start_agent(memory_runtime())
-        await here.until_connected()
-        yield app, await here.run_one(await here.define())
-
-
 # -- operations -------------------------------------------------------------------------
 
 QUEUE = "http://any/123456789012/web"
-CONTAINER = {"name": "web", "image": "web", "memory": 8}
 GOOD: dict[str, dict[str, Any]] = {
     "ecs": {
         "cluster": CLUSTER,

@@ -25,9 +25,9 @@ from cluster.query import compiled, facts_of
 from cluster.query.automaton import WORK_MAX, Budget, BudgetSpent, PatternInvalid, Program, wildcards
 from cluster.query.values import pattern as pattern_of
 from cluster.records.events import Routed, Rule
-from tests.api.test_hostile import CONTAINER, served
 from tests.api.virtual import Client, Failed
-from tests.schedulers.test_placement import plan, request, state_of
+from tests.support.api.served import CONTAINER, served
+from tests.support.schedulers.placement import plan, request, state_of
 
 ATOMS = [
     *("a", "b", "A", ".", "[ab]", "[^a]", r"[a-c\d]", r"[^\W_]", r"\d", r"\w", r"\s", r"\S", r"\n", r"\x61"),

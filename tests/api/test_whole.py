@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.world import ROOT, Ecs, Served, define, until
+from tests.api.world import ROOT, Ecs, Served, define
 from tests.dockerd import IMAGE, Dockerd
+from tests.support.waiting import until
 
 SOON = {"Delay": 1, "MaxAttempts": 120}
 CLUSTER = "docked"

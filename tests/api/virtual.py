@@ -30,7 +30,7 @@ from cluster.controller.runtime import Runtime
 from cluster.feed import share
 from journal.program.logs import get_logger
 from tests.agent.world import World
-from tests.api.aws.test_protocols import received, sent
+from tests.support.api.wire import received, sent
 
 
 class Failed(Exception):

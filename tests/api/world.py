@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -133,14 +133,6 @@ def aws(served: Served, *arguments: str, code: int = 0, service: str = "ecs") ->
     )
     assert done.returncode == code, f"{arguments}: {done.returncode}\n{done.stdout}{done.stderr}"
     return done.stdout if code == 0 else done.stderr
-
-
-def until(holds: Callable[[], bool]) -> None:
-    """Return once it holds."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not holds():
-        assert time.monotonic() < deadline, "it does not come to that"
-        time.sleep(0.2)
 
 
 SERVES = "echo $SYNOD_TASK >index.html; exec busybox httpd -f -p 127.0.0.1:$SYNOD_PORT_80"

@@ -9,9 +9,9 @@ import json
 import socket
 import subprocess
 import threading
-import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import trio
@@ -23,20 +23,15 @@ from cluster.targets import group_of_arn
 from synod.cli.app import app
 from synod.local import LocalCluster
 from synod.local.state import free_ports
+from tests.support import waiting
 
 WITHIN_S = 90.0
 OFTEN = {"Delay": 0.1, "MaxAttempts": 900}
 _numbers = itertools.count()
 
 
-def until(holds):
-    deadline = time.monotonic() + WITHIN_S
-    while True:
-        with suppress(OSError, BotoCoreError):
-            if found := holds():
-                return found
-        assert time.monotonic() < deadline, "it does not come to that"
-        time.sleep(0.1)
+until = partial(waiting.until, ignoring=(OSError, BotoCoreError))
+"""Balancers and the API come and go in these tests."""
 
 
 class Server(http.server.ThreadingHTTPServer):

@@ -35,8 +35,8 @@ from journal.types import NodeId, Slot
 from schedulers.schedule.decide import RAN_EARLY, next_due, repair
 from schedulers.schedule.zones import zone_of
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
-from tests.schedulers.test_schedules import World
-from tests.synod.cli.test_local_view import said
+from tests.support.node_status import said
+from tests.support.schedulers.schedules import World
 
 NOW = 1_800_000_000.0
 AHEAD, BEHIND = NOW + 30 * 86_400, NOW - 30 * 86_400

@@ -8,8 +8,8 @@ import pytest
 
 from cluster.confinement import Confinement
 from cluster.feasible import need_of
-from tests.cluster.test_demands import definition, refusals
-from tests.schedulers.test_placement import state_of
+from tests.support.cluster.demands import definition, refusals
+from tests.support.schedulers.placement import state_of
 
 FS = {"volume.fs-1": "/mnt"}
 INSTANCES = {

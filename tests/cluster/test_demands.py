@@ -9,14 +9,15 @@ import pytest
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.demands import demands_of
-from cluster.feasible import Judge, Need, Refusal, need_of
+from cluster.feasible import Need, need_of
 from cluster.offers.common import give_back, take
-from cluster.records import Capacity, ContainerDefinition, TaskDefinition
+from cluster.records import Capacity, TaskDefinition
 from cluster.state import ClusterState
 from journal.offers import Mutation, Offer, Put
 from tests.cluster.naive import Refused
-from tests.cluster.test_on_space import Both
-from tests.schedulers.test_placement import state_of
+from tests.support.cluster.demands import definition, refusals
+from tests.support.cluster.on_space import Both
+from tests.support.schedulers.placement import state_of
 
 EFS = [{"name": "d", "efsVolumeConfiguration": {"fileSystemId": "fs-1"}}]
 INSTANCES: dict[str, dict[str, str]] = {
@@ -26,18 +27,6 @@ INSTANCES: dict[str, dict[str, str]] = {
     "arm": {"ecs.os-type": "linux", "ecs.cpu-architecture": "arm64"},
     "core": {"ecs.os-type": "windows", "ecs.os-family": "WINDOWS_SERVER_2022_CORE"},
 }
-
-
-def definition(**fields: Any) -> TaskDefinition:
-    container = ContainerDefinition(name="main", command=("x",), memory=1)
-    given = TaskDefinition(family="f", revision=1, container_definitions=(container,)).to_map()
-    return TaskDefinition.from_map({**given, **fields})
-
-
-def refusals(state: ClusterState, need: Need) -> dict[str, Refusal | None]:
-    """Return why each instance cannot take a task; None: it can."""
-    judge = Judge(state, need)
-    return {view.id: judge.refusal(view) for view in state.instances("c")}
 
 
 def takers(state: ClusterState, need: Need) -> list[str]:

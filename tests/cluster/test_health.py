@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 
 import pytest
@@ -14,7 +13,8 @@ from cluster.records import BalancerProcess, HealthStatus, LastStatus
 from cluster.state import ClusterState, Phase
 from journal.offers import Offer, Put
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
-from tests.schedulers.test_service_traffic import settled
+from tests.support.schedulers.traffic import settled
+from tests.support.work import calls_during
 
 
 def health(world):
@@ -130,17 +130,6 @@ def large(tasks):
     state = ClusterState()
     state.load(items, 1)
     return state, next(key for key, *_ in copied if keys.parse(key).kind is keys.Kind.STATUS)
-
-
-def calls_during(work):
-    """Return how many Python functions ``work`` calls."""
-    events, before = Counter(), sys.getprofile()
-    sys.setprofile(lambda _frame, event, _argument: events.update((event,)))
-    try:
-        work()
-    finally:
-        sys.setprofile(before)
-    return events["call"]
 
 
 def test_a_tasks_change_costs_the_same_however_large_its_service_is():

@@ -35,7 +35,7 @@ from cluster.state import ClusterState, Page, Phase, TaskView
 from cluster.state.indexes import Index
 from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
-from tests.cluster.test_offers import CLUSTER, Anarchy
+from tests.support.cluster.anarchy import CLUSTER, Anarchy
 
 C = "c"
 

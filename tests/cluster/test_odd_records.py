@@ -28,7 +28,7 @@ from cluster.records import (
 from journal.offers import Delete, Offer, Put
 from schedulers.queue.reconcile import reconcile, why_waiting
 from tests.cluster.naive import NaiveJournal
-from tests.cluster.test_policy import DEFINITION, INSTANCE, TAKEN, TASK
+from tests.support.cluster.records import DEFINITION, INSTANCE, TAKEN, TASK
 
 
 @pytest.mark.parametrize(

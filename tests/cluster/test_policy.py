@@ -16,8 +16,6 @@ from cluster.policy import CONDITIONS, Roles
 from cluster.records import (
     Alive,
     Cluster,
-    ContainerDefinition,
-    ContainerInstance,
     DefinitionStatus,
     LastStatus,
     Rollout,
@@ -25,10 +23,8 @@ from cluster.records import (
     ServiceTask,
     Slot,
     StopCode,
-    TaskDefinition,
     TaskStatus,
     resources,
-    task_of,
 )
 from cluster.roles import BINDINGS, Write
 from journal.offers import (
@@ -48,14 +44,10 @@ from journal.security.identity import Role, identity
 from journal.security.policy import Caller
 from journal.types import Revision
 from tests.journal.security import roles_page
+from tests.support.cluster.records import DEFINITION, INSTANCE, TAKEN, TASK
 
 ROLES = Roles()
 NAMES = ("a1", "x")
-DEFINITION = TaskDefinition(
-    family="web", revision=1, cpu=1, memory=1, container_definitions=(ContainerDefinition(name="c"),)
-)
-TASK = replace(task_of(DEFINITION, created_at=0.0, group="service:web"), started_by="ecs-svc/1")
-INSTANCE = ContainerInstance(registered_resources=resources(8, 8))
 LINE = b"cluster/prod/service/web/task/t"
 
 
@@ -100,7 +92,6 @@ KEYS = [
     *("loggroup/1", "secret/db", "succession/1", "identity/clusters/agent/a1"),
     *("greeting", "clusters", "/", "\n"),
 ]
-TAKEN = replace(TASK, group="family:web", started_by=TAKEN_IN)
 ENDED = replace(DEFINITION, registered_by=TAKEN_IN, status=DefinitionStatus.INACTIVE)
 
 

@@ -29,7 +29,7 @@ from cluster.records import (
 from cluster.sql import SqlInvalid, query
 from cluster.state import ClusterState
 from journal.types import Revision
-from tests.cluster.test_offers import CLUSTER, Anarchy
+from tests.support.cluster.anarchy import CLUSTER, Anarchy
 
 FOREVER = "with recursive n(x) as (select 1 union all select x+1 from n)"
 

@@ -13,18 +13,8 @@ from cluster.records import DesiredStatus, LastStatus, Task, TaskStatus
 from cluster.state import ClusterState
 from journal.types import Revision
 from tests.cluster.naive import NaiveChange, NaiveCommit
-from tests.cluster.test_offers import CLUSTER, Anarchy
-
-
-def facts(state: ClusterState) -> object:
-    return (
-        state.clusters,
-        state.instances(CLUSTER),
-        state.tasks(CLUSTER),
-        [state.claimed(CLUSTER, instance) for instance in "ab"],
-        state.family("f"),
-        state.invalid,
-    )
+from tests.support.cluster.anarchy import Anarchy
+from tests.support.cluster.facts import facts
 
 
 @given(st.integers(0, 2**32))

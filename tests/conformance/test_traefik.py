@@ -7,8 +7,9 @@ import subprocess
 import pytest
 
 from synod.local.state import free_ports
-from tests.api.world import PORTS, SERVES, define, until, who
+from tests.api.world import PORTS, SERVES, define, who
 from tests.conformance.clients import program
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from cluster.records import InstanceStatus
 from schedulers.dry_run import Change, DryRun, dry_run
 from schedulers.placement import Request
-from tests.schedulers.test_placement import plan, request, state_of
+from tests.support.schedulers.placement import plan, request, state_of
 
 ZONE = "ecs.availability-zone"
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from dataclasses import replace
 from typing import Any
@@ -16,82 +15,18 @@ from cluster import keys
 from cluster.feasible import Judge
 from cluster.query import QueryInvalid
 from cluster.records import (
-    Alive,
-    Capacity,
-    Claim,
-    ConstraintType,
-    ContainerInstance,
     DesiredStatus,
     InstanceStatus,
     LastStatus,
-    PlacementConstraint,
     PlacementStrategy,
     StrategyType,
-    Task,
     TaskStatus,
-    attributes,
-    resources,
 )
-from cluster.state import ClusterState
 from journal.types import Revision
-from schedulers.placement import Need, Plan, Refusal, Request, StrategyInvalid, levels_of, place, strategy_of
+from schedulers.placement import Refusal, Request, StrategyInvalid, levels_of, strategy_of
 from schedulers.placement.draw import Draw
-
-GROUP = "family:f"
-
-
-def state_of(**instances: dict[str, Any]) -> ClusterState:
-    """A cluster ``c``; each instance's fields: status, alive, cpu, memory, ports, gpu, attributes, tasks.
-
-    ``tasks``: so many tasks of the group ``family:f`` are on it.
-    """
-    items: list[tuple[bytes, bytes, Revision]] = []
-    for name, fields in instances.items():
-        record = ContainerInstance(
-            status=fields.get("status", InstanceStatus.ACTIVE),
-            registered_resources=resources(10_000, 10_000),
-            attributes=attributes(fields.get("attributes", {})),
-        )
-        left = Capacity(
-            cpu=fields.get("cpu", 1000),
-            memory=fields.get("memory", 1000),
-            ports=fields.get("ports", ()),
-            ports_udp=fields.get("ports_udp", ()),
-            resources={"GPU": fields["gpu"]} if "gpu" in fields else {},
-        )
-        items.append((keys.instance("c", name), record.pack(), Revision(1)))
-        items.append((keys.capacity("c", name), left.pack(), Revision(1)))
-        if fields.get("alive", True):
-            items.append((keys.alive("c", name), Alive(incarnation="x").pack(), Revision(1)))
-        for number in range(fields.get("tasks", 0)):
-            task = Task(task_definition="f:1", cpu=0, memory=0, group=GROUP)
-            items.append((keys.task("c", name, f"{name}{number}"), task.pack(), Revision(1)))
-    state = ClusterState()
-    state.load(items, Revision(7))
-    return state
-
-
-def request(count: int = 1, strategy: str = "", *constraints: str, **fields: Any) -> Request:
-    """``strategy``: ``spread:attribute:zone binpack:cpu``; constraints: expressions, distinctInstance."""
-    claim = Claim(**{"cpu": 100, "memory": 100, **fields.pop("claim", {})})
-    need = Need(
-        claim=claim,
-        group=GROUP,
-        constraints=tuple(
-            PlacementConstraint(type=ConstraintType.DISTINCT_INSTANCE)
-            if text == "distinctInstance"
-            else PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=text)
-            for text in constraints
-        ),
-        **fields,
-    )
-    return Request(
-        cluster="c", need=need, count=count, strategy=tuple(strategy_of(one) for one in strategy.split())
-    )
-
-
-def plan(state: ClusterState, wanted: Request, seed: int = 0) -> Plan:
-    return place(state, wanted, random.Random(seed))
+from tests.support.schedulers.placement import GROUP, plan, request, state_of
+from tests.support.work import calls_during
 
 
 @pytest.mark.parametrize(
@@ -607,11 +542,9 @@ def test_a_thousand_tasks_on_5000_instances_cost_little_more_than_one(strategy: 
         }
     )
 
-    def cost(count: int) -> float:
-        begun = time.process_time()
-        made = plan(state, request(count, strategy, "attribute:zone in [a,b,c]"))
-        assert made.unplaced == 0
-        return time.process_time() - begun
+    def place_all(count: int) -> None:
+        assert plan(state, request(count, strategy, "attribute:zone in [a,b,c]")).unplaced == 0
 
-    one, thousand = (min(cost(count) for _ in range(2)) for count in (1, 1000))
-    assert thousand < 3 * one + 0.1, (one, thousand)
+    place_all(1)  # fills the caches
+    one, thousand = calls_during(lambda: place_all(1)), calls_during(lambda: place_all(1000))
+    assert thousand < 3 * one + 1000 * 200, (one, thousand)

@@ -15,8 +15,8 @@ from journal.client import connect
 from synod.local import LocalCluster
 from synod.local.aws import client
 from synod.local.state import free_ports
-from tests.api.scheduler.test_scheduler import to_queue, wanted
 from tests.balancer.world import WITHIN_S, until
+from tests.support.api.schedules import to_queue, wanted
 
 ROUNDS, MESSAGES, TASKS = 3, 12, 3
 

@@ -10,7 +10,7 @@ from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import Deployment, DeploymentRollout, LastStatus, RolloutState
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from tests.schedulers.service_world import ServiceWorld
-from tests.schedulers.test_service_stays_up import bad
+from tests.support.schedulers.releases import bad
 
 
 def just_running(desired: int, *, machines: int = 1, **options) -> tuple[ServiceWorld, str]:

@@ -25,13 +25,8 @@ from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import Step
 from schedulers.service.rolling import Goal, Phase, daemon_stops, starts, stops
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
-from tests.schedulers.test_service_steps import SOON_S, member, world
-
-
-def bad(*versions: int, after_s: float = 1.0, family: str = "web"):
-    """Return a doom: tasks of these versions end by themselves after so long."""
-    names = {f"{family}:{version}" for version in versions}
-    return lambda view: after_s if view.task.task_definition in names else None
+from tests.support.schedulers.releases import bad
+from tests.support.schedulers.services import SOON_S, member, world
 
 
 def least_running(here: ServiceWorld, seconds: float, name: str = "web") -> int:

@@ -36,20 +36,7 @@ from schedulers.service.controller import ServiceController
 from schedulers.service.rolling import STOPS_MAX, Goal, Member, Phase, keeps, starts, stops
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
 from tests.support.controllers import concerned
-
-SOON_S = 30.0
-
-
-def world(instances: int = 6, *, zones: str = "abc", seed: int = 0, **options: int) -> ServiceWorld:
-    made = ServiceWorld(seed)
-    for number in range(instances):
-        made.add_instance(f"i{number}", zone=zones[number % len(zones)] if zones else "", **options)
-    return made
-
-
-def member(number: int, phase: Phase = Phase.HEALTHY, deployment: str = "new", **facts: object) -> Member:
-    return Member(id=f"t{number}", instance=f"i{number}", phase=phase, deployment=deployment, **facts)  # type: ignore[arg-type]
-
+from tests.support.schedulers.services import SOON_S, member, world
 
 # -- numbers -----------------------------------------------------------------------------
 

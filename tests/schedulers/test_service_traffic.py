@@ -11,14 +11,8 @@ from agent.decide.traffic import Traffic
 from api.stream.actions import action
 from balancer.holds import Holds, releases
 from cluster.records import InstanceStatus, LastStatus, RolloutState
-from tests.schedulers.balanced_world import ARN, DELAY_S, BalancedWorld
-
-
-def settled(seed=0, copies=1, **service):
-    here = BalancedWorld(seed, copies)
-    here.create(desired=3, **service)
-    here.run_until(here.steady, 60)
-    return here
+from tests.schedulers.balanced_world import ARN, DELAY_S
+from tests.support.schedulers.traffic import settled
 
 
 def storm(seed):

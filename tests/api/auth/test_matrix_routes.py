@@ -11,15 +11,12 @@ from contextlib import aclosing
 from dataclasses import replace
 from inspect import signature
 from urllib.parse import quote
-from uuid import UUID
 
 import trio
 from botocore.awsrequest import AWSRequest
 
 from api import commands, ecs
 from api.auth.policy.principals import Attached, User, user_key
-from api.blox import daemon, state
-from api.blox.rest import port
 from api.commands.session import function_of
 from api.core.app import RESET
 from api.core.routes import Visit
@@ -30,8 +27,9 @@ from api.stream.route import Stream
 from cluster.feed import share
 from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER
-from tests.api.auth.test_matrix import CALLERS, USERS, arn, guarded, signed_by
-from tests.api.console.test_routes import console
+from tests.support.api.blox_requests import of_blox
+from tests.support.api.callers import CALLERS, USERS, guarded, signed_by
+from tests.support.api.console import console
 
 WRITERS = {"admin", "team"}
 READERS = {*WRITERS, "reader"}
@@ -115,24 +113,6 @@ def of_commands(app, task):
             yield app.respond, "GET", path, f"params={quote(text)}"
         else:
             yield app.respond, "POST", path, "", text.encode()
-
-
-def of_blox(app, hub, task):
-    """Yield a request for each call, in an order in which the environment exists."""
-    calls = [*state.calls(hub), *daemon.CALLS]
-    ends = ("", "/rollback", "/deployments", "/deployments/1", "/deployments/1/stop")
-    paths = [
-        *(f"environments/e{end}" for end in ends),
-        f"tasks/{CLUSTER}/{arn('ecs', f'task/{task}')}",
-        f"instances/{CLUSTER}/{arn('ecs', 'container-instance/i')}",
-    ]
-    body = json.dumps({"name": "e", "instanceGroup": {"cluster": CLUSTER}, "taskDefinition": "f"}).encode()
-    for method, pattern, _ in sorted(calls, key=lambda call: ("POST", "GET", "PUT", "DELETE").index(call[0])):
-        path = next(path for path in (*paths, pattern) if re.fullmatch(pattern, path))
-        query = "entityVersion=1" if path.startswith("stream/") else ""
-        if (method, path) == ("POST", "environments/e/deployments"):
-            query = f"deploymentToken={UUID(int=0)}"
-        yield port(app, calls), method, f"/v1/{path}", query, b"" if method == "GET" else body
 
 
 async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clock, monkeypatch):

@@ -13,7 +13,7 @@ from api.core.routes import Route
 from journal.http import Reply
 from journal.offers import prefix_range
 from tests.agent.world import world
-from tests.api.auth.test_gate import NOW, World, signed
+from tests.support.api.signed import NOW, World, signed
 from tests.support.controllers import run_controllers
 
 REPLAY = "InvalidSignatureException: The request was already made"

@@ -24,9 +24,10 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.api.world import DEADLINE_S, define, until
+from tests.api.world import DEADLINE_S, define
 from tests.dockerd import IMAGE, Dockerd
 from tests.registry import registry
+from tests.support.waiting import until
 
 MARKER = "hunter2"
 """In every secret's value."""

@@ -9,6 +9,7 @@ import pytest
 from api.aws.errors import ApiError
 from api.aws.model import load
 from api.aws.shapes import answer, check
+from tests.support.api.shapes import dummy
 
 OPERATIONS = load("ecs").operations
 
@@ -83,27 +84,6 @@ def test_nesting_is_bounded() -> None:
 def test_every_operation_takes_no_garbage() -> None:
     for name, operation in OPERATIONS.items():
         assert "no such parameter" in refusal(name, {"noSuchThing": 1, **dummy(operation.input)})
-
-
-def dummy(shape: Any) -> dict[str, Any]:
-    """Return what a structure's required members may be."""
-    return {name: _dummy(shape.members[name]) for name in shape.required_members}
-
-
-def _dummy(shape: Any) -> Any:
-    match shape.type_name:
-        case "structure":
-            return dummy(shape)
-        case "list":
-            return [_dummy(shape.member)] * shape.metadata.get("min", 0)
-        case "map":
-            return {}
-        case "boolean":
-            return True
-        case "string":
-            allowed = shape.metadata.get("enum")
-            return allowed[0] if allowed else "a" * shape.metadata.get("min", 1)
-    return shape.metadata.get("min", 1)
 
 
 def test_an_answer_is_of_its_shape() -> None:

@@ -14,11 +14,11 @@ from playwright.sync_api import expect
 from scripts.console.stage import DEADLINE_S, staged
 from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
-from tests.api.console.test_browser import (
+from tests.support.api.browser import (
     Person,
     browser,  # noqa: F401
 )
-from tests.api.world import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")

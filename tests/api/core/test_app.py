@@ -3,52 +3,21 @@
 from __future__ import annotations
 
 import json
-import random
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from typing import Any
 
 import pytest
 import trio
 
-from api import ecs, sts
 from api.aws.errors import ApiError, invalid
-from api.core.app import App
-from api.core.calls import Api
 from api.core.live import LiveState
-from api.core.settings import ApiSettings
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from cluster.state import ClusterState
 from journal.errors import JournalError, Unavailable
 from journal.http import Reply, Request
-from journal.program.logs import get_logger
 from journal.types import Revision
-
-TARGET = "AmazonEC2ContainerServiceV20141113"
-
-
-class Standing:
-    """A state that stands where the journal stands."""
-
-    def __init__(self) -> None:
-        self.state = ClusterState()
-
-    async def latest(self) -> ClusterState:
-        await trio.lowlevel.checkpoint()
-        return self.state
-
-
-def app_of(handlers: Mapping[str, Handler], **settings: Any) -> App:
-    api = Api(
-        settings=ApiSettings(**settings),
-        journal=None,  # type: ignore[arg-type]
-        live=Standing(),  # type: ignore[arg-type]
-        wall=lambda: 5.0,
-        rng=random.Random(0),
-        log=get_logger(),
-    )
-    return App(api, [replace(ecs.SERVICE, handlers=handlers), sts.SERVICE])
+from tests.support.api.app import TARGET, app_of
 
 
 def request(operation: str = "ListClusters", body: bytes = b"{}", **headers: str) -> Request:

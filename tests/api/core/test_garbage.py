@@ -14,8 +14,8 @@ import pytest
 
 from api.aws.model import load
 from synod.local.api import health
-from tests.api.aws.test_shapes import dummy
 from tests.api.world import Served, address_of, start_api, stop_process
+from tests.support.api.shapes import dummy
 
 OPERATIONS = load("ecs").operations
 

@@ -29,8 +29,8 @@ from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
 from tests.agent.world import world
 from tests.api.events.world import site
-from tests.api.scheduler.test_scheduler import SQS, errors_in, new_queue, scheduler, to_queue
 from tests.api.virtual import Client, Failed, api_process
+from tests.support.api.schedules import SQS, errors_in, new_queue, scheduler, to_queue
 
 MANY = 10**9
 

@@ -8,8 +8,8 @@ from xml.etree import ElementTree
 
 from api.services import SERVICES
 from tests.agent.world import world
-from tests.api.auth.test_matrix import GIVEN, call_of, model_of, sample
 from tests.api.virtual import api_process
+from tests.support.api.callers import GIVEN, call_of, model_of, sample
 
 HOSTILE = '\r\nplanted: 1\r\n\r\n"]]><planted/>\x1b'
 

@@ -19,8 +19,9 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
-from tests.api.ecs.test_sweep import state_of
-from tests.api.world import Ecs, define, until
+from tests.api.world import Ecs, define
+from tests.support.api.states import state_of
+from tests.support.waiting import until
 
 VPC = {
     "awsvpcConfiguration": {"subnets": ["subnet-1"], "securityGroups": ["sg-1"], "assignPublicIp": "ENABLED"}

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.world import Ecs, Served, define, register, until
+from tests.api.world import Ecs, Served, define, register
+from tests.support.waiting import until
 
 Fails = Callable[..., str]
 

@@ -1,13 +1,12 @@
-"""An answer takes as long in a cluster of 1,000 instances and 10,000 tasks as in one of 20 tasks.
+"""A response takes as much work in a cluster of 1,000 instances and 10,000 tasks as in one of 20 tasks.
 
 Calls are made on a state in memory: what is measured is the work that an answer takes, and
-ratios only. A listing or a description that looked at everything would take hundreds of times as long.
+ratios only. A listing or a description that looked at everything would take hundreds of times more.
 """
 
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -34,9 +33,9 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.types import Revision
+from tests.support.work import calls_during
 
 RATIO_MAX = 5.0
-REPEATS = 30
 
 
 class Standing:
@@ -104,14 +103,10 @@ def call(state: ClusterState, operation: str, **params: Any) -> dict[str, Any]:
     return trio.run(answered)
 
 
-def cost(state: ClusterState, operation: str, **params: Any) -> float:
-    """Return the seconds of the quickest of many calls."""
-    best = float("inf")
-    for _ in range(REPEATS):
-        began = time.perf_counter()
-        call(state, operation, **params)
-        best = min(best, time.perf_counter() - began)
-    return best
+def cost(state: ClusterState, operation: str, **params: Any) -> int:
+    """Return the function calls of a request, once the caches are filled."""
+    call(state, operation, **params)
+    return calls_during(lambda: call(state, operation, **params))
 
 
 @pytest.mark.parametrize(
@@ -130,7 +125,7 @@ def cost(state: ClusterState, operation: str, **params: Any) -> float:
 )
 def test_an_answer_does_not_cost_more_in_a_large_cluster(operation: str, params: dict[str, Any]) -> None:
     few, many = cost(small(), operation, **params), cost(large(), operation, **params)
-    assert many < few * RATIO_MAX, f"{many * 1e6:.0f} µs against {few * 1e6:.0f} µs"
+    assert many < few * RATIO_MAX, (many, few)
 
 
 def test_the_answers_are_of_the_large_cluster() -> None:

@@ -13,7 +13,6 @@ from cluster.controller import Context
 from cluster.offers import stopped
 from cluster.records import (
     Alive,
-    Cluster,
     ContainerInstance,
     InstanceStatus,
     LastStatus,
@@ -25,21 +24,11 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
-from journal.types import Revision
+from tests.support.api.states import state_of
 from tests.support.controllers import offers_of
 
 NOW = 1_000_000.0
 HOUR = 3600.0
-
-
-def state_of(records: dict[bytes, Record]) -> ClusterState:
-    state = ClusterState()
-    everything = {keys.cluster("c"): Cluster(cluster_name="c"), **records}
-    state.load(
-        [(key, record.pack(), Revision(n)) for n, (key, record) in enumerate(everything.items(), 1)],
-        Revision(99),
-    )
-    return state
 
 
 def swept(state: ClusterState) -> list[Offer]:

@@ -20,7 +20,8 @@ from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
 from tests.api.events.receiver import receiver
-from tests.api.world import DEADLINE_S, ROOT, define, until
+from tests.api.world import DEADLINE_S, ROOT, define
+from tests.support.waiting import until
 
 EXAMPLE = ROOT / "docs/examples/chat.py"
 LOOPBACK = ("--network", "127.0.0.1/32")

@@ -17,7 +17,8 @@ from api.aws.errors import ApiError
 from api.console.routes import DATA
 from api.core.settings import LOGS_PATH
 from api.logs.patterns import matcher
-from tests.api.world import KEYS, Ecs, Served, aws, define, until
+from tests.api.world import KEYS, Ecs, Served, aws, define
+from tests.support.waiting import until
 
 GROUP = "/ecs/web"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -14,28 +13,9 @@ from journal.client import Journal
 from journal.errors import Unavailable
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
-from tests.api.sqs.test_sqs import Queue
 from tests.api.virtual import Client, Failed, api_process, call_with
+from tests.support.api.schedules import SQS, errors_in, new_queue, scheduler, to_queue, wanted
 from tests.support.controllers import run_controllers
-
-ECS = "arn:aws:ecs:us-east-1:123456789012"
-SQS = "arn:aws:sqs:us-east-1:123456789012"
-COMMAND = ["<aws.scheduler.schedule-arn>", "<aws.scheduler.scheduled-time>"]
-
-
-def wanted(name="s", expression="rate(1 minute)", cluster=CLUSTER, **target):
-    return {
-        "Name": name,
-        "ScheduleExpression": expression,
-        "FlexibleTimeWindow": {"Mode": "OFF"},
-        "Target": {
-            "Arn": f"{ECS}:cluster/{cluster}",
-            "RoleArn": "arn:aws:iam::123456789012:role/any",
-            "EcsParameters": {"TaskDefinitionArn": f"{ECS}:task-definition/f", "Tags": [{"team": "a"}]},
-            "Input": json.dumps({"containerOverrides": [{"name": "main", "command": COMMAND}]}),
-            **target,
-        },
-    }
 
 
 @asynccontextmanager
@@ -45,11 +25,6 @@ async def serving(path):
             await Client(app, "ecs")("CreateCluster", clusterName=cluster)
         await here.define(cpu=1, memory=1)
         yield here, Client(app, "scheduler")
-
-
-async def scheduler(here, kind):
-    async with here.client() as journal:
-        await run_controllers(journal, controllers([kind]), seed=here.clients)
 
 
 async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment_it_is_due(
@@ -219,22 +194,6 @@ async def test_a_schedule_whose_offers_fail_holds_up_no_other(tmp_path, autojump
         await trio.sleep_until(7)
         await call("CreateSchedule", **wanted("good"), StartDate=9)
         await here.until(lambda state: state.queue(CLUSTER))
-
-
-def to_queue(name="q", **more):
-    params = wanted(**{"Arn": f"{SQS}:{name}", "Input": "<aws.scheduler.scheduled-time>", **more})
-    del params["Target"]["EcsParameters"]
-    return params
-
-
-async def new_queue(app, name, **attributes):
-    await Client(app, "sqs")("CreateQueue", QueueName=name, Attributes=attributes)
-    return Queue(app, name)
-
-
-async def errors_in(queue):
-    letters = await queue.receive(MessageAttributeNames=["All"], WaitTimeSeconds=20)
-    return [letter["MessageAttributes"]["ERROR_MESSAGE"]["StringValue"] for letter in letters]
 
 
 async def test_a_queue_gets_each_run_once_when_it_has_room(tmp_path, autojump_clock, monkeypatch):

@@ -19,7 +19,8 @@ from botocore.exceptions import ClientError
 from tests.agent.world import world
 from tests.api.virtual import Client as VirtualClient
 from tests.api.virtual import Failed, api_process, call_with
-from tests.api.world import KEYS, ROOT, Ecs, Served, aws, define, until
+from tests.api.world import KEYS, ROOT, Ecs, Served, aws, define
+from tests.support.waiting import until
 
 MARKER = "tulip-4711-marker"
 """In every secret's value here, and nowhere else."""

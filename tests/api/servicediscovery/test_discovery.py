@@ -9,7 +9,8 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from tests.api.world import KEYS, PORTS, SERVES, ZONES, define, until, who
+from tests.api.world import KEYS, PORTS, SERVES, ZONES, define, who
+from tests.support.waiting import until
 
 SRV = {"DnsRecords": [{"Type": "SRV", "TTL": 5}]}
 

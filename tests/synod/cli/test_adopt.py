@@ -15,8 +15,9 @@ from cluster.ops import ensure_definition
 from cluster.records import ContainerDefinition, Deployment, Service, deployment_id
 from journal.client import connect
 from synod.local import LocalCluster
+from tests.support.restored_nodes import free_ports, started
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_process
-from tests.synod.cli.test_snapshot import free_ports, started
 
 WITHIN_S = 90.0
 SERVICE = 3
@@ -54,14 +55,6 @@ def running(synod: Synod, *where: str) -> dict[str, dict[str, Any]]:
     return {task["task"]: task for task in tasks if task["last_status"] == "RUNNING"}
 
 
-def wait_for(what: str, holds: Any) -> Any:
-    deadline = time.monotonic() + WITHIN_S
-    while not (found := holds()):
-        assert time.monotonic() < deadline, what
-        time.sleep(0.2)
-    return found
-
-
 def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_path: Path) -> None:
     old = LocalCluster.create(
         tmp_path / "old", nodes=1, agents=2, schedulers=1, node_args=FAST, agent_args=("--lease-ttl", "300")
@@ -73,16 +66,16 @@ def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_p
         old.wait_ready(READY_S)
         old.wait_agents(READY_S)
         make_service(old.endpoint(1))
-        kept = wait_for("the service runs", lambda: len(found := running(synod, *here)) == SERVICE and found)
+        kept = until(lambda: len(found := running(synod, *here)) == SERVICE and found, "the service runs")
         file = tmp_path / "backup"
         assert synod("snapshot", "save", str(file), *here).code == 0
         assert synod("run", "--cpu", "10", "--memory", "10", *here, "--", "sleep", "999").code == 0
-        later = wait_for("one more", lambda: running(synod, *here).keys() - kept.keys())
+        later = until(lambda: running(synod, *here).keys() - kept.keys(), "one more")
         before = {ref.pid for ref in old.tasks()}
         assert len(before) == SERVICE + 1
 
         # The cluster is gone; what followed it is not, nor are the tasks.
-        wait_for("the API serves", lambda: "api.serves" in old.log("api").read_text())
+        until(lambda: "api.serves" in old.log("api").read_text(), "the API serves")
         old.kill_node(1)
         restored = synod(
             "snapshot", "restore", str(file), "--dir", str(tmp_path / "new"),
@@ -90,19 +83,19 @@ def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_p
         ).json  # fmt: skip
         assert restored["begins_at"] > restored["revision"] + 10**6, "programs of the old cluster come here"
         with started(restored["commands"]):
-            wait_for(
-                "no agent has reported here, though their leases in the backup last long",
+            until(
                 lambda: {row["health"] for row in running(synod, *here).values()} == {"away"},
+                "no agent has reported here, though their leases in the backup last long",
             )
             for agent in (1, 2):
                 said = f"this agent follows the journal {old.cluster_id}"
-                wait_for(
-                    "it says why it waits",
+                until(
                     lambda agent=agent, said=said: said in old.log(f"agent-{agent}").read_text(),
+                    "it says why it waits",
                 )
                 assert restored["cluster"] in old.log(f"agent-{agent}").read_text()
             for name in ("scheduler-1", "api"):
-                wait_for(f"{name} ends", lambda name=name: name not in old.running())
+                until(lambda name=name: name not in old.running(), f"{name} ends")
                 said = old.log(name).read_text()
                 assert old.exit_code(name) == 1 and "restart the program" in said, said
                 assert restored["cluster"] in said and old.cluster_id in said
@@ -111,9 +104,9 @@ def test_agents_take_their_tasks_along_to_a_restored_cluster(synod: Synod, tmp_p
             assert adopted.code == 0, adopted
             scheduler = synod_process("scheduler", "--endpoints", old.endpoint(1))
             try:
-                there = wait_for(
-                    "all are known",
+                there = until(
                     lambda: (found := running(synod, *here)).keys() == kept.keys() | later and found,
+                    "all are known",
                 )
                 groups = {task: row["group"] for task, row in there.items()}
                 assert {task for task, group in groups.items() if group == "service:web"} == kept.keys()

@@ -11,7 +11,8 @@ import httpx
 
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.api.world import DEADLINE_S, client_of, define, until
+from tests.api.world import DEADLINE_S, client_of, define
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
 

@@ -22,10 +22,10 @@ from cluster.records import QueuedRun, Schedule, ScheduleProgress, TaskStatus
 from journal.offers import prefix_range
 from journal.sync import connect
 from synod.local.state import free_ports
-from tests.api.world import until
 from tests.released.conftest import SECOND, Released
+from tests.support.metrics import ROOT, fetch
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, synod_alone
-from tests.synod.cli.test_metrics import ROOT, fetch
 
 MONTH_S = 30 * 86_400
 

@@ -13,9 +13,9 @@ from cluster import keys
 from cluster.records import Cluster, QueuedRun
 from journal.sync import connect
 from synod.local import LocalCluster
+from tests.support.metrics import ROOT, families, fetch, value
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
-from tests.synod.cli.test_metrics import ROOT, families, fetch, value
 
 EXAMPLE = ROOT / "docs/examples/time_limit.py"
 

@@ -6,38 +6,14 @@ from typing import Any
 
 import pytest
 
-from journal.status import NodeMember, NodeStatus
+from journal.status import NodeMember
 from journal.types import NodeId
 from synod.local.processes import ProcessRef
 from synod.local.state import NodePlan
 from synod.local.view import NodeView, ballot_of, view_of, votes_of, what_is_missing
+from tests.support.node_status import said
 
 REF = ProcessRef(4711, "boot:1")
-
-
-def said(node: int, **changes: Any) -> NodeStatus:
-    facts: dict[str, Any] = {
-        "node": node,
-        "cluster": "c",
-        "endpoint": f"127.0.0.1:{node}",
-        "role": "leader" if node == 1 else "follower",
-        "leader": 1,
-        "ballot": "3.1",
-        "revision": 9,
-        "applied": 9,
-        "chosen": 9,
-        "lag": 0,
-        "chain": "",
-        "compacted": 0,
-        "disk_bytes": 1,
-        "offers_inflight": 0,
-        "tails": 0,
-        "leases": 0,
-        "uptime_s": 1.0,
-        "members": (NodeMember(NodeId(1), "127.0.0.1:1", True),),
-        "health": "ok",
-    }
-    return NodeStatus(**{**facts, **changes})
 
 
 def view(node: int, **changes: Any) -> NodeView:

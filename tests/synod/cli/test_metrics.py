@@ -17,31 +17,11 @@ from typing import Any
 
 import pytest
 from prometheus_client import Metric
-from prometheus_client.parser import text_string_to_metric_families
 
 from journal.status import ALARMS
 from synod.local import LocalCluster
+from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, free_port, full_name, value
 from tests.synod.cli.conftest import Synod
-
-ROOT = Path(__file__).resolve().parents[3]
-DEADLINE_S = 20.0
-
-
-def fetch(address: str, path: str) -> tuple[int, str]:
-    try:
-        with urllib.request.urlopen(f"http://{address}{path}", timeout=DEADLINE_S) as reply:
-            return reply.status, reply.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
-
-
-def families(text: str) -> dict[str, Metric]:
-    return {family.name: family for family in text_string_to_metric_families(text)}
-
-
-def full_name(family: Metric) -> str:
-    return f"{family.name}_total" if family.type == "counter" else family.name
 
 
 @pytest.fixture
@@ -93,12 +73,6 @@ def test_names_begin_with_the_project_and_end_with_the_unit(served: list[dict[st
             )
 
 
-def value(node: dict[str, Metric], name: str, **labels: str) -> float:
-    family = node[name.removesuffix("_total").removesuffix("_count")]
-    (found,) = [s.value for s in family.samples if s.name == name and s.labels.items() >= labels.items()]
-    return found
-
-
 def test_what_three_nodes_tell(served: list[dict[str, Metric]]) -> None:
     assert [value(node, "synod_has_leader") for node in served] == [1, 1, 1]
     assert [value(node, "synod_ready") for node in served] == [1, 1, 1]
@@ -114,12 +88,6 @@ def test_what_three_nodes_tell(served: list[dict[str, Metric]]) -> None:
 
 
 # -- probes and alarms --------------------------------------------------------------------
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port: int = probe.getsockname()[1]
-        return port
 
 
 @contextmanager

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from synod.local import LocalCluster
 from synod.local.state import free_ports
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 
@@ -23,13 +23,6 @@ def moving(tmp_path: Path) -> Iterator[LocalCluster]:
         yield cluster
     finally:
         cluster.stop()
-
-
-def wait(what: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + READY_S
-    while not holds():
-        assert time.monotonic() < deadline, f"not within {READY_S} s: {what}"
-        time.sleep(0.1)
 
 
 def health(cluster: LocalCluster, node: int) -> str:
@@ -68,7 +61,7 @@ def test_one_node_moves_and_then_all_do(synod: Synod, moving: LocalCluster) -> N
         plan["endpoint"] = f"127.0.0.1:{port}"
     (moving.folder / "cluster.json").write_text(json.dumps(state | {"running": {}}))
     moving.start_node(1)
-    wait("it says what it knows", lambda: "reaches no other member: 2 at" in health(moving, 1))
+    until(lambda: "reaches no other member: 2 at" in health(moving, 1), "it says what it knows")
     moving.stop()
     for node in (1, 2, 3):
         folder = ("--dir", str(moving.node_folder(node)), "--cluster", moving.cluster_id)
@@ -82,7 +75,7 @@ def test_one_node_moves_and_then_all_do(synod: Synod, moving: LocalCluster) -> N
         found = synod("member", "list", "--json", *here).json["members"]
         return [each["endpoint"] for each in found] == moving.endpoints
 
-    wait("the journal has the new addresses", told)
+    until(told, "the journal has the new addresses")
 
 
 def test_what_is_no_move_of_all_is_refused(synod: Synod, tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ from cluster.records.events import Routed
 from journal.sync import connect
 from synod.local import LocalCluster
 from synod.local.state import free_ports
-from tests.api.world import until
 from tests.support.small_disk import churn, is_filled, is_taken, small_disk
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, synod_alone
 
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from journal.security.credentials import Credentials
+from tests.support.secure_machines import Machines
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, Synod
-from tests.synod.cli.test_secure_cluster import Machines
 
 NODES = (1, 2, 3)
 

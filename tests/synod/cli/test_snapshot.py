@@ -2,55 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
-import shlex
 import shutil
-import signal
-import socket
-import subprocess
-import sys
 import time
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from synod.local import LocalCluster
+from tests.support.restored_nodes import free_ports, started
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 
 def revision(text: str) -> int:
     return int(text.split()[1])
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [int(each.getsockname()[1]) for each in sockets]
-
-
-@contextlib.contextmanager
-def started(commands: Sequence[str]) -> Iterator[None]:
-    """Run the commands that `synod snapshot restore` printed."""
-    processes = [
-        subprocess.Popen(
-            [sys.executable, "-m", *shlex.split(command), *FAST],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
-        for command in commands
-    ]
-    try:
-        yield
-    finally:
-        for process in processes:
-            process.send_signal(signal.SIGTERM)
-        for process in processes:
-            assert process.wait(timeout=20) == 0
 
 
 @pytest.mark.usefixtures("here")

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from synod.cli.app import app
+from tests.support.metrics import free_port
 from tests.synod.cli.conftest import READY_S, Synod
-from tests.synod.cli.test_metrics import free_port
 
 NODE = ("--node", "1", "--listen", "10.0.0.1:7401", "--cluster", "prod", "--dir", "/var/lib/synod")
 AGENT = ("--dir", "/var/lib/synod-agent", "--endpoints", "10.0.0.1:7401")

@@ -14,8 +14,8 @@ from prometheus_client import Metric
 
 from synod.local import LocalCluster
 from synod.local.api import wait_api
+from tests.support.metrics import ROOT, families, fetch, full_name, value
 from tests.synod.cli.conftest import FAST, READY_S, Synod
-from tests.synod.cli.test_metrics import ROOT, families, fetch, full_name, value
 
 DASHBOARD = json.loads((ROOT / "docs/grafana/synod.json").read_text())
 PROGRAMS = ("agent-1", "scheduler-1", "api")

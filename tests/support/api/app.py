@@ -1,0 +1,43 @@
+"""An application with nothing behind it."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import trio
+
+from api import ecs, sts
+from api.core.app import App
+from api.core.calls import Api
+from api.core.settings import ApiSettings
+from api.ecs.calls import Handler
+from cluster.state import ClusterState
+from journal.program.logs import get_logger
+
+TARGET = "AmazonEC2ContainerServiceV20141113"
+
+
+class Standing:
+    """A state that stands where the journal stands."""
+
+    def __init__(self) -> None:
+        self.state = ClusterState()
+
+    async def latest(self) -> ClusterState:
+        await trio.lowlevel.checkpoint()
+        return self.state
+
+
+def app_of(handlers: Mapping[str, Handler], **settings: Any) -> App:
+    api = Api(
+        settings=ApiSettings(**settings),
+        journal=None,  # type: ignore[arg-type]
+        live=Standing(),  # type: ignore[arg-type]
+        wall=lambda: 5.0,
+        rng=random.Random(0),
+        log=get_logger(),
+    )
+    return App(api, [replace(ecs.SERVICE, handlers=handlers), sts.SERVICE])

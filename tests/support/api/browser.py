@@ -1,0 +1,57 @@
+"""Chromium, and somebody who uses the console in it."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.sync_api import expect
+
+from scripts.console.stage import chromium
+
+PATIENCE_MS = 60_000
+
+
+@pytest.fixture(scope="module")
+def browser():
+    expect.set_options(timeout=PATIENCE_MS)
+    with chromium() as browser:
+        yield browser
+
+
+class Person:
+    def __init__(self, browser, stage):
+        self.url = stage.url
+        self.page = browser.new_page(ignore_https_errors=True)  # the cluster's own authority
+        self.page.set_default_timeout(PATIENCE_MS)
+        self.faults = []
+        self.page.on("pageerror", lambda error: self.faults.append(error.stack))
+        self.page.on(
+            "console", lambda said: "Content Security" in said.text and self.faults.append(said.text)
+        )
+
+    def open(self, path):
+        self.page.goto(f"{self.url}#/{path}")
+
+    def the(self, role, name):
+        return self.page.get_by_role(role, name=name, exact=True)
+
+    def sees(self, text):
+        expect(self.page.locator("main")).to_contain_text(text)
+
+    def does(self, verb, command, **fields):
+        self.the("button", verb).click()
+        dialog = self.page.get_by_role("dialog")
+        for label, value in fields.items():
+            dialog.get_by_label(label).fill(value)
+        expect(dialog).to_contain_text(command)
+        dialog.get_by_role("button", name=verb).click()
+        expect(dialog).to_have_count(0)
+
+    def opens_a_task(self, service="web"):
+        self.open(f"services/{service}?q=running")
+        self.the("table", "tasks").get_by_role("link").first.click()
+        expect(self.the("table", "containers")).to_contain_text("running")
+
+    def signs_in(self, key, secret):
+        self.page.get_by_label("Access key ID").fill(key)
+        self.page.get_by_label("Secret access key").fill(secret)
+        self.page.keyboard.press("Enter")
