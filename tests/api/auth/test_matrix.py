@@ -136,7 +136,7 @@ async def test_planted_holes_are_caught(monkeypatch: pytest.MonkeyPatch) -> None
     unchecked = replace(ecs.SERVICE, rights={"StopTask": lambda _call: ()})
     assert "StopTask by powerless: allowed" in await deviations(unchecked, ["StopTask"])
     lax = replace(ecs.SERVICE.permissions, read=["ecs:De*"], shared=["ecs:Register*"])
-    monkeypatch.setattr("tests.api.auth.test_gate.BUILTIN", Builtin([lax]))
+    monkeypatch.setattr("tests.support.api.signed.BUILTIN", Builtin([lax]))
     assert await deviations(ecs.SERVICE, ["DeleteCluster"]) == ["DeleteCluster by reader: allowed"]
     assert await deviations(ecs.SERVICE, ["RegisterTaskDefinition"]) == [
         "RegisterTaskDefinition by other: allowed"
