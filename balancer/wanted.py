@@ -84,7 +84,9 @@ def reachable(wanted: Wanted) -> Wanted:
             if (address := _canonical(target.address)) and 0 < target.port < 65_536:
                 kept[name].append(target._replace(address=address))
             else:
-                troubles.append(f"group {name}: {target.address!r}, {target.port} is no IP address and port")
+                troubles.append(
+                    f"group {name}: {target.address!r}, {target.port} is not an IP address and port"
+                )
     return wanted._replace(targets=kept, troubles=tuple(troubles))
 
 

@@ -228,7 +228,7 @@ def _enum_checker(kind: type[StrEnum]) -> Checker:
     def check(value: Any, where: str, part: str) -> Any:
         member = members.get(value) if isinstance(value, str) else None
         if member is None:
-            raise RecordInvalid(_join(where, part), f"{repr(value)[:100]} is none of {', '.join(kind)}")
+            raise RecordInvalid(_join(where, part), f"{repr(value)[:100]} is not one of {', '.join(kind)}")
         return member
 
     return check

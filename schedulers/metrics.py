@@ -26,7 +26,7 @@ def metrics_of(runtime: Runtime) -> Iterator[Metric]:
     yield counter_by("synod_placements", "Tasks that a scheduler placed.", "scheduler", of("placed"))
     yield counter_by(
         "synod_placement_conflicts",
-        "Offers of a scheduler that were rejected because somebody was faster.",
+        "Offers of a scheduler that were rejected because of a conflict.",
         "scheduler",
         of("rejected"),
     )

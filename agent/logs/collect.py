@@ -43,10 +43,6 @@ class Collector:
         self._threads = threads
         self._stored = stored
 
-    @property
-    def has_open_event(self) -> bool:
-        return self._state()[1] is not None
-
     async def copy(self, batches: Batches) -> bool:
         """Copy what is new; say whether there was anything. Raises ``OSError``."""
         pending, has_copied = batches(self._state()[0]), False

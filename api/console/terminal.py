@@ -180,7 +180,7 @@ def _words(body: bytes) -> tuple[str, ...]:
     except ValueError as error:
         raise invalid(f"The command cannot be read: {error}.") from None
     if not words or len(body) > COMMAND_BYTES_MAX:
-        raise invalid(f"A command of 1 to {COMMAND_BYTES_MAX} bytes is wanted.")
+        raise invalid(f"Expected a command of 1 to {COMMAND_BYTES_MAX} bytes.")
     return words
 
 

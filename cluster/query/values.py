@@ -25,7 +25,7 @@ def check_value(kind: SubjectKind, operator: Operator | None, value: str) -> Non
     if operator in MATCHING:
         pattern(value)
     elif kind is SubjectKind.AGENT_VERSION and version(value) is None:
-        raise ValueUnreadable(f"{value!r} is no version, such as 1.105.0")
+        raise ValueUnreadable(f"{value!r} is not a version, such as 1.105.0")
     elif kind is SubjectKind.RUNNING_TASKS_COUNT:
         number(value)
     elif kind is SubjectKind.REGISTERED_AT:
@@ -38,7 +38,7 @@ def pattern(value: str) -> Pattern:
     try:
         return Pattern(value)
     except PatternInvalid as error:
-        raise ValueUnreadable(f"{value!r} is no regular expression: {error}") from error
+        raise ValueUnreadable(f"{value!r} is not a regular expression: {error}") from error
 
 
 def version(value: str) -> tuple[int, ...] | None:
@@ -54,7 +54,7 @@ def version(value: str) -> tuple[int, ...] | None:
 def number(value: str) -> float:
     """Return a number. Raises ``ValueUnreadable``."""
     if not _NUMBER.fullmatch(value):
-        raise ValueUnreadable(f"{value!r} is no number")
+        raise ValueUnreadable(f"{value!r} is not a number")
     return float(value)
 
 
@@ -65,12 +65,12 @@ def instant(value: str) -> float:
     """
     match = _INSTANT.fullmatch(value)
     if match is None:
-        raise ValueUnreadable(f"{value!r} is no instant, such as 2018-06-18T22:28:28+00:00 or 2018-06-18")
+        raise ValueUnreadable(f"{value!r} is not a time, such as 2018-06-18T22:28:28+00:00 or 2018-06-18")
     year, month, day, hour, minute, second = (int(part or 0) for part in match.groups()[:6])
     try:
         moment = datetime(year, month, day, hour, minute, second, tzinfo=_zone(match[8] or "Z"))
     except ValueError as error:
-        raise ValueUnreadable(f"{value!r} is no instant: {error}") from error
+        raise ValueUnreadable(f"{value!r} is not a time: {error}") from error
     return moment.timestamp() + float(match[7] or 0)
 
 

@@ -105,7 +105,7 @@ class ContainerInstance(Record):
             try:
                 ports = self._reserved(name)
             except ValueError:
-                return f"{name} holds what is no port"
+                return f"{name} has an invalid port"
             if any(not 0 < port < 65536 for port in ports):
                 return f"{name} holds a port outside 1 to 65535"
         return None

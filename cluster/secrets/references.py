@@ -209,7 +209,7 @@ def text_of(value_from: str, value: bytes) -> str:
     except (ValueError, RecursionError):
         parts = None
     if not isinstance(parts, dict):
-        raise SecretMissing(f"the secret {value_from} is no JSON object, so it has no key {key}")
+        raise SecretMissing(f"the secret {value_from} is not a JSON object, so it has no key {key}")
     if key not in parts:
         raise SecretMissing(f"retrieved secret from Secrets Manager did not contain json key {key}")
     part = parts[key]

@@ -189,7 +189,7 @@ def strategy_of(text: str) -> PlacementStrategy:
     try:
         strategy = PlacementStrategy(type=StrategyType(kind), field=by)
     except ValueError:
-        raise StrategyInvalid(f"{kind!r} is none of {', '.join(StrategyType)}") from None
+        raise StrategyInvalid(f"{kind!r} is not one of {', '.join(StrategyType)}") from None
     levels_of([strategy])
     return strategy
 

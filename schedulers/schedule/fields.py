@@ -38,7 +38,7 @@ class Field:
     def _part(self, text: str) -> Sequence[int]:
         span, slash, step = text.partition("/")
         if slash and not (step.isascii() and step.isdecimal() and 0 < int(step) <= self.last):
-            raise self.invalid(f"{step!r} is no step")
+            raise self.invalid(f"{step!r} is not a step")
         if span == "*":
             first, last = self.first, self.last
         elif "-" in span:

@@ -191,7 +191,8 @@ class _Conversion:
             condition = text(said_of.get("condition") or "service_started", join(where, other))
             if condition not in _CONDITIONS:
                 raise Unfit(
-                    f"{join(where, other)}.condition: {said(condition)} is none of {', '.join(_CONDITIONS)}"
+                    f"{join(where, other)}.condition: {said(condition)} is not one of"
+                    f" {', '.join(_CONDITIONS)}"
                 )
             found[self._other(other, where)] = _CONDITIONS[condition]
         return found
@@ -289,7 +290,7 @@ class _Conversion:
     def _mode(self, name: str) -> str:
         given = self._services[name].get("network_mode") or "bridge"
         if given not in ("bridge", "host", "none"):
-            raise Unfit(f"services.{name}.network_mode: {said(given)} is none of bridge, host, none")
+            raise Unfit(f"services.{name}.network_mode: {said(given)} is not one of bridge, host, none")
         return str(given)
 
     def _note_rest(self, name: str) -> None:
@@ -332,7 +333,7 @@ class _Conversion:
         where = f"services.{name}.volumes"
         given = self._services[name].get("volumes") or []
         if not isinstance(given, list):
-            raise Unfit(f"{where}: a list is wanted, not {said(given)}")
+            raise Unfit(f"{where}: expected a list, got {said(given)}")
         for number, each in enumerate(given):
             yield _mount(each, f"{where}[{number}]")
 
@@ -372,7 +373,7 @@ class _Conversion:
             given = self._services[name].get(kind) or []
             place = f"services.{name}.{kind}"
             if not isinstance(given, list):
-                raise Unfit(f"{place}: a list is wanted, not {said(given)}")
+                raise Unfit(f"{place}: expected a list, got {said(given)}")
             for number, each in enumerate(given):
                 where = f"{place}[{number}]"
                 options = each if isinstance(each, dict) else {"source": each}
@@ -382,7 +383,7 @@ class _Conversion:
                     raise Unfit(f"{where}: {said(source)} is not among the {kind} of the file")
                 file = as_map(known[source] or {}, join(kind, source)).get("file")
                 if not file:
-                    self._made.notes.append(f"{where}: {source} is no file, and is left out")
+                    self._made.notes.append(f"{where}: {source} is not a file, and is left out")
                     continue
                 path = posixpath.normpath(posixpath.join(self._project.folder, text(file, where)))
                 target = posixpath.join(folder, text(options.get("target") or source, where))
@@ -479,7 +480,7 @@ def _mount(given: Any, where: str) -> _Mount:
     parts = text(given, where).split(":")
     if len(parts) > 3 or not all(parts) or (len(parts) == 3 and parts[1][0] != "/"):
         raise Unfit(
-            f"{where}: a volume such as data:/var/data or ./conf:/etc/conf:ro is wanted, not {said(given)}"
+            f"{where}: expected a volume such as data:/var/data or ./conf:/etc/conf:ro, got {said(given)}"
         )
     source, target = ("", parts[0]) if len(parts) == 1 else (parts[0], parts[1])
     options = parts[2].split(",") if len(parts) == 3 else []

@@ -144,7 +144,7 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
 
 def _list(value: Any, where: str) -> list[Any]:
     if not isinstance(value, list):
-        raise Unfit(f"{where}: a list is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a list, got {said(value)}")
     return value
 
 
@@ -219,7 +219,7 @@ def _hosts(value: Any, where: str, _notes: list[str]) -> dict[str, Any]:
     if isinstance(value, list):
         split = [re.split("[=:]", text(each, where), maxsplit=1) for each in value]
         if wrong := next((parts for parts in split if len(parts) < 2), None):
-            raise Unfit(f"{where}: name:address is wanted, not {said(wrong[0])}")
+            raise Unfit(f"{where}: expected name:address, got {said(wrong[0])}")
         named = [(name, address) for name, address in split]
     else:
         named = [(name, text(each, where)) for name, each in as_map(value, where).items()]

@@ -56,10 +56,10 @@ def devices_of(value: Any, where: str, notes: list[str]) -> list[dict[str, Any]]
             parts = text(each, place).split(":")
         host, container, how = (*parts, "", "")[:3]
         if not host.startswith("/"):
-            notes.append(f"{place}: {said(host)} is no path, and is left out")
+            notes.append(f"{place}: {said(host)} is not a path, and is left out")
             continue
         if len(parts) > 3 or not set(how) <= set(_PERMISSIONS):
-            raise Unfit(f"{place}: a device such as /dev/fuse:/dev/fuse:rwm is wanted, not {said(each)}")
+            raise Unfit(f"{place}: expected a device such as /dev/fuse:/dev/fuse:rwm, got {said(each)}")
         device: dict[str, Any] = {"hostPath": host, "containerPath": container or host}
         if how:
             device["permissions"] = [_PERMISSIONS[letter] for letter in dict.fromkeys(how)]

@@ -40,7 +40,7 @@ def seconds(value: Any, where: str) -> int:
     """Return the whole seconds of ``1m30s``, rounded up."""
     found = _amount(_DURATION, text(value, where).replace(" ", ""))
     if not found or not found[0]:
-        raise Unfit(f"{where}: a time such as 90s or 1m30s is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a time such as 90s or 1m30s, got {said(value)}")
     hours, minutes, whole, thousandths = (float(part or 0) for part in found.groups())
     return math.ceil(hours * 3600 + minutes * 60 + whole + thousandths / 1000)
 
@@ -49,14 +49,14 @@ def mib(value: Any, where: str) -> int:
     """Return the MiB of ``512M``, ``1gb`` or a number of bytes, rounded up."""
     found = _amount(_SIZE, text(value, where).strip())
     if not found:
-        raise Unfit(f"{where}: a size such as 512M is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a size such as 512M, got {said(value)}")
     return math.ceil(float(found[1]) * _SUFFIXES[found[2].lower()] / (1 << 20))
 
 
 def cpu_units(value: Any, where: str) -> int:
     """Return the CPU units of a number of cores."""
     if not re.fullmatch(r"\d{1,6}(\.\d{0,9})?|\.\d{1,9}", text(value, where).strip()):
-        raise Unfit(f"{where}: a number of cores such as 0.5 is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a number of cores such as 0.5, got {said(value)}")
     return round(float(value) * 1024)
 
 
@@ -71,7 +71,7 @@ def ports(value: Any, where: str, notes: list[str]) -> list[dict[str, Any]]:
         line, ip = text(value, where), None
     found = _PORT.fullmatch(line)
     if not found:
-        raise Unfit(f"{where}: a port such as 80, 8080:80 or 53:53/udp is wanted, not {said(line)}")
+        raise Unfit(f"{where}: expected a port such as 80, 8080:80 or 53:53/udp, got {said(line)}")
     if ip or found["ip"]:
         notes.append(f"{where}: the port is open on all addresses of the machine, not on {ip or found['ip']}")
     inner = _range(found["to"], where)

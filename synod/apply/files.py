@@ -218,7 +218,7 @@ def _check_definition(params: Mapping[str, Any], where: str) -> None:
     containers = params["containerDefinitions"]
     place = join(where, "containerDefinitions")
     if not 0 < len(containers) <= CONTAINERS_MAX:
-        raise Unfit(f"{place}: 1 to {CONTAINERS_MAX} containers are wanted, not {len(containers)}")
+        raise Unfit(f"{place}: expected 1 to {CONTAINERS_MAX} containers, got {len(containers)}")
     for number, container in enumerate(containers):
         for name in ("name", "image"):
             if not container.get(name):

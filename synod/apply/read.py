@@ -212,7 +212,7 @@ class _Builder:
             top.value.append(value)
         elif top.key is None:
             if not isinstance(value, str):
-                raise self._error(event, "a name is wanted before the colon")
+                raise self._error(event, "expected a name before the colon")
             if value in top.value:
                 raise self._error(event, f"{printable(value)!r} is there twice")
             top.key, top.merges = value, merges

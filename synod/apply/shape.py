@@ -30,7 +30,7 @@ def fit(shape: Any, value: Any, where: str) -> Any:
         }
     if kind == "list":
         if not isinstance(value, list):
-            raise Unfit(f"{where}: a list is wanted, not {said(value)}")
+            raise Unfit(f"{where}: expected a list, got {said(value)}")
         return [fit(shape.member, item, f"{where}[{n}]") for n, item in enumerate(value) if item is not None]
     if kind == "boolean":
         return flag(value, where)
@@ -38,7 +38,7 @@ def fit(shape: Any, value: Any, where: str) -> Any:
         return integer(value, where)
     if kind in ("double", "float"):
         if not isinstance(value, str) or not _NUMBER.fullmatch(value.strip()):
-            raise Unfit(f"{where}: a number is wanted, not {said(value)}")
+            raise Unfit(f"{where}: expected a number, got {said(value)}")
         return float(value)
     return text(value, where)
 
@@ -61,20 +61,20 @@ def unknown(name: str, known: Collection[str], where: str) -> Unfit:
     """Return the fault of a field that there is not, with the one that may have been meant."""
     lower = {each.lower(): each for each in known}
     close = difflib.get_close_matches(name.lower(), lower, n=1, cutoff=0.7)
-    meant = f"; {lower[close[0]]} is meant?" if close else ""
+    meant = f"; did you mean {lower[close[0]]}?" if close else ""
     return Unfit(f"{join(where, name)}: there is no such field{meant}")
 
 
 def as_map(value: Any, where: str) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise Unfit(f"{where}: names with values are wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a mapping, got {said(value)}")
     return value
 
 
 def texts(value: Any, where: str) -> list[str]:
     """Return the texts of a list."""
     if not isinstance(value, list):
-        raise Unfit(f"{where}: a list is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a list, got {said(value)}")
     return [text(each, f"{where}[{n}]") for n, each in enumerate(value)]
 
 
@@ -83,14 +83,14 @@ def text(value: Any, where: str) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if not isinstance(value, str):
-        raise Unfit(f"{where}: text is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a string, got {said(value)}")
     return value
 
 
 def integer(value: Any, where: str) -> int:
     found = _INTEGER.fullmatch(value.strip()) if isinstance(value, str) else None
     if found is None:
-        raise Unfit(f"{where}: a whole number is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected a whole number, got {said(value)}")
     return int(found[1])
 
 
@@ -99,7 +99,7 @@ def flag(value: Any, where: str) -> bool:
         return value
     word = value.strip().lower() if isinstance(value, str) else ""
     if word not in (*_TRUE, *_FALSE):
-        raise Unfit(f"{where}: true or false is wanted, not {said(value)}")
+        raise Unfit(f"{where}: expected true or false, got {said(value)}")
     return word in _TRUE
 
 

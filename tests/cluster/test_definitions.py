@@ -261,7 +261,7 @@ def depends(*names: str, condition: str = "START") -> list[dict[str, str]]:
         ([{"dependsOn": depends("other")}], {}, "dependsOn 'other' is not there"),
         ([{"dependsOn": depends("c1", condition="HEALTHY")}, {}], {}, "which has no healthCheck"),
         ([{"dependsOn": depends("c1", condition="SUCCESS")}, {}], {}, "which is essential"),
-        ([{"dependsOn": depends("c1", condition="DONE")}, {}], {}, "'DONE' is none of START"),
+        ([{"dependsOn": depends("c1", condition="DONE")}, {}], {}, "'DONE' is not one of START"),
         ([{"healthCheck": {"command": []}}], {}, "must begin with CMD"),
         ([{"healthCheck": {"command": ["CMD"]}}], {}, "nothing to run"),
         ([{"healthCheck": {"command": ["NONE"], "interval": 1}}], {}, "interval 1 is outside 5 to 300"),
@@ -277,10 +277,10 @@ def depends(*names: str, condition: str = "START") -> list[dict[str, str]]:
         ([{"portMappings": [{"containerPortRange": "9-8"}]}], {}, "is not such as 8000-8010"),
         ([{"portMappings": [{"containerPortRange": "1-5000"}]}], {}, "over 1000 ports"),
         ([{"portMappings": [{"containerPortRange": "8-9", "hostPort": 1}]}], {}, "one or the other"),
-        ([{"portMappings": [{"hostPort": 5, "protocol": "icmp"}]}], {}, "'icmp' is none of tcp, udp"),
+        ([{"portMappings": [{"hostPort": 5, "protocol": "icmp"}]}], {}, "'icmp' is not one of tcp, udp"),
         ([{"resourceRequirements": [{"type": "GPU", "value": "many"}]}], {}, "is not a number"),
         ([{}], {"placementConstraints": [{"type": "distinctInstance"}]}, "memberOf only"),
-        ([{}], {"networkMode": "weave"}, "'weave' is none of bridge"),
+        ([{}], {"networkMode": "weave"}, "'weave' is not one of bridge"),
         ([{"portMappings": [{"containerPort": 80}] * 2}], {"networkMode": "host"}, "the same hostPort"),
     ],
 )
@@ -305,7 +305,7 @@ def test_a_longer_circle_is_named() -> None:
 @pytest.mark.parametrize(
     ("given", "why"),
     [
-        ((Resource(name="PORTS", type="STRINGSET", string_set_value=("x",)),), "no port"),
+        ((Resource(name="PORTS", type="STRINGSET", string_set_value=("x",)),), "an invalid port"),
         ((Resource(name="PORTS", type="STRINGSET", string_set_value=("70000",)),), "outside"),
         ((Resource(name="CPU", integer_value=-1),), "negative"),
         ((Resource(name="CPU"), Resource(name="CPU")), "twice"),

@@ -128,7 +128,7 @@ def test_every_record_survives_its_defaults() -> None:
         (
             {"taskDefinition": "a:1", "cpu": 1, "memory": 1, "desiredStatus": "MAYBE"},
             "desiredStatus",
-            "none of RUNNING, STOPPED",
+            "not one of RUNNING, STOPPED",
         ),
     ],
 )

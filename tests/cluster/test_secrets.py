@@ -161,9 +161,9 @@ def test_a_key_of_a_json_object_is_given_as_text() -> None:
     assert text_of(f"{ARN}db", value).encode() == value
     for key, of, why in (
         ("none", value, "retrieved secret from Secrets Manager did not contain json key none"),
-        ("any", b"s3cret", f"the secret {ARN}db:any:: is no JSON object, so it has no key any"),
-        ("any", b'["s3cret"]', f"the secret {ARN}db:any:: is no JSON object, so it has no key any"),
-        ("a", b"[" * 60_000, f"the secret {ARN}db:a:: is no JSON object, so it has no key a"),
+        ("any", b"s3cret", f"the secret {ARN}db:any:: is not a JSON object, so it has no key any"),
+        ("any", b'["s3cret"]', f"the secret {ARN}db:any:: is not a JSON object, so it has no key any"),
+        ("a", b"[" * 60_000, f"the secret {ARN}db:a:: is not a JSON object, so it has no key a"),
         (
             "a",
             rb'{"a": "\u0000"}',

@@ -103,11 +103,11 @@ def test_yaml_means_what_was_written() -> None:
     [
         (
             {"family": "w", "containerDefinitions": [{**CONTAINER, "memroy": 1}]},
-            "memroy: there is no such field; memory",
+            "memroy: there is no such field; did you mean memory",
         ),
         (
             {"family": "w", "containerDefinitions": [{**CONTAINER, "memory": "lots"}]},
-            "[0].memory: a whole number",
+            "[0].memory: expected a whole number",
         ),
         ({"family": "w", "containerDefinitions": [{"name": "a", "memory": 1}]}, "[0]: image is missing"),
         ({"family": "w", "containerDefinitions": [{"name": "a", "image": "b"}]}, "[0]: memory is missing"),
@@ -117,12 +117,15 @@ def test_yaml_means_what_was_written() -> None:
         ({"services": {"web": {"build": "."}}}, "services.web.image is missing: it is built from source"),
         (
             {"services": {"web": {"image": "a", "prots": []}}},
-            "services.web.prots: there is no such field; ports",
+            "services.web.prots: there is no such field; did you mean ports",
         ),
         ({"services": {"web": {"image": "a:${TAG:?say which}"}}}, "the variable TAG is not set: say which"),
         ({"services": {"web": {"image": "a", "depends_on": ["db"]}}}, "there is no service 'db'"),
         ({"services": {"web": {"image": "a", "volumes": ["data:/data"]}}}, "'data' is not among the volumes"),
-        ({"services": {"web": {"image": "a", "ports": ["80:x"]}}}, "services.web.ports[0]: a port such as"),
+        (
+            {"services": {"web": {"image": "a", "ports": ["80:x"]}}},
+            "services.web.ports[0]: expected a port such as",
+        ),
         ([PASTED, PASTED], "the task definition web is there twice"),
     ],
 )
@@ -233,7 +236,7 @@ def test_what_a_compose_file_wants_of_the_machine() -> None:
         ("/srv/shop/conf", "/conf"),
     ]
     assert all(each["readOnly"] for each in web["mountPoints"])
-    for said in ("vendor.com/gpu=0' is no path", "/run gets 64 MiB", "typed is no file"):
+    for said in ("vendor.com/gpu=0' is not a path", "/run gets 64 MiB", "typed is not a file"):
         assert any(said in note for note in described.notes), (said, described.notes)
 
 
@@ -356,8 +359,8 @@ PAST_LIMITS = {
     "depth": ('{"services":{"x-a":' + "[" * 700 + "]" * 700 + "}}", "nested too deeply"),
     "variables": (f"{WEB}command: [{'$BIG,' * 20_000}]", r"command\[\d+\]: variables .* 4 MiB"),
     "env_file": (f"{WEB}env_file: [{'.env,' * 20_000}]", "env_file: variables .* 4 MiB"),
-    "size": (f"{WEB}mem_limit: {'9' * 400}m", "memory: a size"),
-    "time": (f"{WEB}stop_grace_period: {'9' * 400}s", "stop_grace_period: a time"),
+    "size": (f"{WEB}mem_limit: {'9' * 400}m", "memory: expected a size"),
+    "time": (f"{WEB}stop_grace_period: {'9' * 400}s", "stop_grace_period: expected a time"),
 }
 
 
