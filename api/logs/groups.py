@@ -28,7 +28,8 @@ from journal.client.transactions import Transaction
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import find_access
 
-GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS)
+UNREADABLE = LogGroup(log_group_name="")
+GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS, UNREADABLE)
 PAGE_MAX = 50
 STANDARD = "STANDARD"
 DELETION_KEPT_S = 31 * 24 * 3600
@@ -64,8 +65,17 @@ def reader_of(call: Call[Arns]) -> LogReader:
 
 
 async def find(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
-    """Raises ``ApiError``."""
+    """Return a group, or ``UNREADABLE``, whose lines can still be read. Raises ``ApiError``."""
     return await GROUPS.get(call.api.journal, name) or await _implicit(call, name, reader)
+
+
+def _readable(group: LogGroup, name: str) -> LogGroup:
+    """Refuse a record that cannot be decoded: it may hold deletion protection, a retention or tags."""
+    if group is UNREADABLE:
+        key = keys.log_group(name).decode()
+        why = f"The record of log group {name} cannot be decoded. An operator can repair or delete {key}."
+        raise ApiError("InvalidOperationException", why)
+    return group
 
 
 async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
@@ -127,14 +137,17 @@ def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
 
 @acts_on("resourceArn logGroupName")
 async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"tags": (await find(call, name_of(call))).tags}
+    return {"tags": _readable(await find(call, name_of(call)), name_of(call)).tags}
 
 
 async def _update(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
-    async def decide(group: LogGroup | None) -> LogGroup:
-        return change(group or replace(await _implicit(call, name_of(call)), creation_time=call.now()))
+    name = name_of(call)
 
-    await GROUPS.update(call.api.journal, name_of(call), decide, label=call.operation)
+    async def decide(group: LogGroup | None) -> LogGroup:
+        group = group or replace(await _implicit(call, name), creation_time=call.now())
+        return change(_readable(group, name))
+
+    await GROUPS.update(call.api.journal, name, decide, label=call.operation)
     return {}
 
 
@@ -144,7 +157,7 @@ async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = name_of(call)
 
     async def delete(transaction: Transaction) -> None:
-        group = await GROUPS.get(transaction, name) or await _implicit(call, name)
+        group = _readable(await GROUPS.get(transaction, name) or await _implicit(call, name), name)
         if group.deletion_protection_enabled:
             why = f"Log group {name} has deletion protection enabled."
             raise invalid(f"{why} Disable it with PutLogGroupDeletionProtection.")
@@ -181,7 +194,7 @@ async def describe_log_groups(call: Call[Arns]) -> Mapping[str, Any]:
     records: dict[str, LogGroup] = {}
     deleted: dict[str, int] = {}
     for key, item in (await call.api.journal.scan(*prefix_range(keys.LOG_GROUPS))).items:
-        with suppress(RecordInvalid):  # it counts as absent, as every such record does
+        with suppress(RecordInvalid):  # such a group is listed only if it has streams
             if key.endswith(keys.LOG_GROUP_DELETED):
                 deletion = LogGroupDeletion.unpack(item.value)
                 deleted[deletion.name] = round(deletion.deleted_at * 1000)

@@ -17,6 +17,7 @@ from api.aws.errors import ApiError
 from api.console.routes import DATA
 from api.core.settings import LOGS_PATH
 from api.logs.patterns import matcher
+from cluster import keys
 from tests.api.world import KEYS, Ecs, Served, aws, define
 from tests.support.waiting import until
 
@@ -179,6 +180,25 @@ def test_lines_are_joined_or_the_pattern_is_refused(ecs: Ecs, logs: Any) -> None
     assert messages == ["INFO a", "ERROR b\n  at x\n  at y", "INFO c"]
     with pytest.raises(ClientError, match="Container main: awslogs-multiline-pattern is invalid"):
         logged(ecs, "trace", script, **{"awslogs-multiline-pattern": "(INFO"})
+
+
+def test_an_undecodable_record_is_neither_deleted_nor_overwritten(served: Served, logs: Any) -> None:
+    def synod(*words: str) -> None:
+        line = [sys.executable, "-m", "synod", *words, "--endpoints", ",".join(served.cluster.endpoints)]
+        subprocess.run(line, capture_output=True, check=True)
+
+    key = keys.log_group("garbled").decode()
+    synod("put", key, "not a record")
+    for call, more in (
+        (logs.delete_log_group, {}),
+        (logs.put_retention_policy, {"retentionInDays": 7}),
+        (logs.list_tags_log_group, {}),
+    ):
+        with pytest.raises(ClientError, match=f"cannot be decoded.*{key}"):
+            call(logGroupName="garbled", **more)
+    assert logs.describe_log_streams(logGroupName="garbled")["logStreams"] == []
+    synod("del", key)
+    logs.create_log_group(logGroupName="garbled")
 
 
 def test_a_deleted_group_loses_its_lines_unless_it_is_protected(served: Served, ecs: Ecs, logs: Any) -> None:
