@@ -45,7 +45,7 @@ from synod.cli.failures import misuse
     "--region",
     default=REGION_DEFAULT,
     show_default=True,
-    help="Account in the ARNs of --json. With an access key, the API's applies.",
+    help="Region in the ARNs of --json. With an access key, the API's applies.",
 )
 @click.option(
     "--account",
