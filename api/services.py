@@ -34,5 +34,5 @@ BUILTIN = Builtin(service.permissions for service in SERVICES)
 
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
-    commands = Commands(feed, stream.hub, background)
+    commands = Commands(feed, stream, background)
     return [stream.route, commands.route, *Inside().routes, *console_routes(api.journal, feed, background)]

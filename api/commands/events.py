@@ -48,15 +48,16 @@ async def list_events(
     position = await _start(session, after, since_ms)
     end = Position(await journal.revision())
     wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
-    async with trio.open_nursery() as nursery:
-        hub = session.hub or Hub(journal, EcsArns(region, account), get_logger())
-        if hub is not session.hub:
-            nursery.start_soon(hub.run)
-        while follow or position < end:
-            events, position = await hub.after(position, follows=follow)
-            if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
-                await session.send({"events": shown})
-        nursery.cancel_scope.cancel()
+    with session.reading_events() as shared:
+        async with trio.open_nursery() as nursery:
+            hub = shared or Hub(journal, EcsArns(region, account), get_logger())
+            if shared is None:
+                nursery.start_soon(hub.run)
+            while follow or position < end:
+                events, position = await hub.after(position, follows=follow)
+                if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
+                    await session.send({"events": shown})
+            nursery.cancel_scope.cancel()
     return {}
 
 

@@ -4,13 +4,14 @@ Every step is idempotent, so an interrupted command is completed by running it a
 
 Its listeners are on two load balancers that all teams share. There, the permission to change a route is the
 permission on the target group that it forwards to, and no route may take requests from another's group.
+A certificate takes the permission on the listener: it is served for every name that its secret ever holds.
 """
 
 from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Annotated
 
@@ -21,7 +22,7 @@ from api.commands.session import Failed, Json, Misused, Session
 from api.core.quotas import share_refusal
 from api.ecs.balancing import GROUPS_MAX
 from api.elbv2.actions import check_form, conditions_of
-from api.elbv2.listeners import RULES_MAX, SSL_POLICY, check_certificates, checked
+from api.elbv2.listeners import LISTENERS_MAX, RULES_MAX, SSL_POLICY, check_certificates, checked
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
 from api.elbv2.targets import health_in
 from cluster import keys
@@ -186,12 +187,16 @@ async def _require(session: Session, call: Call, wish: Exposure, action: str, gr
     """Require an action on a target group, and on the port's listener unless that is shared."""
     await session.permissions.require(f"{SERVICE}:{action}", _resource(call, group))
     if (listener := _listener(call, wish.port)) and listener.balancer not in SHARED:
-        await session.permissions.require(f"{SERVICE}:{action}", arn_of(call, listener).split(":", 5)[-1])
+        await session.permissions.require(f"{SERVICE}:{action}", _resource_of(call, listener))
 
 
 def _resource(call: Call, group: str) -> str:
     at = call.state.target_groups.get(group)
     return f"targetgroup/{group}/{at.record.id if at else '*'}"
+
+
+def _resource_of(call: Call, listener: Listener) -> str:
+    return arn_of(call, listener).split(":", 5)[-1]
 
 
 def _groups(rule: Rule) -> list[str]:
@@ -280,27 +285,25 @@ def _rule(listener: Listener, wish: Exposure) -> Rule | None:
 
 def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listener:
     """Return the port's listener with the route to a group."""
-    listener = _listener(call, wish.port) or Listener(
-        id=new_id(call),
-        balancer="synod-tcp" if wish.tcp else "synod",
-        protocol=wish.protocol,
-        port=wish.port,
-        ssl_policy=SSL_POLICY if wish.certificate else "",
-        default_actions=NOT_FOUND,
-    )
+    listener = _listener(call, wish.port) or _new_listener(session, call, wish, group)
     if listener.protocol != wish.protocol:
         raise invalid(f"port {wish.port} serves {listener.protocol}, not {wish.protocol}")
     if wish.certificate and wish.certificate not in listener.certificates:
+        if not session.permissions.may(f"{SERVICE}:AddListenerCertificates", _resource_of(call, listener)):
+            hint = "Name one that the port has, or have an operator run this command once."
+            raise Failed(f"you may not add a certificate to port {wish.port}", hint)
         listener = replace(listener, certificates=(*listener.certificates, wish.certificate))
     if wish.grpc and listener.protocol == "TLS":
         listener = replace(listener, alpn_policy="HTTP2Preferred")
     forward = (Action(forward=(ForwardTo(group=group),)),)
     rule = _rule(listener, wish)
-    if rule is not None and rule.actions != forward and not _is_abandoned(call, rule):
-        taken = ", ".join(_groups(rule)) or "another action"
-        raise invalid(
-            f"these requests to port {wish.port} go to {taken}: use another --port, --host or --path"
-        )
+    if rule is not None and rule.actions != forward:
+        if not _is_abandoned(call, rule):
+            taken = ", ".join(_groups(rule)) or "another action"
+            raise invalid(
+                f"these requests to port {wish.port} go to {taken}: use another --port, --host or --path"
+            )
+        _require_own(session, call, listener, [rule])
     if rule is None and wish.conditions:
         owner, rules = call.api.teams.owner, listener.rules
         if why := share_refusal(
@@ -312,18 +315,37 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         used = {each.priority for each in listener.rules}
         free = (n for n in itertools.count(rank * 15_000 - 100 * len(wish.path or "")) if n not in used)
         rule = Rule(id=new_id(call), priority=next(free), conditions=wish.conditions)
-        _check_overlap(session, call, listener, rule)
+        _require_own(session, call, listener, overlapped(listener, rule))
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
     return with_rule(listener, rule.id, replace(rule, actions=forward))
 
 
-def _check_overlap(session: Session, call: Call, listener: Listener, new: Rule) -> None:
-    """Refuse a rule that would take requests from a route which the caller may not change."""
+def _new_listener(session: Session, call: Call, wish: Exposure, group: str) -> Listener:
+    balancer, owner = "synod-tcp" if wish.tcp else "synod", call.api.teams.owner
+    if session.is_remote:
+        others = [at.record for at in call.state.listeners.values() if at.record.balancer == balancer]
+        if len(others) >= LISTENERS_MAX:
+            raise invalid(f"load balancer {balancer} has {LISTENERS_MAX} listeners, which is the limit")
+        owners = (owner(min(it.groups, default="")) for it in others)
+        if why := share_refusal(owner(group), owners, LISTENERS_MAX, "listeners"):
+            raise invalid(why)
+    return Listener(
+        id=new_id(call),
+        balancer=balancer,
+        protocol=wish.protocol,
+        port=wish.port,
+        ssl_policy=SSL_POLICY if wish.certificate else "",
+        default_actions=NOT_FOUND,
+    )
+
+
+def _require_own(session: Session, call: Call, listener: Listener, rules: Iterable[Rule]) -> None:
+    """Refuse to take requests from rules that the caller may not change."""
     action = f"{SERVICE}:ModifyRule"
-    if session.permissions.may(action, arn_of(call, listener).split(":", 5)[-1]):
+    if session.permissions.may(action, _resource_of(call, listener)):
         return
-    for rule in overlapped(listener, new):
+    for rule in rules:
         groups = _groups(rule)
         if not (groups and all(session.permissions.may(action, _resource(call, it)) for it in groups)):
             other = ", ".join(groups) or "another rule"
@@ -332,9 +354,9 @@ def _check_overlap(session: Session, call: Call, listener: Listener, new: Rule) 
 
 
 def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:
-    """Yield the rules that may lose requests to a new one.
+    """Yield the rules that may lose requests to a new one, or that claim one of its hosts.
 
-    A host name without wildcards goes to whoever claims it first: rules for any host yield to it.
+    A host goes to whoever claims it first, with all its paths. Rules for any host yield to an exact one.
     """
 
     def patterns(rule: Rule, field: str) -> list[str]:
@@ -346,10 +368,13 @@ def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:
 
     hosts = patterns(new, "host-header")
     is_exact = bool(hosts) and not set("".join(hosts)) & set("*?")
-    later = [rule for rule in listener.rules if rule.priority > new.priority]
-    for rule in (*later, default_rule(listener)):
-        yields = rule.actions == NOT_FOUND or (is_exact and not patterns(rule, "host-header"))
-        if not yields and overlaps(rule, "host-header") and overlaps(rule, "path-pattern"):
+    for rule in (*listener.rules, default_rule(listener)):
+        if hosts and patterns(rule, "host-header"):
+            takes = overlaps(rule, "host-header")
+        else:
+            is_later = not rule.conditions or rule.priority > new.priority
+            takes = is_later and not is_exact and overlaps(rule, "path-pattern")
+        if takes and rule.actions != NOT_FOUND:
             yield rule
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from typing import Any
 
@@ -27,6 +27,7 @@ from api.ecs.arns import EcsArns
 from api.ecs.rights import to_read, to_run
 from api.secretsmanager.lookup import exactly
 from api.stream.hub import Hub
+from api.stream.route import Stream
 from cluster.feed import SharedFeed
 from cluster.ops import ClusterError
 from journal.errors import JournalError
@@ -42,9 +43,9 @@ HEARTBEAT_S = 2.0
 class Commands:
     """The route of one process. Operations run in ``nursery``, since they may outlast a request's timeout."""
 
-    def __init__(self, feed: SharedFeed, hub: Hub, nursery: trio.Nursery) -> None:
+    def __init__(self, feed: SharedFeed, stream: Stream, nursery: trio.Nursery) -> None:
         self.route = Route(PATH, self._respond)
-        self._feed, self._hub, self._nursery = feed, hub, nursery
+        self._feed, self._stream, self._nursery = feed, stream, nursery
         self._running: Counter[str] = Counter()
 
     async def _respond(self, visit: Visit) -> Reply:
@@ -53,7 +54,7 @@ class Commands:
         if self._running[user] >= RUNNING_OF_USER_MAX or self._running.total() >= RUNNING_MAX:
             limits = f"{RUNNING_OF_USER_MAX} a user, {RUNNING_MAX} in all"
             raise ApiError(THROTTLED, f"Too many commands are running: at most {limits}.")
-        session = _Remote(visit, self._feed, self._hub)
+        session = _Remote(visit, self._feed, self._stream)
         self._running[user] += 1
         self._nursery.start_soon(self._run, session, service, operation, params)
         try:
@@ -112,11 +113,13 @@ def _encode(line: Json) -> bytes:
 class _Remote(Session, AsyncIterator[bytes]):
     """The session of one request, and the stream of its response."""
 
-    def __init__(self, visit: Visit, feed: SharedFeed, hub: Hub) -> None:
+    is_remote = True
+
+    def __init__(self, visit: Visit, feed: SharedFeed, stream: Stream) -> None:
         arns = EcsArns(visit.api.settings.region, visit.api.settings.account)
         self._call = Call(api=visit.api, operation="", params={}, arns=arns, here="", who=visit.who)
-        self._feed = feed
-        self.visit, self.journal, self.hub = visit, visit.api.journal, hub
+        self._feed, self._stream = feed, stream
+        self.visit, self.journal = visit, visit.api.journal
         self.permissions = _Policy(visit, self._call)
         self.scope = trio.CancelScope()
         self.outgoing, self._lines = trio.open_memory_channel[Json](BUFFERED_MAX)
@@ -131,6 +134,12 @@ class _Remote(Session, AsyncIterator[bytes]):
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
         assert self.visit.invoke is not None
         return await self.visit.invoke(service, operation, params)
+
+    @contextmanager
+    def reading_events(self) -> Iterator[Hub]:
+        self._stream.admit(self.visit)
+        with self._stream.counting(self.visit.who.name):
+            yield self._stream.hub
 
     async def send(self, part: Json) -> None:
         await self.outgoing.send({"part": part})
@@ -166,9 +175,9 @@ class _Policy(Permissions):
     async def require_all(self, needs: Iterable[Need]) -> None:
         self._visit.require(*[await exactly(self._call, need) for need in needs])
 
-    async def require_run(self, cluster: str, definition: str) -> None:
+    async def require_run(self, cluster: str, definition: str, overrides: Json | None = None) -> None:
         teams = self._call.api.teams.names()
-        await self.require_all(to_run(self._call.state, self._arns, cluster, definition, teams=teams))
+        await self.require_all(to_run(self._call.state, self._arns, cluster, definition, overrides, teams))
 
     async def require_secret(self, value_from: str) -> None:
         await self.require_all(to_read(self._arns, value_from))

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import datetime
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Annotated
 
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
-from cluster.ops import find_cluster, find_definition, near
+from cluster.ops import ClusterError, find_cluster, find_definition, near
 from cluster.records import Overlap, QueuedRun, Schedule
 from cluster.records.schedules import SCHEDULES_MAX
 from cluster.state import ClusterState, ScheduleView
@@ -88,7 +89,7 @@ async def put_schedule(
     feed = await session.feed()
     action = "UpdateSchedule" if feed.state.schedule(cluster, name) else "CreateSchedule"
     state = await _permitted(session, action, cluster, name)
-    with session.suggesting("ecs:ListClusters"):
+    with _as_failed(), session.suggesting("ecs:ListClusters"):
         find_cluster(state, cluster)
     if command:
         family = await permitted_family(session, cluster, command)
@@ -106,7 +107,7 @@ async def put_schedule(
         schedule = replace(schedule, run=replace(run, task_definition=registered.name))
     else:
         await session.permissions.require_run(cluster, definition)
-        with session.suggesting("ecs:ListTaskDefinitions"):
+        with _as_failed(), session.suggesting("ecs:ListTaskDefinitions"):
             status = find_definition(state, definition).status
         if status != "ACTIVE":
             raise Failed(f"task definition {definition} is not ACTIVE, so it cannot start tasks")
@@ -114,6 +115,15 @@ async def put_schedule(
     row = _row(_find(session, feed.state, cluster, name))
     await session.warn_no_scheduler()
     return row
+
+
+@contextmanager
+def _as_failed() -> Iterator[None]:
+    """Keep the ``kind`` that ``cron add --json`` was released with."""
+    try:
+        yield
+    except ClusterError as error:
+        raise Failed(str(error)) from None
 
 
 def _put(state: ClusterState, cluster: str, name: str, schedule: Schedule, may_update: bool) -> Offer:
@@ -132,10 +142,12 @@ def _put(state: ClusterState, cluster: str, name: str, schedule: Schedule, may_u
 
 
 async def enable_schedule(session: Session, *, cluster: str, name: str, enabled: bool) -> Json:
-    def decide(state: ClusterState) -> tuple[Offer | None, bool]:
+    async def decide(state: ClusterState) -> tuple[Offer | None, bool]:
         view = _find(session, state, cluster, name)
         if view.schedule.enabled is enabled or view.desired is None:
             return None, False
+        if enabled:
+            await _require_target(session, cluster, view.schedule)
         changed = replace(view.schedule, enabled=enabled, changed_at=time.time()).following(view.schedule)
         return offers.put_schedule(cluster, name, changed, view.desired.revision), True
 
@@ -144,6 +156,15 @@ async def enable_schedule(session: Session, *, cluster: str, name: str, enabled:
     if enabled:
         await session.warn_no_scheduler()
     return {"name": name, "paused": not enabled, "changed": is_changed}
+
+
+async def _require_target(session: Session, cluster: str, schedule: Schedule) -> None:
+    """Require what the schedule does when it is due."""
+    if run := schedule.run:
+        overrides = run.overrides.to_map() if run.overrides else None
+        await session.permissions.require_run(cluster, run.task_definition, overrides)
+    for queue in schedule.queues:
+        await session.permissions.require("sqs:SendMessage", queue)
 
 
 async def delete_schedule(session: Session, *, cluster: str, name: str) -> Json:

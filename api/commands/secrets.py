@@ -12,7 +12,7 @@ import uuid
 from dataclasses import replace
 
 from api.auth.policy.needs import ANY_SUFFIX
-from api.commands.session import Json, Misused, Session, validating
+from api.commands.session import Json, Misused, Rejected, Session, validating
 from cluster import keys
 from cluster.arn import name_in
 from cluster.ops import near
@@ -55,8 +55,10 @@ async def put_secret(
         now = time.time()
         before = living(stored, now) or fresh
         await _require(session, "CreateSecret" if before is fresh else "PutSecretValue", name)
-        if before is not fresh and (description is not None or suffix not in ("", before.suffix)):
+        if before is not fresh and description is not None:
             await _require(session, "UpdateSecret", name)
+        if session.is_remote and suffix not in ("", before.suffix):  # policies may name the old ARN
+            raise Rejected(f"the ARN of {name} ends in -{before.suffix}, and only an operator can change it")
         if before.deleted_at is not None:
             raise Misused(f"{name} is scheduled for deletion: restore it, or run `synod secret rm {name}`")
         added = SecretVersion(id=version, stages=(stage,), created_at=now, is_binary=not _is_text(data))

@@ -7,7 +7,7 @@ import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import MISSING, make_dataclass
 from functools import cache
 from importlib import import_module
@@ -62,7 +62,7 @@ class Permissions:
     async def require_all(self, needs: Iterable[Need]) -> None:
         """The same for what an AWS operation needs."""
 
-    async def require_run(self, cluster: str, definition: str) -> None:
+    async def require_run(self, cluster: str, definition: str, overrides: Json | None = None) -> None:
         """Require what RunTask does, including the definition's role and secrets."""
 
     async def require_secret(self, value_from: str) -> None:
@@ -78,8 +78,8 @@ class Session(ABC):
 
     journal: Journal
     permissions = Permissions()
-    hub: Hub | None = None
-    """The API process's shared readers of events."""
+    is_remote = False
+    """Whether the operation runs in an API process, where the AWS operations' limits apply to it too."""
 
     @abstractmethod
     async def feed(self) -> Feed:
@@ -100,6 +100,10 @@ class Session(ABC):
     @abstractmethod
     def note(self, line: str) -> None:
         """Have a line printed on the command's standard error."""
+
+    def reading_events(self) -> AbstractContextManager[Hub | None]:
+        """Take a place among an API process's readers of events, and enter with their hub, if any."""
+        return nullcontext()
 
     async def call(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
         """Run an operation, ours or AWS's. Raises ``ApiError``, ``ClusterError`` and ``JournalError``."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Sized
 from dataclasses import asdict, fields
+from itertools import groupby
 from typing import Annotated, Any
 
 from api.commands.session import Json, Misused, Session, validating
@@ -55,12 +56,15 @@ async def run_command(
 ) -> Json:
     """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
 
-    Sends the placements. With ``wait``, returns the tasks once they have stopped.
+    Sends the placements, and equal failures once, with their ``count``.
+    With ``wait``, returns the tasks once they have stopped.
     """
     from schedulers import run_task
     from schedulers.queue.people import queue_command
 
     family = await permitted_family(session, cluster, command, family)
+    if session.is_remote:
+        _check_placement(strategy, constraints, attributes)
     if wait:
         await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
     await session.warn_unknown_cluster(cluster)
@@ -91,7 +95,8 @@ async def run_command(
             started_by="synod-run",
             **options,
         )
-    placed, failures = [asdict(it) for it in result.placed], [asdict(it) for it in result.failures]
+    placed = [asdict(it) for it in result.placed]
+    failures = [{**asdict(it), "count": len([*same])} for it, same in groupby(result.failures)]
     await session.send(
         {"placed": placed, "failures": failures, "conflicts": result.conflicts, "revision": result.at}
     )
@@ -99,6 +104,18 @@ async def run_command(
         return {}
     views = await run_task.wait_tasks(feed, cluster, [each.task for each in result.placed])
     return {"tasks": _rows(feed.state, views)}
+
+
+def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized) -> None:
+    """Apply RunTask's limits: each of these is evaluated for every instance."""
+    from api.ecs.expressions import CONSTRAINTS_MAX
+    from api.ecs.run_task import STRATEGIES_MAX
+
+    if len(strategy) > STRATEGIES_MAX:
+        raise Misused(f"--strategy can be given at most {STRATEGIES_MAX} times with an access key")
+    if len(constraints) + len(attributes) > CONSTRAINTS_MAX:
+        options = "--constraint and --attributes together"
+        raise Misused(f"{options} can be given at most {CONSTRAINTS_MAX} times with an access key")
 
 
 async def permitted_family(session: Session, cluster: str, command: Sequence[str], family: str = "") -> str:

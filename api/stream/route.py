@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cache
 from urllib.parse import parse_qsl
 
@@ -52,7 +53,7 @@ class Stream:
         present = Position((await visit.api.live.latest()).revision)
         if after is not None:
             await self._check(visit, after, present)
-        self._admit(visit)
+        self.admit(visit)
         start, is_sse = after or present, SSE in visit.request.headers.get("accept", "")
         may_read = cache(lambda cluster: visit.may(to_read(self.hub.arns, cluster)))
         pieces = self._pieces(
@@ -66,13 +67,26 @@ class Stream:
         first, content_type = (_as_sse((), start), SSE) if is_sse else (b"", LINES)
         return Reply(first, 200, content_type, headers, pieces, is_finite=not follows)
 
-    def _admit(self, visit: Visit) -> None:
+    def admit(self, visit: Visit) -> None:
         """A user or role gets no more places than it leaves free. Callers without a name have no share."""
         most, user = allowed(visit.api.settings.event_readers_max, EVENT_READERS_SHARE), visit.who.name
         if self.readers >= most:
             raise ApiError(THROTTLED, f"This process serves {most} readers already (event_readers_max).")
         if user and (held := self._by_user[user]) >= most - self.readers:
             raise ApiError(THROTTLED, f"{user} has {held} readers already: its share of event_readers_max.")
+
+    @contextmanager
+    def counting(self, user: str) -> Iterator[None]:
+        """Hold the place of an admitted reader."""
+        self.readers += 1
+        self._by_user[user] += 1
+        try:
+            yield
+        finally:
+            self.readers -= 1
+            self._by_user[user] -= 1
+            if not self._by_user[user]:
+                del self._by_user[user]
 
     async def _check(self, visit: Visit, after: Position, present: Position) -> None:
         if after > present:
@@ -91,25 +105,19 @@ class Stream:
         passes: Callable[[Event], bool],
         is_sse: bool,
     ) -> AsyncIterator[bytes]:
-        self.readers += 1
-        self._by_user[user] += 1
         sent_at = trio.current_time()
-        try:
-            while end is None or position < end:
-                events, position = await self.hub.after(position, follows=end is None)
-                position = min(position, end or position)
-                shown = [event for event in events if event.position <= position and passes(event)]
-                if shown or trio.current_time() - sent_at >= HEARTBEAT_S / 2:
-                    sent_at = trio.current_time()
-                    yield _as_sse(shown, position) if is_sse else _as_lines(shown)
-        except JournalError as error:
-            said = json.dumps({"error": str(error), "position": str(position)}).encode()
-            yield b"event: error\ndata: %b\n\n" % said if is_sse else said + b"\n"
-        finally:
-            self.readers -= 1
-            self._by_user[user] -= 1
-            if not self._by_user[user]:
-                del self._by_user[user]
+        with self.counting(user):
+            try:
+                while end is None or position < end:
+                    events, position = await self.hub.after(position, follows=end is None)
+                    position = min(position, end or position)
+                    shown = [event for event in events if event.position <= position and passes(event)]
+                    if shown or trio.current_time() - sent_at >= HEARTBEAT_S / 2:
+                        sent_at = trio.current_time()
+                        yield _as_sse(shown, position) if is_sse else _as_lines(shown)
+            except JournalError as error:
+                said = json.dumps({"error": str(error), "position": str(position)}).encode()
+                yield b"event: error\ndata: %b\n\n" % said if is_sse else said + b"\n"
 
 
 def _as_sse(events: Sequence[Event], position: Position) -> bytes:

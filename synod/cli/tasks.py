@@ -131,7 +131,9 @@ def run_task(
     run: Json = {}
 
     def on_placed(part: Json) -> None:
-        run.update(part)
+        run.update(part, failures=[])
+        for failure in part["failures"]:
+            run["failures"] += [failure] * failure.pop("count")
         if not target.as_json:
             _show_run(run)
 

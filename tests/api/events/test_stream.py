@@ -4,14 +4,17 @@ import json
 import random
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import replace
+from urllib.parse import urlencode
 
 import pytest
 import trio
 import trio.testing
 
+from api import commands
 from api.auth.policy import documents
 from api.auth.policy.principals import ROOT, Principal
 from api.aws.errors import ApiError
+from api.commands.route import Commands
 from api.core.routes import Visit, while_allowed
 from api.services import BUILTIN
 from api.stream import hub
@@ -159,6 +162,25 @@ async def test_heartbeats_move_the_position_and_readers_are_limited(autojump_clo
             with pytest.raises(ApiError, match="event_readers_max"):
                 await get(here)
         assert await read(here, "") == []
+
+
+async def test_synod_events_takes_a_readers_place(autojump_clock, tmp_path):
+    async def follow():
+        params = {"region": "us-east-1", "account": "1", "follow": True}
+        request = Request(
+            "GET", f"{commands.PATH}synod/ListEvents", urlencode({"params": json.dumps(params)})
+        )
+        return await route.respond(Visit(api=here.api, request=request, who=ROOT))
+
+    async with streaming(tmp_path) as here, trio.open_nursery() as nursery:
+        here.api = replace(here.api, settings=replace(here.api.settings, event_readers_max=1))
+        route = Commands(None, here.stream, nursery).route
+        async with aclosing((await follow()).stream):
+            async with aclosing((second := await follow()).stream):
+                assert b"event_readers_max" in second.body
+            with pytest.raises(ApiError, match="event_readers_max"):
+                await get(here)
+    assert here.stream.readers == 0
 
 
 async def test_readers_leave_the_connections_for_calls_free(tmp_path):

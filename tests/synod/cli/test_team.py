@@ -14,6 +14,7 @@ import boto3
 import pytest
 
 from api.commands.expose import NOT_FOUND, Exposure, overlapped
+from api.elbv2.listeners import LISTENERS_MAX
 from cluster.records import Action, ForwardTo, Listener, Rule
 from synod.cli.api_client import KeyTarget, settings_of
 from synod.cli.app import run
@@ -105,7 +106,7 @@ def serve(people: People, name: str, tmp_path) -> None:
         "name": "main",
         "image": "-",
         "command": [sys.executable, "-m", "http.server", str(port), "-d", str(folder)],
-        "memory": 10,
+        "memory": 128,
         "portMappings": [{"containerPort": port, "hostPort": port}],
     }
     rollout = {"minimumHealthyPercent": 0, "maximumPercent": 100}
@@ -158,9 +159,60 @@ def test_secrets_are_those_named_after_the_team(people, site):
     }
 
 
+def test_only_an_operator_changes_the_arn_of_a_secret(people):
+    def put(person, suffix):
+        arn = f"arn:aws:secretsmanager:us-east-1:123456789012:secret:default/moved-{suffix}"
+        return person("secret", "put", arn, "--value", "x")
+
+    assert put(people.member, "AAAAAA").code == put(people.member, "AAAAAA").code == 0
+    done = put(people.member, "BBBBBB")
+    assert done.code == 2 and "ends in -AAAAAA" in done.err, done
+    assert put(people.operator, "BBBBBB").code == 0
+
+
+def test_a_run_with_a_key_has_the_limits_of_run_task(people):
+    for option, value, most in (
+        ("--constraint", "attribute:a{} not_exists", 10),
+        ("--attributes", "a{}=b", 10),
+        ("--strategy", "spread:attribute:a{}", 5),
+    ):
+        words = [f"{option}={value.format(number)}" for number in range(most + 1)]
+        done = people.member("run", *words, "--", "true")
+        assert done.code == 64 and f"at most {most}" in done.err, done
+        assert people.member("run", *words[1:], "--", "true").code in (0, 2)
+        assert people.operator("run", *words, "--", "true").code in (0, 2)
+
+
+def test_equal_failures_are_sent_once(people):
+    settings, parts = settings_of("ann"), []
+    params = {"cluster": "default", "command": ["true"], "cpu": 1, "memory": 10**8, "count": 10_000}
+    params |= {"stop_timeout_s": 1, "environment": {}, "attributes": {}}
+    target = KeyTarget(settings["endpoint_url"], settings, DEADLINE_S)
+    call(target, "synod", "RunCommand", params, on_part=parts.append)
+    assert len(parts[0]["failures"]) == 1
+    words = ("run", "--count", "3", "--memory", str(10**8))
+    assert "3 tasks not placed" in people.member(*words, "--", "true").err
+    failures = people.member(*words, "--json", "--", "true").json["failures"]
+    assert failures == failures[:1] * 3 and set(failures[0]) == {"code", "reason", "instances"}
+
+
+def test_resuming_a_schedule_takes_what_running_its_task_does(people):
+    assert people.operator("cron", "add", "0 3 1 1 *", "--name", "theirs", "--", "true").code == 0
+    assert people.member("cron", "pause", "theirs").code == 0
+    assert refused(people.member("cron", "resume", "theirs"))
+    assert people.operator("cron", "resume", "theirs", "--json").json["changed"]
+
+
+def test_cron_add_names_its_errors_as_released(people):
+    for words in (("--definition", "none"), ("--cluster-name", "none", "--", "true")):
+        done = people.operator("cron", "add", "0 3 * * *", "--json", *words)
+        assert done.code == 1 and json.loads(done.err)["error"]["kind"] == "CommandFailed"
+
+
 def test_schedules(people):
     assert people.member("cron", "add", "0 3 1 1 *", "--name", "backup", "--", "true").code == 0
     assert people.member("cron", "pause", "backup", "--json").json["changed"]
+    assert people.member("cron", "resume", "backup", "--json").json["changed"]
     for words in (("list",), ("runs", "backup"), ("runs", "backuq"), ("add", "never", "--", "true")):
         alike(people, "cron", *words)
     for words in (("list",), ("resume", "backup"), ("rm", "backup"), ("add", "0 3 * * *", "--", "true")):
@@ -207,24 +259,80 @@ def test_a_route_is_added_to_a_listener_that_an_operator_made(people, tmp_path):
     assert "blog.example" not in people.member(*route, "--remove").out
 
 
-def test_a_route_takes_nothing_from_another_team(people, tmp_path):
-    port, file = str(free_ports(1)[0]), tmp_path / "db.json"
-    serve(people, "bank", tmp_path)
-    assert people.member("expose", "bank", "--port", port, "--host", "bank.example").code == 0
-    container = {"name": "main", "image": "-", "memory": 10, "portMappings": [{"containerPort": 80}]}
-    file.write_text(json.dumps({"family": "db", "containerDefinitions": [container]}))
-    (tmp_path / "s.json").write_text(
-        json.dumps({"serviceName": "db", "taskDefinition": "db", "desiredCount": 0})
-    )
-    assert people.stranger("apply", str(file), str(tmp_path / "s.json"), "--cluster-name", "db").code == 0
-    route = ("expose", "db", "--cluster-name", "db", "--port", port)
-    stolen = people.stranger(*route, "--host", "bank.example", "--path", "/login")
-    assert stolen.code == 1 and "not yours" in stolen.err, stolen
-    assert people.stranger(*route, "--host", "db.example").code == 0
-    assert people.stranger(*route, "--host", "bank.example", "--remove").code == 2
-    assert people.member("secret", "put", "default/tls", "--value", "pem").code == 0
-    assert refused(people.stranger(*route[:-1], str(free_ports(1)[0]), "--certificate", "default/tls"))
-    assert people.operator(*route, "--host", "bank.example", "--path", "/db").code == 0
+@pytest.fixture
+def idle(people, tmp_path):
+    """Create a service without tasks for a team; return its ``expose`` command."""
+
+    def create(team: str, name: str) -> tuple[str, ...]:
+        container = {"name": "main", "image": "-", "memory": 10, "portMappings": [{"containerPort": 80}]}
+        files = {
+            tmp_path / "task.json": {"family": team, "containerDefinitions": [container]},
+            tmp_path / "service.json": {"serviceName": name, "taskDefinition": team, "desiredCount": 0},
+        }
+        for file, document in files.items():
+            file.write_text(json.dumps(document))
+        person = people.stranger if team == "db" else people.member
+        assert person("apply", *map(str, files), "--cluster-name", team).code == 0
+        return "expose", name, "--cluster-name", team, "--port"
+
+    return create
+
+
+def not_theirs(done) -> bool:
+    return done.code == 1 and "not yours" in done.err
+
+
+def test_a_route_takes_nothing_from_another_team(people, idle):
+    port = str(free_ports(1)[0])
+    ours, theirs = (*idle("default", "bank"), port), (*idle("db", "db"), port)
+    assert people.member(*ours, "--host", "bank.example", "--path", "/api/*").code == 0
+    for path in ((), ("--path", "/login"), ("--path", "/api/login")):
+        assert not_theirs(people.stranger(*theirs, "--host", "bank.example", *path))
+    assert not_theirs(people.stranger(*theirs, "--host", "bank.exampl?"))
+    assert people.member(*ours, "--host", "bank.example").code == 0
+    assert people.stranger(*theirs, "--host", "db.example").code == 0
+    assert people.stranger(*theirs, "--host", "bank.example", "--remove").code == 2
+    assert people.operator(*theirs, "--host", "bank.example", "--path", "/db").code == 0
+
+
+def test_the_routes_of_a_deleted_service_stay_its_teams(people, idle):
+    port = str(free_ports(1)[0])
+    old, new, theirs = ((*idle(*it), port) for it in (("default", "old"), ("default", "new"), ("db", "heir")))
+    routes = ("--host", "old.example"), ("--host", "*.test"), ()
+    for route in routes:
+        assert people.member(*old, *route).code == 0
+    assert people.member("service", "rm", "old", "--force", "--wait").code == 0
+    for route in routes:
+        assert not_theirs(people.stranger(*theirs, *route))
+    assert people.member(*new, *routes[0]).code == 0
+    assert people.operator(*theirs, *routes[1]).code == 0
+
+
+def test_only_who_may_change_a_listener_adds_certificates(people, idle):
+    route = (*idle("db", "secure"), str(free_ports(1)[0]))
+    for name in ("db/tls", "wildcard"):
+        assert people.operator("secret", "put", name, "--value", "pem").code == 0
+    own = (*route, "--host", "db.example", "--certificate", "db/tls")
+    assert "may not add a certificate" in people.stranger(*own).err
+    assert people.operator(*route, "--certificate", "wildcard").code == 0
+    assert "may not add a certificate" in people.stranger(*own).err
+    assert people.stranger(*own[:-1], "wildcard").code == 0
+    assert people.operator(*own).code == 0
+
+
+def test_listeners_are_limited_for_teams(people, idle):
+    ours, theirs = idle("default", "narrow"), idle("db", "wide")
+    port, *others = map(str, free_ports(LISTENERS_MAX + 2))
+    assert people.operator("secret", "put", "unusable", "--value", "no port is bound with this").code == 0
+
+    def add(ports):
+        for each in ports:
+            assert people.operator(*theirs, each, "--tcp", "--certificate", "unusable").code == 0
+
+    add(others[: LISTENERS_MAX // 2])
+    assert f"its share of the {LISTENERS_MAX} listeners" in people.stranger(*theirs, port, "--tcp").err
+    add(others[LISTENERS_MAX // 2 :])
+    assert f"has {LISTENERS_MAX} listeners" in people.member(*ours, port, "--tcp").err
 
 
 @pytest.mark.parametrize(
@@ -238,7 +346,8 @@ def test_a_route_takes_nothing_from_another_team(people, tmp_path):
         ({"path": "/a/*"}, {"path": "/b/*"}, False),
         ({"host": "*.example"}, {"host": "a.example"}, True),
         ({"host": "*.example"}, {"host": "a.test"}, False),
-        ({"host": "a.example", "path": "/a"}, {"host": "a.example", "path": "/a/b"}, False),
+        ({"host": "a.example", "path": "/a"}, {"host": "a.example", "path": "/a/b"}, True),
+        ({"host": "a.example", "path": "/a"}, {"host": "b.example"}, False),
     ],
 )
 def test_which_routes_overlap(theirs, ours, takes):
