@@ -25,7 +25,7 @@ from tests.journal.rpc.harness import CLUSTER, DIRECT, guest, make_transport
 from tests.support.journal.peers import (
     Known,
     Peer,
-    _identities,
+    access_of,
     learn,
     peer,
     send,
@@ -36,11 +36,11 @@ BALLOT = Ballot(3, NodeId(1))
 
 
 @pytest.fixture(params=["stream", "direct", "tls"], autouse=True)
-def _way(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> None:
+def _way(request, tmp_path_factory, monkeypatch) -> None:
     """All that is tested here holds by gRPC's stream, by the direct port, and by TLS."""
-    global _direct_listen, _identities
-    _direct_listen = DIRECT * (request.param == "direct")
-    _identities = tmp_path_factory.getbasetemp() / "identities" if request.param == "tls" else None
+    identities = tmp_path_factory.getbasetemp() / "identities" if request.param == "tls" else None
+    monkeypatch.setattr("tests.support.journal.peers._direct_listen", DIRECT * (request.param == "direct"))
+    monkeypatch.setattr("tests.support.journal.peers._identities", identities)
 
 
 @guest
@@ -267,7 +267,7 @@ def test_a_peer_that_does_not_fit_is_refused_and_logged_once(
                 await eventually(lambda: len(attempts) > 3)
                 assert len(one.log.named("peer.refused")) == 1, one.log.entries
                 (refused,) = one.log.named("peer.refused")
-                by_tls = _identities is not None and node != 2  # then its certificate says so before
+                by_tls = access_of(1) is not None and node != 2  # then its certificate says so before
                 assert ("node/3 is there, and not node 2" if by_tls else reason) in refused["reason"]
                 assert other.got == []
 
