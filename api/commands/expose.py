@@ -16,9 +16,10 @@ from dataclasses import dataclass, replace
 from typing import Annotated
 
 from api.aws.errors import invalid
-from api.commands.routes import list_routes, require_describe
+from api.commands.routes import list_routes
 from api.commands.services import permitted_service
 from api.commands.session import Failed, Json, Misused, Session
+from api.console.viewer import BALANCERS
 from api.core.quotas import share_refusal
 from api.ecs.balancing import GROUPS_MAX
 from api.elbv2.actions import check_form, conditions_of
@@ -109,7 +110,7 @@ async def expose_service(
     if path is not None and not path.startswith(("/", "*")):
         raise Misused("--path must begin with / or *")
     wish = Exposure(port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky)
-    await require_describe(session)
+    await session.permissions.require_all(BALANCERS)
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
     group = await (_withdraw if remove else _expose)(session, call, view, wish)
     if group and not call.state.balancer_processes:

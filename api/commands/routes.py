@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from api.commands.session import Json, Session
+from api.console.viewer import BALANCERS
 from api.elbv2.lookup import default_rule
 from api.elbv2.targets import health_in
 from cluster.health import State, balancer_health, balancer_names, process_health
@@ -14,14 +15,9 @@ from cluster.targets import forwarded_to
 
 
 async def list_routes(session: Session, *, port: int | None = None) -> Json:
-    await require_describe(session)
+    await session.permissions.require_all(BALANCERS)
     state = (await session.feed()).state
     return {"routes": list(_routes(state, port)), "balancers": list(_balancers(state))}
-
-
-async def require_describe(session: Session) -> None:
-    for what in ("LoadBalancers", "Listeners", "Rules", "TargetHealth"):
-        await session.permissions.require(f"elasticloadbalancing:Describe{what}")
 
 
 def _routes(state: ClusterState, port: int | None) -> Iterator[Json]:
