@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -25,7 +26,11 @@ from tests.synod.cli.conftest import (
 @pytest.fixture(scope="module")
 def moved_in(released: Released, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """The release's cluster, run by today's programs: nodes, agents, a scheduler, the API."""
-    cluster = LocalCluster.load(released.cluster(tmp_path_factory.mktemp("moved-in")))
+    folder = released.cluster(tmp_path_factory.mktemp("moved-in"))
+    plan = json.loads((folder / "cluster.json").read_text())
+    plan["api_args"] = ["--keep-tokens-hours", "87600"]  # the release's token is older than a day
+    (folder / "cluster.json").write_text(json.dumps(plan))
+    cluster = LocalCluster.load(folder)
     try:
         cluster.start()
         cluster.wait_ready(READY_S)
@@ -49,13 +54,6 @@ def ecs(moved_in: LocalCluster) -> Any:
     )
 
 
-@pytest.fixture(scope="module", autouse=True)
-def asked_again(ecs: Any) -> list[str]:
-    """Tasks of the release's token: asked for before the API's first sweep, which deletes old tokens."""
-    again = ecs.run_task(taskDefinition="web:1", clientToken="once")
-    return [task["taskArn"] for task in again["tasks"]]
-
-
 def test_every_record_and_its_past_are_as_the_release_left_them(
     moved_in: LocalCluster, released: Released
 ) -> None:
@@ -68,14 +66,13 @@ def test_every_record_and_its_past_are_as_the_release_left_them(
             journal.get(b"greeting", at=said["compacted"] - 1)
 
 
-def test_services_and_tokens_of_the_release_go_on(
-    ecs: Any, asked_again: list[str], released: Released
-) -> None:
+def test_services_and_tokens_of_the_release_go_on(ecs: Any, released: Released) -> None:
     said = released.said["ecs"]
     ecs.get_waiter("services_stable").wait(services=["web"], WaiterConfig={"Delay": 1, "MaxAttempts": 60})
     [service] = ecs.describe_services(services=["web"])["services"]
     assert {name: service[name] for name in said["service"]} == said["service"]
-    assert asked_again == [said["token"]]
+    again = ecs.run_task(taskDefinition="web:1", clientToken="once")
+    assert [task["taskArn"] for task in again["tasks"]] == [said["token"]]
 
 
 def test_programs_of_the_release_run_as_they_are(moved_in: LocalCluster, released: Released) -> None:
