@@ -196,3 +196,8 @@ def test_skips_and_leftovers_are_failures(body: str, fails: bool, words: str, tm
         check=False,
     )
     assert (done.returncode != 0, words in done.stdout) == (fails, True), done.stdout
+
+
+def test_the_quick_tests_exist() -> None:
+    files = (ROOT / "tests" / "quick.txt").read_text().split()
+    assert len(files) > 50 and [file for file in files if not (ROOT / file).exists()] == []

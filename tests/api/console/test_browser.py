@@ -235,7 +235,7 @@ def test_schedules_jobs_and_balancers(me, stage):
     expect(me.the("region", "What would help")).to_contain_text("9000 MiB")
     stage.define("front", portMappings=[{"containerPort": 8000}])
     stage.serve("front", 1)
-    stage.synod("expose", "front", "--port", "8080", "--path", "/shop/*")
+    stage.synod("expose", "front", "--port", "8080", "--path", "/shop/*", "--timeout", "60")
     me.open("balancers")
     me.the("table", "balancers").get_by_role("link").click()
     expect(me.the("table", "rules")).to_contain_text("path-pattern /shop/*")

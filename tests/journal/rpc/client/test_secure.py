@@ -132,7 +132,7 @@ def test_a_node_that_only_hangs_up_is_not_spoken_to_plain(tmp_path):
             there = await connector.connect(endpoint)
             with pytest.raises(NotSent, match="closed the connection"):
                 await there.status()
-            with pytest.raises(NotSent, match="hung up"):
+            with pytest.raises(NotSent, match="closed the connection"):
                 await trio.to_thread.run_sync(ask, endpoint, STATUS, pb.StatusRequest(), (), 5.0, access)
             await connector.aclose()
             assert calls == [b"\x16"] * 2
