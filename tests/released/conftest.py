@@ -13,6 +13,7 @@ import pytest
 
 from journal import sync
 from synod.cli.values import to_json
+from tests.released.make import unpack
 
 HERE = Path(__file__).parent
 FIRST, SECOND = "fb476e4", "45a87bd"
@@ -65,7 +66,7 @@ class Released:
     def _unpacked(self, name: str, place: Path) -> Path:
         if not place.exists() or not any(place.iterdir()):
             with tarfile.open(self._files / name) as archive:
-                archive.extractall(place, filter="data")
+                unpack(archive, place)
         return place
 
 

@@ -49,7 +49,7 @@ def main(revision: str, *, code_only: bool = False) -> None:
         archive = _git("archive", revision, *present, "scripts/examples")
         (target / "source.tar.xz").write_bytes(lzma.compress(archive, preset=9))
         with tarfile.open(fileobj=io.BytesIO(archive)) as source:
-            source.extractall(work / "source", filter="data")
+            unpack(source, work / "source")
         release = Release(work / "source", work / "cluster")
         promises = json.loads(release.python("-P", str(HERE / "promises.py")))
         (target / "promises.json").write_text(in_lines(promises))
@@ -60,6 +60,12 @@ def main(revision: str, *, code_only: bool = False) -> None:
         (target / "snapshot.synod.xz").write_bytes(lzma.compress((work / "snapshot.synod").read_bytes()))
         with tarfile.open(target / "cluster.tar.xz", "w:xz") as folder:
             folder.add(work / "cluster", "cluster", filter=_without_logs)
+
+
+def unpack(archive: tarfile.TarFile, place: Path) -> None:
+    """Extract one of our own archives. Python has filters since 3.11.4; Debian 12 has 3.11.2."""
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    archive.extractall(place)
 
 
 def _git(*arguments: str) -> bytes:
@@ -113,7 +119,7 @@ class Release:
             stderr=subprocess.PIPE,
             text=True,
             cwd=self.source,
-            env=os.environ | {"PYTHONPATH": str(self.source), "PYTHONDONTWRITEBYTECODE": "1"},
+            env=os.environ | {"PYTHONPATH": str(self.source)},
         )
 
     def fill(self, snapshot: Path) -> dict[str, Any]:
