@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from botocore.config import Config
 from synod.local import LocalCluster
 from synod.local.api import health
 from synod.local.processes import last_lines
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 60.0
@@ -52,15 +52,14 @@ def start_api(cluster: LocalCluster, folder: Path, name: str, *arguments: str) -
 
 def address_of(process: subprocess.Popen[bytes], folder: Path, name: str) -> str:
     """Return where an API process serves, once it does."""
-    deadline = time.monotonic() + DEADLINE_S
     file, log = folder / f"{name}.address", folder / f"{name}.log"
-    while time.monotonic() < deadline:
-        if process.poll() is not None:
-            raise AssertionError(f"{name} ended with {process.returncode}: {last_lines(log)}")
-        if file.exists() and health(file.read_text().strip(), 2.0) == "ok":
-            return file.read_text().strip()
-        time.sleep(0.02)
-    raise AssertionError(f"{name} does not serve: {last_lines(log)}")
+
+    def serves() -> bool:
+        assert process.poll() is None, f"{name} ended with {process.returncode}: {last_lines(log)}"
+        return file.exists() and health(file.read_text().strip(), 2.0) == "ok"
+
+    until(serves, f"{name} serves; see {log}")
+    return file.read_text().strip()
 
 
 def stop_process(process: subprocess.Popen[bytes]) -> int:

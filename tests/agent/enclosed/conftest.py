@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
-from contextlib import suppress
 from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
+
+from tests.support.waiting import until
 
 OUTSIDE, MACHINE = "192.0.2.9", "192.0.2.1"
 PORT = 28080
@@ -36,15 +36,12 @@ def run(*command: str) -> str:
 
 def get(url: str) -> str:
     """Return what a server answers, once it does."""
-    deadline = time.monotonic() + DEADLINE_S
-    while True:
-        with (
-            suppress(URLError, ConnectionError),
-            build_opener(ProxyHandler({})).open(url, timeout=5) as answer,
-        ):
-            return str(answer.read().decode())
-        assert time.monotonic() < deadline, f"{url} does not answer"
-        time.sleep(0.02)
+
+    def answered() -> list[str]:
+        with build_opener(ProxyHandler({})).open(url, timeout=5) as answer:
+            return [answer.read().decode()]
+
+    return until(answered, f"{url} answers", ignoring=(URLError, ConnectionError))[0]
 
 
 @pytest.fixture(scope="session", autouse=True)

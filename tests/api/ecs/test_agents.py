@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.api.world import (
-    DEADLINE_S,
     RESOURCES,
     Ecs,
     Served,
@@ -21,6 +20,7 @@ from tests.api.world import (
     start_api,
     stop_process,
 )
+from tests.support.waiting import until
 
 Fails = Callable[..., str]
 
@@ -175,12 +175,6 @@ def test_an_instance_is_connected_until_it_misses_a_heartbeat(impatient: Ecs, fa
         found = impatient.describe_container_instances(cluster="pulse", containerInstances=[arn])
         return bool(found["containerInstances"][0]["agentConnected"])
 
-    def silent_until(wanted: bool) -> None:
-        deadline = time.monotonic() + DEADLINE_S
-        while connected() is not wanted:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
-
     began = heard = time.monotonic()
     while time.monotonic() < began + 2 * HEARTBEAT_S:  # heard all the time, for longer than a term
         impatient.discover_poll_endpoint(cluster="pulse", containerInstance=arn)
@@ -188,7 +182,7 @@ def test_an_instance_is_connected_until_it_misses_a_heartbeat(impatient: Ecs, fa
         heard = time.monotonic()
         assert connected() or not is_in_time  # a machine that stood still is no fault
         time.sleep(0.1)
-    silent_until(False)
+    until(lambda: not connected())
     answer = impatient.run_task(cluster="pulse", taskDefinition=define(impatient, "pulse"))
     assert [failure["reason"] for failure in answer["failures"]] == ["AGENT"]
     register(impatient, "pulse", containerInstanceArn=arn)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,8 +17,8 @@ import trio
 
 from synod.history import Recorder, Report, check, load
 from synod.local import LocalCluster
+from tests.support.waiting import until
 
-PROGRESS_TIMEOUT_S = 30.0
 READY_TIMEOUT_S = 30.0
 FAST = ("--election-timeout-ms", "500", "--heartbeat-interval-ms", "50")
 """A test waits for many elections."""
@@ -96,11 +95,7 @@ class Chaos:
 
     def leader(self) -> int:
         """Return the present leader; waits for one."""
-        deadline = time.monotonic() + READY_TIMEOUT_S
-        while (leader := self.cluster.leader()) is None:
-            assert time.monotonic() < deadline, "no leader"
-            time.sleep(0.05)
-        return leader
+        return until(self.cluster.leader, "a leader")
 
     def follower(self) -> int:
         leader = self.leader()
@@ -131,17 +126,14 @@ class Chaos:
     def progress(self, offers: int = 40) -> None:
         """Wait until ``offers`` more offers are acknowledged: the journal works, whatever is down."""
         began = self.accepted()
-        deadline = time.monotonic() + PROGRESS_TIMEOUT_S
-        while (now := self.accepted()) < began + offers:
+
+        def has_progressed() -> bool:
             for client in self.clients:
                 if client not in self.killed_clients:
                     assert client.process.poll() is None, f"client {client.file.stem} ended by itself"
-            if time.monotonic() > deadline:
-                views = [f"{view.node}: {view.role} {view.why}" for view in self.cluster.status()]
-                raise AssertionError(
-                    f"{now - began} of {offers} offers in {PROGRESS_TIMEOUT_S} s; nodes: {views}"
-                )
-            time.sleep(0.02)
+            return self.accepted() >= began + offers
+
+        until(has_progressed, f"{offers} more offers are acknowledged")
 
     def kill_client(self, client: ClientProcess) -> None:
         """SIGKILL a client process: the outcome of what it had in flight is unknown."""

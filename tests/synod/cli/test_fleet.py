@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 import urllib.request
 from collections.abc import Iterator
 from typing import Any
@@ -14,6 +13,7 @@ import pytest
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 
@@ -164,8 +164,7 @@ def test_an_agent_whose_instance_was_removed_by_the_api_is_not_in_the_way(
     number = before[0]
     agent = fleet.running()[f"agent-{number}"]
     ecs(fleet, "DeregisterContainerInstance", containerInstance=str(fleet.instance_of(number)), force=True)
-    while fleet.running().get(f"agent-{number}") == agent:  # it ends; pytest's timeout is the deadline
-        time.sleep(0.05)
+    until(lambda: fleet.running().get(f"agent-{number}") != agent)
     if is_erased:  # as the API's sweep does an hour later
         assert synod("del", f"cluster/default/instance/{fleet.instance_of(number)}").code == 0
     up = synod("up", "--detach", "--agents", str(len(before)), "--timeout", "60")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 import urllib.request
 from collections.abc import Iterator
 from typing import Any
@@ -15,6 +14,7 @@ from prometheus_client import Metric
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from tests.support.metrics import ROOT, families, fetch, full_name, value
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 DASHBOARD = json.loads((ROOT / "docs/grafana/synod.json").read_text())
@@ -51,17 +51,15 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 def until_ready(cluster: LocalCluster, code: int) -> dict[str, str]:
     """Wait until /readyz of every program answers with ``code``; return what each says."""
     said: dict[str, str] = {}
-    deadline = time.monotonic() + READY_S
-    for name, http in cluster.programs().items():
-        while True:
-            try:
-                got, said[name] = fetch(http, "/readyz")
-            except OSError as error:  # it starts
-                got, said[name] = 0, str(error)
-            if got == code:
-                break
-            assert time.monotonic() < deadline, said
-            time.sleep(0.05)
+
+    def all_answer() -> bool:
+        for name, http in cluster.programs().items():
+            got, said[name] = fetch(http, "/readyz")
+            if got != code:
+                return False
+        return True
+
+    until(all_answer, f"every /readyz answers {code}", ignoring=(OSError,))
     return said
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import time
 from collections import Counter
 
 import pytest
@@ -17,8 +16,8 @@ from synod.soak.churn import Churn, short_periods
 from synod.soak.judge import DISK, MEMORY, OPEN_FILES
 from synod.soak.measure import record_sizes, sample
 from synod.soak.run import start
+from tests.support.waiting import until
 
-WITHIN_S = 60.0
 LOG_KIB = 2
 AT_REST = {
     "cluster": 1,
@@ -64,12 +63,13 @@ def test_records_and_logs_stay_bounded_under_churn(cluster, journal):
     for _ in range(4):
         for _, step in churn.steps:
             step()
-    deadline = time.monotonic() + WITHIN_S
-    while excess := kinds(sizes := record_sizes(journal)) - allowed:
-        assert time.monotonic() < deadline, f"these records are not deleted: {excess}"
+
+    def is_at_rest():
         churn.receive_events()
-        time.sleep(0.1)
-    assert sum(sizes.values()) < RECORD_BYTES_MAX
+        return not kinds(record_sizes(journal)) - allowed
+
+    until(is_at_rest, "only the records of a cluster at rest are left")
+    assert sum(record_sizes(journal).values()) < RECORD_BYTES_MAX
     logs = {path.name: path.stat().st_size for path in cluster.log("api").parent.iterdir()}
     assert "agent-1.log.1" in logs, "it has logged enough to rotate"
     assert max(logs.values()) <= LOG_KIB * 1024
