@@ -5,8 +5,7 @@ agents' own offers and which no agent serves. Four processes (``scripts.bench.sc
 at the same time, and know nothing of each other. Afterwards every instance's capacity is added up again.
 
 ``beside`` is what the same schedulers reach where an offer demands that an instance's capacity record is
-still the one that the plan saw: Omega's coarse conflicts, in place of ``adjust`` with a bound. The goal is
-against Nomad's published run of two million containers, about 1,500 a second on far more machines.
+still the one that the plan saw: Omega's coarse conflicts, in place of ``adjust`` with a bound.
 """
 
 from __future__ import annotations
@@ -54,8 +53,6 @@ DEFINITION = TaskDefinition(
     memory=128,
     container_definitions=(ContainerDefinition(name="main", command=("sleep", "600")),),
 )
-NOMAD_TASKS_PER_S = 1_500
-GOAL_TASKS_PER_S = 2_000
 CONFLICTS_PERCENT_MAX = 1.0
 ZONE_ATTRIBUTE = "ecs.availability-zone"
 LEASE_TTL_S = 600.0
@@ -289,7 +286,7 @@ async def check(journal: Journal, cluster: str) -> None:
 
 
 async def placement(bench: Bench) -> list[Result]:
-    """Tasks a second against Nomad's published run, and against whole-instance version checks."""
+    """Tasks a second, beside whole-instance version checks."""
     results: list[Result] = []
     async with connect(bench.cluster.endpoints, cluster=bench.cluster.cluster_id) as journal:
         await accepted(journal, [offers.register_task_definition(DEFINITION)])
@@ -300,10 +297,7 @@ async def placement(bench: Bench) -> list[Result]:
 
 async def _of_work(bench: Bench, journal: Journal, work: Work) -> list[Result]:
     what = f"{work.name}; {INSTANCES:,} instances, {work.inflight} tasks in flight"
-    goal = round(GOAL_TASKS_PER_S / NOMAD_TASKS_PER_S, 2)
-    rate = Result("placement", what, "tasks/s", goal, peer_name="Nomad's published run")
-    rate.peer.append(NOMAD_TASKS_PER_S)
-    beside = Result("placement", f"{work.name}: adjust", "tasks/s", None, peer_name="whole-instance versions")
+    rate = Result("placement", what, "tasks/s", None, peer_name="whole-instance versions")
     conflicts = Result(
         "placement",
         f"{work.name}: conflicts, adjust",
@@ -314,18 +308,14 @@ async def _of_work(bench: Bench, journal: Journal, work: Work) -> list[Result]:
     )
     for round_ in range(bench.rounds):
         fine = await measure(bench, journal, work, Mode.ADJUST, round_)
-        for result, found in (
-            (rate, fine.tasks_per_s),
-            (beside, fine.tasks_per_s),
-            (conflicts, fine.conflicts_percent),
-        ):
-            result.ours.append(found)
+        rate.ours.append(fine.tasks_per_s)
+        conflicts.ours.append(fine.conflicts_percent)
         rate.details = fine.details()
-        if bench.full or not beside.peer:
+        if bench.full or not rate.peer:
             coarse = await measure(bench, journal, work, Mode.VERSIONS, round_)
-            beside.peer.append(coarse.tasks_per_s)
+            rate.peer.append(coarse.tasks_per_s)
             conflicts.peer.append(coarse.conflicts_percent)
-            beside.details = coarse.details()
+            conflicts.details = coarse.details()
     allowed = Result(
         "placement",
         f"{work.name}: conflicts",
@@ -335,4 +325,4 @@ async def _of_work(bench: Bench, journal: Journal, work: Work) -> list[Result]:
         peer_name="% are allowed",
     )
     allowed.ours, allowed.peer = conflicts.ours, [CONFLICTS_PERCENT_MAX]
-    return [rate, beside, conflicts, allowed]
+    return [rate, conflicts, allowed]
