@@ -6,7 +6,8 @@ protocols have names of their own for the errors that all share: ``named`` puts 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 DENIED = "AccessDeniedException"
@@ -29,6 +30,8 @@ DUPLICATE_TAG = "duplicate tag"
 TOO_MANY_TAGS = "too many tags"
 # And a kind of SERVER.
 CONTENDED = "contended"
+
+SHOWN_MAX = 120
 
 REFUSALS = {DENIED, EXPIRED, INCOMPLETE, SIGNATURE, UNKNOWN_KEY, UNSIGNED}
 """What is said to those who are not known, or may not do what they ask for."""
@@ -89,3 +92,18 @@ def unknown_operation(message: str) -> ApiError:
 def unsupported(message: str) -> ApiError:
     """Return the error of what AWS does, and nothing here."""
     return ApiError(UNSUPPORTED, message)
+
+
+@contextmanager
+def translate(caught: type[Exception], error: Callable[[str], ApiError], text: str = "{}") -> Iterator[None]:
+    """Raise ``error`` in place of a lower layer's exception, whose message replaces ``{}`` in ``text``."""
+    try:
+        yield
+    except caught as cause:
+        raise error(text.replace("{}", str(cause))) from None
+
+
+def shortened(text: str) -> str:
+    """Return a caller's text as an error can repeat it."""
+    shown = text.encode("utf-8", "backslashreplace").decode()
+    return shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}…"

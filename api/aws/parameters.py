@@ -1,4 +1,4 @@
-"""A handler declares its parameters, and any other is refused. PURE.
+"""A handler declares its operation and its parameters, and any other parameter is refused. PURE.
 
 Requests are validated against the installed botocore's models, and those grow. Without a declaration, a
 filter or a protection that AWS adds next year would be accepted and ignored::
@@ -8,7 +8,9 @@ filter or a protection that AWS adds next year would be accepted and ignored::
         stored="KmsKeyId",
         ignored={"Vpc": "there is one network"},
     )
-    async def create_namespace(call): ...
+    async def create_private_dns_namespace(call): ...
+
+A handler is named as boto3 names its operation, unless it lists the operations that it ``serves``.
 
 Members of a structure, also of one in a list or a map, are declared too: ``A(B C)`` is ``A.B A.C``. An
 exemption covers all that is inside its parameter. A handler of several operations declares the parameters
@@ -19,6 +21,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 
 from api.aws.errors import invalid
@@ -39,7 +42,12 @@ Declared = dict[str, "Declared | Exemption"]
 
 
 def acts_on(
-    names: str = "", *, stored: str = "", ignored: Mapping[str, str] | None = None, refused: str = ""
+    names: str = "",
+    *,
+    serves: str = "",
+    stored: str = "",
+    ignored: Mapping[str, str] | None = None,
+    refused: str = "",
 ) -> Callable[[H], H]:
     """Declare a handler's parameters. A wrapper keeps the declaration with ``functools.wraps``.
 
@@ -65,7 +73,8 @@ def acts_on(
             members[name] = exemption or {}
 
     def declare(handler: H) -> H:
-        vars(handler)["parameters"] = declared
+        operations = serves.split() or [handler.__name__.title().replace("_", "")]
+        vars(handler).update(parameters=declared, operations=operations)
         return handler
 
     return declare
@@ -73,6 +82,18 @@ def acts_on(
 
 def declared_by(handler: Callable[..., Any]) -> Declared | None:
     return getattr(handler, "parameters", None)
+
+
+def handlers_in(*modules: ModuleType) -> dict[str, Any]:
+    """Return the handlers that these modules declare, by operation."""
+    handlers: dict[str, Any] = {}
+    for module in modules:
+        for handler in vars(module).values():
+            if isinstance(handler, FunctionType) and handler.__module__ == module.__name__:
+                for operation in getattr(handler, "operations", ()):
+                    assert operation not in handlers, f"{operation} has two handlers"
+                    handlers[operation] = handler
+    return handlers
 
 
 def members_of(shape: Any) -> Mapping[str, Any]:

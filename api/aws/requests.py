@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from urllib.parse import parse_qsl
 
-from api.aws.errors import ApiError, malformed, unknown_operation
+from api.aws.errors import ApiError, malformed, shortened, unknown_operation
 from api.aws.model import Model, Operation
 from api.aws.protocols import EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol
 from api.aws.protocols.rest import find
@@ -99,7 +99,7 @@ def _by_target(target: str, models: Collection[Model]) -> Asked:
     prefix, _, name = target.rpartition(".")
     model = next((each for each in models if prefix and each.target_prefix == prefix), None)
     if model is None:
-        why = f"The header X-Amz-Target names no service that is served here: {_short(target)!r}."
+        why = f"The header X-Amz-Target names no service that is served here: {shortened(target)!r}."
         return Asked(JSON, problem=unknown_operation(why))
     return _found(JSON, model, name)
 
@@ -127,7 +127,7 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
     ]
     if not fitting:
         what = f"{scope or 'any service'} of version {version or 'any'}"
-        return Asked(protocol, problem=unknown_operation(f"{_short(what)} is not served here."))
+        return Asked(protocol, problem=unknown_operation(f"{shortened(what)} is not served here."))
     model = next((each for each in fitting if action in each.operations), fitting[0])
     found = _found(EC2 if "ec2" in model.protocols else QUERY, model, action)
     if model.name == "sqs" and found.operation is not None:
@@ -155,7 +155,7 @@ def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
     protocol = REST_XML if "rest-xml" in model.protocols else REST_JSON
     operation = find(model, request)
     if operation is None:
-        why = f"{model.name} has no operation at {request.method} {_short(request.path)}."
+        why = f"{model.name} has no operation at {request.method} {shortened(request.path)}."
         return Asked(protocol, model, problem=unknown_operation(why))
     return Asked(protocol, model, operation)
 
@@ -163,10 +163,6 @@ def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
 def _found(protocol: Protocol, model: Model, name: str) -> Asked:
     operation = model.operations.get(name)
     if operation is None:
-        why = f"{model.name} has no operation {_short(name)!r}."
+        why = f"{model.name} has no operation {shortened(name)!r}."
         return Asked(protocol, model, problem=unknown_operation(why))
     return Asked(protocol, model, operation)
-
-
-def _short(text: str) -> str:
-    return text if len(text) <= 60 else f"{text[:60]}…"

@@ -12,13 +12,12 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from typing import Any
 
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, shortened
 from api.aws.regex import of_model
 from cluster.query.automaton import Budget, BudgetSpent
 
 DEPTH_MAX = 40
 """How deep parameters may be nested. The model is not recursive; a request could be."""
-SHOWN_MAX = 60
 TIME_MIN, TIME_MAX = -62_135_596_800, 253_402_300_799
 """Seconds since the epoch: from the year 1 to 9999, which is what dates can be written of."""
 
@@ -49,7 +48,7 @@ def problems(shape: Any, value: object, where: str, budget: Budget, depth: int =
     elif isinstance(value, dict):
         for key, item in value.items():
             yield from problems(shape.key, key, f"a key of {where}", budget, depth + 1)
-            yield from problems(shape.value, item, f"{where}.{_short(key)}", budget, depth + 1)
+            yield from problems(shape.value, item, f"{where}.{shortened(key)}", budget, depth + 1)
     elif isinstance(value, list):
         yield from _bounds(shape, len(value), where, "item")
         for index, item in enumerate(value):
@@ -69,7 +68,7 @@ def _structure(
             yield invalid(f"{_path(where, name)} is required.")
     for name, item in value.items():
         if name not in members:
-            yield invalid(f"{_path(where, _short(name))}: no such parameter; there are {_list(members)}.")
+            yield invalid(f"{_path(where, shortened(name))}: no such parameter; there are {_list(members)}.")
         elif item is not None:  # null says no more than leaving it out
             yield from problems(members[name], item, _path(where, name), budget, depth + 1)
 
@@ -83,11 +82,11 @@ def _text(shape: Any, value: str, where: str, budget: Budget) -> Iterator[ApiErr
     yield from _bounds(shape, len(value), where, "character")
     allowed = shape.metadata.get("enum")
     if allowed and value not in allowed:
-        yield invalid(f"{where}: {_short(value)!r} is not one of {', '.join(allowed)}.")
+        yield invalid(f"{where}: {shortened(value)!r} is not one of {', '.join(allowed)}.")
     pattern = shape.metadata.get("pattern")
     try:
         if pattern and not _matches(pattern, value, budget):
-            yield invalid(f"{where}: {_short(value)!r} has characters that are not allowed there.")
+            yield invalid(f"{where}: {shortened(value)!r} has characters that are not allowed there.")
     except BudgetSpent:
         yield invalid(f"{where}: the request has too much text to check against the model's patterns.")
 
@@ -95,7 +94,7 @@ def _text(shape: Any, value: str, where: str, budget: Budget) -> Iterator[ApiErr
 def _number(shape: Any, value: float, where: str) -> Iterator[ApiError]:
     bits = INTEGERS.get(shape.type_name)
     if bits and not -(2**bits) <= value < 2**bits:
-        yield invalid(f"{where}: {_short(str(value))} does not fit in {bits + 1} bits.")
+        yield invalid(f"{where}: {shortened(str(value))} does not fit in {bits + 1} bits.")
         return
     least, most = shape.metadata.get("min"), shape.metadata.get("max")
     if (least is not None and value < least) or (most is not None and value > most):
@@ -231,11 +230,6 @@ def _path(where: str, name: str) -> str:
     return f"{where}.{name}" if where else name
 
 
-def _short(text: str) -> str:
-    shown = text.encode("utf-8", "backslashreplace").decode()
-    return shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}…"
-
-
 def _list(names: Mapping[str, Any]) -> str:
     return ", ".join(names) or "none"
 
@@ -246,5 +240,5 @@ def _said(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, (int, float, str)):
-        return repr(_short(str(value)))
+        return repr(shortened(str(value)))
     return "a list" if isinstance(value, list) else "an object"

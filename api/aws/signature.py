@@ -16,7 +16,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from api.aws import errors
-from api.aws.errors import ApiError
+from api.aws.errors import ApiError, shortened
 from journal.http.messages import Request
 
 ALGORITHM = "AWS4-HMAC-SHA256"
@@ -25,8 +25,6 @@ SKEW_MAX = timedelta(minutes=5)
 """How far the clock of who signs may be off, either way."""
 PRESIGNED_MAX_S = 7 * 24 * 3_600
 """How long a presigned request may be good for."""
-SHOWN_MAX = 200
-"""Characters of a header that an error repeats."""
 
 _CREDENTIAL = re.compile(
     rf"([A-Za-z0-9_]{{1,128}})/([0-9]{{8}})/([a-z0-9-]{{1,32}})/([a-z0-9-]{{1,32}})/{END}"
@@ -67,7 +65,7 @@ def read(request: Request) -> Signature | None:
     header = request.headers.get("authorization", "")
     if header:
         if not header.startswith(ALGORITHM):
-            raise _incomplete(f"Unsupported AWS 'algorithm': {_short(header.partition(' ')[0])}.")
+            raise _incomplete(f"Unsupported AWS 'algorithm': {shortened(header.partition(' ')[0])}.")
         given = _pairs(header)
         at, token = request.headers.get("x-amz-date", ""), request.headers.get("x-amz-security-token", "")
         return _signature(given, "Authorization header", at, token, None)
@@ -76,7 +74,7 @@ def read(request: Request) -> Signature | None:
     if algorithm is None:
         return None
     if algorithm != ALGORITHM:
-        raise _incomplete(f"Unsupported AWS 'algorithm': {_short(algorithm)}.")
+        raise _incomplete(f"Unsupported AWS 'algorithm': {shortened(algorithm)}.")
     lasts = query.get("X-Amz-Expires", "")
     if not _SECONDS.fullmatch(lasts) or not 0 < int(lasts) <= PRESIGNED_MAX_S:
         raise _incomplete(f"X-Amz-Expires must be 1 to {PRESIGNED_MAX_S} seconds.")
@@ -91,7 +89,7 @@ def _pairs(header: str) -> dict[str, str]:
         name, equals, value = pair.strip().partition("=")
         if not equals:
             why = "not a valid key=value pair (missing equal-sign) in Authorization header"
-            raise _incomplete(f"'{_short(name)}' {why}: '{_short(header)}'.")
+            raise _incomplete(f"'{shortened(name)}' {why}: '{shortened(header)}'.")
         given[name] = value
     return given
 
@@ -106,7 +104,7 @@ def _signature(given: Mapping[str, str], where: str, at: str, token: str, lasts_
     if scope is None:
         raise _incomplete(f"Credential must be KEY/YYYYMMDD/REGION/SERVICE/{END}, as AWS has it.")
     if not _AT.fullmatch(at) or _moment(at) is None:
-        raise _incomplete(f"Date must be in ISO-8601 'basic format'. Got '{_short(at)}'.")
+        raise _incomplete(f"Date must be in ISO-8601 'basic format'. Got '{shortened(at)}'.")
     signed = tuple(given["SignedHeaders"].lower().split(";"))
     return Signature(scope[1], scope[2], scope[3], scope[4], at, signed, given["Signature"], token, lasts_s)
 
@@ -208,10 +206,6 @@ def _moment(at: str) -> datetime | None:
         return datetime.strptime(at, _FORM).replace(tzinfo=UTC)
     except ValueError:
         return None
-
-
-def _short(text: str) -> str:
-    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}…"
 
 
 def _incomplete(why: str) -> ApiError:

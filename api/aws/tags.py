@@ -7,15 +7,18 @@ A service names the errors in ``Service.errors``: ``BAD_TAG``, ``DUPLICATE_TAG``
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, TypeVar
+from dataclasses import replace
+from typing import Any, TypeVar, cast
 
 from api.aws.errors import BAD_TAG, DUPLICATE_TAG, TOO_MANY_TAGS, invalid
+from cluster.codec import Record
 from cluster.records import Tag
 
 TAGS_MAX = 50
 KEY_CHARS_MAX = 128
 VALUE_CHARS_MAX = 256
 
+R = TypeVar("R", bound=Record)
 Stored = TypeVar("Stored", tuple[Tag, ...], Mapping[str, str])
 """The two forms in which records hold tags."""
 Given = Mapping[str, str] | Iterable[Mapping[str, Any]]
@@ -57,6 +60,13 @@ def merge(
     if isinstance(before, tuple):
         return tuple(Tag(key=key, value=value) for key, value in tags.items())
     return tags
+
+
+def tagged(record: R, params: Mapping[str, Any], **options: bool) -> R:
+    """Return a record with a request's ``Tags`` added and its ``TagKeys`` removed, by ``merge``."""
+    untyped: Any = record
+    merged = merge(untyped.tags, params.get("Tags") or (), params.get("TagKeys") or (), **options)
+    return cast(R, replace(untyped, tags=merged))
 
 
 def is_reserved(key: str) -> bool:

@@ -29,6 +29,7 @@ from cluster.controller import Controller
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.errors import JournalError, OfferInvalid
+from journal.offers import Offer
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -91,6 +92,10 @@ class Call(Generic[A]):
         value = self.params.get(name)
         return default if value is None else value
 
+    def given(self, *names: str) -> dict[str, Any]:
+        """Return those of these parameters that are neither absent nor null."""
+        return {name: self.params[name] for name in names if self.params.get(name) is not None}
+
     def includes(self, what: str) -> bool:
         """Say whether ``include`` names ``what``, such as TAGS."""
         return what in self.get("include", [])
@@ -123,6 +128,10 @@ class Call(Generic[A]):
             raise contended() from None
         except JournalError as error:
             raise server(f"The journal did not accept the change: {error}") from None
+
+    async def commit(self, decide: Callable[[ClusterState], Offer | None]) -> None:
+        """As ``change``, where ``decide`` returns only the offer."""
+        await self.change(lambda state: (decide(state), None))
 
     def paginate(
         self,

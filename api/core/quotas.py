@@ -82,10 +82,13 @@ class Ledger(Tally):
 
 
 def share_refusal(team: str, owners: Iterable[str], limit: int, what: str) -> str:
-    """Return why a team may not create one more of something; "" if it may. ``owners``: of all there are."""
-    if not team:
-        return ""
+    """Return why one more of something exceeds its limit or the team's share; "" if it does not.
+
+    ``owners``: of all that exist.
+    """
     held = Tally((owner, Usage(count)) for owner, count in Counter(owners).items())
+    if held.total.count >= limit:
+        return f"There can be at most {limit} {what}."
     if held.admits(team, ONE, Usage(limit)):
         return ""
     return f"Team {team} has used its share of the {limit} {what}: {SHARE_RULE}."

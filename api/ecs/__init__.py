@@ -1,9 +1,8 @@
-"""Amazon ECS: which handler serves which operation. One module for each family of them."""
+"""Amazon ECS: one module for each family of operations."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
+from api.aws.parameters import handlers_in
 from api.core.calls import Background, Service
 from api.ecs import (
     account,
@@ -20,25 +19,24 @@ from api.ecs import (
     tasks,
 )
 from api.ecs.arns import EcsArns
-from api.ecs.calls import Handler
 from api.ecs.errors import NAMES
 from api.ecs.sweep import Sweep
 
-HANDLERS: Mapping[str, Handler] = {
-    **account.HANDLERS,
-    **agents.HANDLERS,
-    **attributes.HANDLERS,
-    **clusters.HANDLERS,
-    **definitions.HANDLERS,
-    **deployments.HANDLERS,
-    **instances.HANDLERS,
-    **run_task.HANDLERS,
-    **services.HANDLERS,
-    **tags.HANDLERS,
-    **tasks.HANDLERS,
-}
+HANDLERS = handlers_in(
+    account,
+    agents,
+    attributes,
+    clusters,
+    definitions,
+    deployments,
+    instances,
+    run_task,
+    services,
+    tags,
+    tasks,
+)
 _STARTING_TASKS = ("RunTask", "StartTask", "CreateService", "UpdateService")
-HANDLERS = {**HANDLERS, **{name: rights.checking_logs(HANDLERS[name]) for name in _STARTING_TASKS}}
+HANDLERS |= {name: rights.checking_logs(HANDLERS[name]) for name in _STARTING_TASKS}
 
 SERVICE = Service(
     name="ecs",

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from cluster import offers
 from cluster.records import AccountSetting
@@ -109,11 +109,3 @@ def _shown(call: Call, name: str, value: str, principal: str) -> dict[str, Any]:
         "principalArn": principal or call.arns.principal(),
         "type": "aws_managed" if name == "guardDutyActivate" else "user",
     }
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "PutAccountSetting": put_account_setting,
-    "PutAccountSettingDefault": put_account_setting_default,
-    "DeleteAccountSetting": delete_account_setting,
-    "ListAccountSettings": list_account_settings,
-}

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import cluster_of, require_task
 from api.ecs.instances import NO_AGENT, heard
@@ -213,11 +213,3 @@ def _status(text: str | None) -> LastStatus | None:
         return LastStatus(text)
     except ValueError:
         raise invalid(f"status {text[:40]!r} is not one of {', '.join(LastStatus)}.") from None
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "DiscoverPollEndpoint": discover_poll_endpoint,
-    "SubmitTaskStateChange": submit_task_state_change,
-    "SubmitContainerStateChange": submit_container_state_change,
-    "SubmitAttachmentStateChanges": submit_attachment_state_changes,
-}

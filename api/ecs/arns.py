@@ -18,6 +18,7 @@ import re
 from typing import NamedTuple
 
 from api.aws.arns import Arns
+from api.aws.errors import shortened
 from api.ecs.errors import invalid
 from cluster.arn import Arn
 
@@ -25,7 +26,6 @@ DEFAULT_CLUSTER = "default"
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,255}")
 _DEFINITION = re.compile(r"[A-Za-z0-9_-]{1,255}(:[0-9]{1,10})?")
-SHOWN_MAX = 120
 
 
 class Named(NamedTuple):
@@ -88,7 +88,7 @@ class EcsArns(Arns):
         """Return ``family`` or ``family:revision``. Raises ``ApiError``."""
         rest = self._resource(given, "task-definition") if given.startswith("arn:") else given
         if not _DEFINITION.fullmatch(rest):
-            raise invalid(f"Invalid task definition {_short(given)}: expected family or family:revision.")
+            raise invalid(f"Invalid task definition {shortened(given)}: expected family or family:revision.")
         return rest
 
     def read_any(self, given: str) -> Named:
@@ -96,7 +96,7 @@ class EcsArns(Arns):
         kind, slash, _ = self.resource_of(given).partition("/")
         if not slash or kind not in _KINDS:
             raise invalid(
-                f"Invalid resource ARN {_short(given)}: expected one of {', '.join(sorted(_KINDS))}."
+                f"Invalid resource ARN {shortened(given)}: expected one of {', '.join(sorted(_KINDS))}."
             )
         if kind == "task-definition":
             return Named(kind, "", self.read_definition(given))
@@ -110,25 +110,25 @@ class EcsArns(Arns):
         rest = self._resource(given, kind) if given.startswith("arn:") else given
         parts = rest.split("/")
         if not all(_NAME.fullmatch(part) for part in parts) or len(parts) > (1 if kind == "cluster" else 2):
-            raise invalid(f"Invalid {kind} identifier {_short(given)}.")
+            raise invalid(f"Invalid {kind} identifier {shortened(given)}.")
         if len(parts) == 2 and not given.startswith("arn:"):
-            raise invalid(f"Invalid {kind} identifier {_short(given)}: expected a name or an ARN.")
+            raise invalid(f"Invalid {kind} identifier {shortened(given)}: expected a name or an ARN.")
         return Named(kind, parts[0] if len(parts) == 2 else "", parts[-1])
 
     def _resource(self, given: str, kind: str) -> str:
         found, _, rest = self.resource_of(given).partition("/")
         if found != kind:
-            raise invalid(f"Invalid identifier {_short(given)}: expected the ARN of a {kind}.")
+            raise invalid(f"Invalid identifier {shortened(given)}: expected the ARN of a {kind}.")
         return rest
 
     def resource_of(self, given: str) -> str:
         """Return what an ARN has after the account, such as ``task/default/1``. Raises ``ApiError``."""
         arn = Arn.parse(given)
         if arn is None or arn.service != "ecs":
-            raise invalid(f"Invalid identifier {_short(given)}: expected an ECS ARN.")
+            raise invalid(f"Invalid identifier {shortened(given)}: expected an ECS ARN.")
         if arn.account != self.account:
             raise invalid(
-                f"Identifier is for {_short(arn.account) or 'no account'}. Your accountId is {self.account}."
+                f"Identifier is for {shortened(arn.account) or 'no account'}. Your accountId is {self.account}."
             )
         return arn.resource
 
@@ -142,8 +142,3 @@ _KINDS = {
     "capacity-provider",
     "task-set",
 }
-
-
-def _short(text: str) -> str:
-    shown = text.encode("utf-8", "backslashreplace").decode()
-    return shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}…"

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, target_not_found
 from api.ecs.find import cluster_of
 from cluster import offers
@@ -153,10 +153,3 @@ def _shown(call: Call, cluster: str, instance: str, name: str, value: str | None
         "targetType": "container-instance",
         "targetId": call.arns.instance(cluster, instance),
     }
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "PutAttributes": put_attributes,
-    "DeleteAttributes": delete_attributes,
-    "ListAttributes": list_attributes,
-}

@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.account import DEFAULTS, effective
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import cluster_of, missing, tags_of
 from cluster import offers
@@ -52,7 +52,11 @@ async def create_cluster(call: Call) -> Mapping[str, Any]:
     return _shown(call, name)
 
 
-@acts_on("cluster serviceConnectDefaults.namespace", stored="settings configuration")
+@acts_on(
+    "cluster serviceConnectDefaults.namespace",
+    stored="settings configuration",
+    serves="UpdateCluster UpdateClusterSettings",
+)
 async def update_cluster(call: Call) -> Mapping[str, Any]:
     """Change settings, configuration and defaults; what is not given stays."""
     name = cluster_of(call)
@@ -164,14 +168,3 @@ def _shown(call: Call, name: str) -> Mapping[str, Any]:
     if at is None:
         raise cluster_not_found()
     return {"cluster": present.cluster(call, at.record, everything=True)}
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "CreateCluster": create_cluster,
-    "UpdateCluster": update_cluster,
-    "UpdateClusterSettings": update_cluster,
-    "PutClusterCapacityProviders": put_cluster_capacity_providers,
-    "DescribeClusters": describe_clusters,
-    "ListClusters": list_clusters,
-    "DeleteCluster": delete_cluster,
-}

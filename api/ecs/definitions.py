@@ -13,7 +13,7 @@ from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.asked import difference
 from api.ecs.awslogs import check_log_options
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client
 from api.ecs.expressions import DEFINITION_CHARACTERS_MAX, check_constraint
 from api.ecs.find import tags_of, valid_revision
@@ -295,13 +295,3 @@ def _deletion(
         return None, (at.record, "")
     new = replace(at.record, status=DefinitionStatus.DELETE_IN_PROGRESS, delete_requested_at=call.now())
     return offers.change_task_definition(at.record, new, at.revision), (new, "")
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "RegisterTaskDefinition": register_task_definition,
-    "DescribeTaskDefinition": describe_task_definition,
-    "ListTaskDefinitions": list_task_definitions,
-    "ListTaskDefinitionFamilies": list_task_definition_families,
-    "DeregisterTaskDefinition": deregister_task_definition,
-    "DeleteTaskDefinitions": delete_task_definitions,
-}

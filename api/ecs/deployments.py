@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import cluster_of, missing, require_service
 from api.ecs.present_services import counts, desired
@@ -157,10 +157,4 @@ _STATUS = {
     RolloutState.IN_PROGRESS: "IN_PROGRESS",
     RolloutState.COMPLETED: "SUCCESSFUL",
     RolloutState.FAILED: "STOPPED",
-}
-
-HANDLERS: Mapping[str, Handler] = {
-    "ListServiceDeployments": list_service_deployments,
-    "DescribeServiceDeployments": describe_service_deployments,
-    "DescribeServiceRevisions": describe_service_revisions,
 }

@@ -11,7 +11,7 @@ from typing import Any
 
 from api.aws.parameters import acts_on
 from api.ecs import present
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client, invalid
 from api.ecs.expressions import instance_filter
 from api.ecs.find import cluster_of, instance_of, missing, require_instance, tags_of
@@ -422,13 +422,3 @@ def _shown(call: Call, cluster: str, instance_id: str) -> Mapping[str, Any]:
     if view is None:
         raise invalid("Could not find container instance.")
     return {"containerInstance": present.instance(call, view, with_tags=True)}
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "RegisterContainerInstance": register_container_instance,
-    "DeregisterContainerInstance": deregister_container_instance,
-    "DescribeContainerInstances": describe_container_instances,
-    "ListContainerInstances": list_container_instances,
-    "UpdateContainerInstancesState": update_container_instances_state,
-    "UpdateContainerAgent": update_container_agent,
-}

@@ -17,7 +17,7 @@ from typing import Any
 
 from api.aws.parameters import acts_on
 from api.ecs import present
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, cpu_units, memory_mib
 from api.ecs.errors import ApiError, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
@@ -332,6 +332,3 @@ def _answer(call: Call, cluster: str, outcome: Outcome) -> Mapping[str, Any]:
             for failure in outcome.failures
         ],
     }
-
-
-HANDLERS: Mapping[str, Handler] = {"RunTask": run_task, "StartTask": start_task}

@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
 from api.ecs.find import (
@@ -450,12 +450,3 @@ def _shown(call: Call, cluster: str, name: str) -> Mapping[str, Any]:
     if view is None:
         raise service_not_found()
     return {"service": present.service(call, view, with_tags=True)}
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "CreateService": create_service,
-    "UpdateService": update_service,
-    "DeleteService": delete_service,
-    "DescribeServices": describe_services,
-    "ListServices": list_services,
-}

@@ -11,7 +11,7 @@ from api.aws.parameters import acts_on
 from api.aws.tags import is_reserved
 from api.ecs import present
 from api.ecs.arns import Named
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid
 from api.ecs.find import tags_of, valid_revision
 from cluster import offers
@@ -24,7 +24,7 @@ Tags = tuple[Tag, ...]
 Changed = Callable[[Tags], Tags]
 
 
-@acts_on("resourceArn tags(key value) tagKeys")
+@acts_on("resourceArn tags(key value) tagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call) -> Mapping[str, Any]:
     named = named_by(call)
     if reserved := sorted(filter(is_reserved, call.get("tagKeys", []))):
@@ -139,10 +139,3 @@ def _not_found(named: Named) -> ApiError:
     if named.kind == "cluster":
         return ApiError("ClusterNotFoundException", "Cluster not found.")
     return ApiError("ResourceNotFoundException", f"The specified {named.kind} does not exist.")
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "TagResource": change_tags,
-    "UntagResource": change_tags,
-    "ListTagsForResource": list_tags_for_resource,
-}

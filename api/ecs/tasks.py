@@ -8,7 +8,7 @@ from typing import Any
 
 from api.aws.parameters import acts_on
 from api.ecs import present
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.ecs.errors import client, invalid
 from api.ecs.find import cluster_of, instance_of, missing, require_service, require_task, task_of
 from cluster import offers
@@ -166,12 +166,3 @@ def _protection(call: Call, view: TaskView) -> dict[str, Any]:
         "protectionEnabled": lasts,
         "expirationDate": until if lasts else None,
     }
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "DescribeTasks": describe_tasks,
-    "ListTasks": list_tasks,
-    "StopTask": stop_task,
-    "GetTaskProtection": get_task_protection,
-    "UpdateTaskProtection": update_task_protection,
-}

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
+from api.aws.parameters import handlers_in
 from api.core.calls import Service
 from api.ecs.arns import EcsArns
 from api.events import bus, rights, rules, targets
@@ -34,7 +35,7 @@ PERMISSIONS = Permissions(
 SERVICE = Service(
     name="events",
     version="2015-10-07",
-    handlers={**rules.HANDLERS, **targets.HANDLERS, **bus.HANDLERS},
+    handlers=handlers_in(rules, targets, bus),
     arns=EcsArns,
     permissions=PERMISSIONS,
     rights=rights.RIGHTS,

@@ -9,7 +9,7 @@ import trio
 
 from api.aws.errors import ApiError, invalid, unsupported
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.events import documents, store
 from api.events.arns import bus_arn, webhook_arn
 from api.events.patterns import Fields
@@ -84,7 +84,7 @@ def _object(text: str, name: str, code: str) -> dict[str, Any]:
 
 
 @acts_on("EventPattern Event")
-async def try_pattern(call: Call) -> Mapping[str, Any]:
+async def test_event_pattern(call: Call) -> Mapping[str, Any]:
     event = _object(_check_size(call.get("Event")), "Event", "ValidationException")
     matching = pattern_of(call).matching(Fields(event))
     while True:
@@ -96,15 +96,15 @@ async def try_pattern(call: Call) -> Mapping[str, Any]:
 
 
 @acts_on("Name")
-async def describe_bus(call: Call) -> Mapping[str, Any]:
+async def describe_event_bus(call: Call) -> Mapping[str, Any]:
     store.check_bus(call.get("Name"))
     return {"Name": store.BUS, "Arn": bus_arn(call.arns)}
 
 
 @acts_on("NamePrefix Limit NextToken")
-async def list_buses(call: Call) -> Mapping[str, Any]:
+async def list_event_buses(call: Call) -> Mapping[str, Any]:
     names, more = call.paginate([store.BUS] if store.BUS.startswith(call.get("NamePrefix", "")) else [])
-    return {"EventBuses": [await describe_bus(call) for _ in names], **more}
+    return {"EventBuses": [await describe_event_bus(call) for _ in names], **more}
 
 
 def _destination(call: Call, name: str, webhook: Webhook) -> dict[str, Any]:
@@ -119,14 +119,14 @@ def _destination(call: Call, name: str, webhook: Webhook) -> dict[str, Any]:
 
 
 @acts_on("NamePrefix ConnectionArn Limit NextToken")
-async def list_destinations(call: Call) -> Mapping[str, Any]:
+async def list_api_destinations(call: Call) -> Mapping[str, Any]:
     webhooks = await DESTINATIONS.list(call.api.journal, call.get("NamePrefix", ""))
     names, more = call.paginate(() if call.get("ConnectionArn") else webhooks)  # none has a connection
     return {"ApiDestinations": [_destination(call, name, webhooks[name]) for name in names], **more}
 
 
 @acts_on("Name")
-async def describe_destination(call: Call) -> Mapping[str, Any]:
+async def describe_api_destination(call: Call) -> Mapping[str, Any]:
     webhook = await DESTINATIONS.get(call.api.journal, call.get("Name"))
     if webhook is None:
         raise store.not_found(f"An api-destination '{call.get('Name')}' does not exist.")
@@ -135,19 +135,8 @@ async def describe_destination(call: Call) -> Mapping[str, Any]:
 
 @acts_on(
     refused="Name Description ConnectionArn InvocationEndpoint HttpMethod InvocationRateLimitPerSecond"
-    " AuthorizationType AuthParameters InvocationConnectivityParameters KmsKeyIdentifier"
+    " AuthorizationType AuthParameters InvocationConnectivityParameters KmsKeyIdentifier",
+    serves="CreateApiDestination CreateConnection",
 )
 async def for_operators(call: Call) -> Mapping[str, Any]:
     raise unsupported("Only an operator can add an API destination: `synod webhook add NAME URL`.")
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "CreateApiDestination": for_operators,
-    "CreateConnection": for_operators,
-    "DescribeApiDestination": describe_destination,
-    "DescribeEventBus": describe_bus,
-    "ListApiDestinations": list_destinations,
-    "ListEventBuses": list_buses,
-    "PutEvents": put_events,
-    "TestEventPattern": try_pattern,
-}

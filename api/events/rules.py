@@ -10,7 +10,7 @@ from typing import Any
 from api.aws import tags
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.events import patterns, store
 from api.events.arns import rule_arn
 from cluster.records.events import Rule
@@ -70,7 +70,7 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
     return {}
 
 
-@acts_on("Name EventBusName")
+@acts_on("Name EventBusName", serves="DisableRule EnableRule")
 async def switch_rule(call: Call) -> Mapping[str, Any]:
     enabled = call.operation == "EnableRule"
     await store.change(call, lambda old: replace(store.existing(call, old), enabled=enabled))
@@ -102,7 +102,7 @@ def _shown(call: Call, rule: Rule) -> dict[str, Any]:
     }
 
 
-@acts_on("ResourceARN Tags(Key Value) TagKeys")
+@acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call) -> Mapping[str, Any]:
     await store.change(call, lambda old: _tagged(call, store.existing(call, old)))
     return {}
@@ -114,18 +114,5 @@ def _tagged(call: Call, rule: Rule) -> Rule:
 
 
 @acts_on("ResourceARN")
-async def list_tags(call: Call) -> Mapping[str, Any]:
+async def list_tags_for_resource(call: Call) -> Mapping[str, Any]:
     return {"Tags": tags.as_list((await store.find(call)).tags)}
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "DeleteRule": delete_rule,
-    "DescribeRule": describe_rule,
-    "DisableRule": switch_rule,
-    "EnableRule": switch_rule,
-    "ListRules": list_rules,
-    "ListTagsForResource": list_tags,
-    "PutRule": put_rule,
-    "TagResource": change_tags,
-    "UntagResource": change_tags,
-}

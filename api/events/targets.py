@@ -12,7 +12,7 @@ from api.aws.model import load
 from api.aws.parameters import acts_on
 from api.aws.shapes import answer
 from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
-from api.ecs.calls import Call, Handler
+from api.ecs.calls import Call
 from api.events import inputs, store
 from api.events.arns import NAME, Sink, sink_of
 from cluster.messages.records import queue_key
@@ -109,25 +109,17 @@ async def remove_targets(call: Call) -> Mapping[str, Any]:
 
 
 @acts_on("Rule EventBusName Limit NextToken")
-async def list_targets(call: Call) -> Mapping[str, Any]:
+async def list_targets_by_rule(call: Call) -> Mapping[str, Any]:
     targets = (await store.find(call)).targets
     ids, more = call.paginate(targets)
     return {"Targets": [targets[target_id] for target_id in ids], **more}
 
 
 @acts_on("TargetArn EventBusName Limit NextToken")
-async def list_rule_names(call: Call) -> Mapping[str, Any]:
+async def list_rule_names_by_target(call: Call) -> Mapping[str, Any]:
     names, more = call.paginate(
         rule.name
         for rule in await store.every(call)
         if any(target["Arn"] == call.get("TargetArn") for target in rule.targets.values())
     )
     return {"RuleNames": names, **more}
-
-
-HANDLERS: Mapping[str, Handler] = {
-    "ListRuleNamesByTarget": list_rule_names,
-    "ListTargetsByRule": list_targets,
-    "PutTargets": put_targets,
-    "RemoveTargets": remove_targets,
-}

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
 
 from api.auth.policy.builtin import Json, Permissions, allow, named_after
 from api.auth.policy.needs import Need
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Call, Handler, Service
+from api.aws.parameters import handlers_in
+from api.core.calls import Call, Service
 from api.ecs.as_target import needs_of
 from api.scheduler import groups, queues, schedules
 
-HANDLERS: Mapping[str, Handler[Arns]] = {**groups.HANDLERS, **schedules.HANDLERS}
+HANDLERS = handlers_in(groups, schedules)
 
 
 def _needs(call: Call[Arns]) -> Iterator[Need]:
@@ -21,7 +22,7 @@ def _needs(call: Call[Arns]) -> Iterator[Need]:
     action = f"scheduler:{call.operation}"
     if call.operation.startswith("ListSchedule"):
         yield Need(action)
-    elif call.operation in groups.HANDLERS:
+    elif not call.operation.endswith("Schedule"):
         yield Need(action, groups.arn_of(call, groups.name_of(call)))
     else:
         yield Need(action, schedules.arn_of(call, *schedules.name_of(call)))

@@ -15,7 +15,7 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.core.quotas import share_refusal
 from api.scheduler import tokens
 from cluster import keys, offers
@@ -135,7 +135,7 @@ async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Tags": tags.as_list((await read(call, name_of(call))).record.tags)}
 
 
-@acts_on("ResourceArn Tags(Key Value) TagKeys")
+@acts_on("ResourceArn Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     name = name_of(call)
     label = f"{call.operation} {name}"
@@ -161,14 +161,3 @@ def _shown(call: Call[Arns], group: ScheduleGroup) -> Mapping[str, Any]:
         "CreationDate": group.created_at,
         "LastModificationDate": group.created_at,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateScheduleGroup": create_schedule_group,
-    "DeleteScheduleGroup": delete_schedule_group,
-    "GetScheduleGroup": get_schedule_group,
-    "ListScheduleGroups": list_schedule_groups,
-    "ListTagsForResource": list_tags_for_resource,
-    "TagResource": change_tags,
-    "UntagResource": change_tags,
-}

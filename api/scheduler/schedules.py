@@ -10,7 +10,7 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
 from api.events.arns import Sink, sink_of
 from api.scheduler import groups, queues, tokens
@@ -231,12 +231,3 @@ def _shown(call: Call[Arns], origin: Origin, view: ScheduleView) -> Mapping[str,
         "CreationDate": schedule.created_at,
         "LastModificationDate": origin.modified_at,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateSchedule": create_schedule,
-    "DeleteSchedule": delete_schedule,
-    "GetSchedule": get_schedule,
-    "ListSchedules": list_schedules,
-    "UpdateSchedule": update_schedule,
-}

@@ -13,19 +13,17 @@ AWSPENDING, and make it current with ``UpdateSecretVersionStage``.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Background, Handler, Service
+from api.aws.parameters import handlers_in
+from api.core.calls import Background, Service
 from api.secretsmanager import listing, rights, secrets, values
 from api.secretsmanager.erasure import Erasure
 from api.secretsmanager.lookup import exactly, sealing
 
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    name: sealing(handler, "EncryptionFailure")
-    for name, handler in {**secrets.HANDLERS, **values.HANDLERS, **listing.HANDLERS}.items()
+HANDLERS = {
+    name: sealing(it, "EncryptionFailure") for name, it in handlers_in(secrets, values, listing).items()
 }
 
 NAMES = {
@@ -50,7 +48,7 @@ SERVICE = Service(
     arns=Arns,
     permissions=PERMISSIONS,
     resolve=exactly,
-    rights=rights.RIGHTS,
+    rights=dict.fromkeys(HANDLERS, rights.needs),
     errors=NAMES,
     background=lambda api: Background([Erasure(api.settings.sweep_interval_s)]),
 )

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from api.aws.arns import Arns
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.secretsmanager.lookup import described, find, named
 from cluster import keys
 from cluster.records.secrets import StoredSecret
@@ -80,9 +80,3 @@ async def list_secret_version_ids(call: Call[Arns]) -> Mapping[str, Any]:
         ],
         **more,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "ListSecretVersionIds": list_secret_version_ids,
-    "ListSecrets": list_secrets,
-}

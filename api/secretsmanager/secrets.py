@@ -10,7 +10,7 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.secretsmanager.lookup import arn_of, change, described, find, named, refused, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
@@ -137,7 +137,7 @@ async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return named(call, await change(call, changed, may_be_deleted=True))
 
 
-@acts_on("SecretId Tags(Key Value) TagKeys")
+@acts_on("SecretId Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     async def changed(secret: StoredSecret) -> Change | None:
         merged = tags.merge(secret.tags, call.get("Tags", ()), call.get("TagKeys", ()))
@@ -145,14 +145,3 @@ async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
 
     await change(call, changed)
     return {}
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateSecret": create_secret,
-    "DeleteSecret": delete_secret,
-    "DescribeSecret": describe_secret,
-    "RestoreSecret": restore_secret,
-    "TagResource": change_tags,
-    "UntagResource": change_tags,
-    "UpdateSecret": update_secret,
-}

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.secretsmanager.lookup import (
     Found,
     arn_of,
@@ -223,13 +223,3 @@ async def rotate_secret(call: Call[Arns]) -> Mapping[str, Any]:
         "RotateSecret is not supported: there is no Lambda. Store the new value with PutSecretValue. To test"
         " it first, give it the stage AWSPENDING, then move AWSCURRENT to it with UpdateSecretVersionStage."
     )
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "BatchGetSecretValue": batch_get_secret_value,
-    "GetRandomPassword": get_random_password,
-    "GetSecretValue": get_secret_value,
-    "PutSecretValue": put_secret_value,
-    "RotateSecret": rotate_secret,
-    "UpdateSecretVersionStage": update_secret_version_stage,
-}

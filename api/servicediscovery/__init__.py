@@ -15,16 +15,11 @@ from __future__ import annotations
 
 from api.aws import errors
 from api.aws.arns import Arns
+from api.aws.parameters import handlers_in
 from api.core.calls import Service
 from api.servicediscovery import endpoints, namespaces, operations, registries, rights, tags
 
-HANDLERS = {
-    **namespaces.HANDLERS,
-    **registries.HANDLERS,
-    **endpoints.HANDLERS,
-    **tags.HANDLERS,
-    "GetOperation": operations.get_operation,
-}
+HANDLERS = handlers_in(namespaces, registries, endpoints, tags, operations)
 
 SERVICE = Service(
     name="servicediscovery",

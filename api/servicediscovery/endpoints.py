@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.ecs.present import ZONE
 from api.servicediscovery.lookup import is_ours, namespace_named, registry_of
 from api.servicediscovery.operations import done
@@ -54,7 +54,7 @@ async def deregister_instance(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ServiceId InstanceId Status")
-async def update_health(call: Call[Arns]) -> Mapping[str, Any]:
+async def update_instance_custom_health_status(call: Call[Arns]) -> Mapping[str, Any]:
     def updated(registry: Registry, _before: Endpoint | None) -> Endpoint:
         if not registry.has_custom_health:
             raise ApiError(
@@ -129,7 +129,7 @@ async def list_instances(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ServiceId Instances MaxResults NextToken")
-async def get_health(call: Call[Arns]) -> Mapping[str, Any]:
+async def get_instances_health_status(call: Call[Arns]) -> Mapping[str, Any]:
     registry = registry_of(call.state, call.get("ServiceId")).record
     named = {name: _endpoint(call, registry, name) for name in call.limited("Instances", DISCOVERED, least=0)}
     every = named or {label: at.record for label, at in call.state.names.endpoints(registry.id).items()}
@@ -137,7 +137,10 @@ async def get_health(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Status": {every[label].id: every[label].health for label in labels}, **more}
 
 
-@acts_on("NamespaceName ServiceName OwnerAccount QueryParameters OptionalParameters HealthStatus MaxResults")
+@acts_on(
+    "NamespaceName ServiceName OwnerAccount QueryParameters OptionalParameters HealthStatus MaxResults",
+    serves="DiscoverInstances DiscoverInstancesRevision",
+)
 async def discover_instances(call: Call[Arns]) -> Mapping[str, Any]:
     names, space, name = call.state.names, call.get("NamespaceName"), call.get("ServiceName")
     namespace = namespace_named(space)
@@ -195,15 +198,3 @@ def _attributes(call: Call[Arns], endpoint: Endpoint) -> Mapping[str, str]:
         "EC2_INSTANCE_ID": instance.record.ec2_instance_id if instance else "",
     }
     return {name: value for name, value in found.items() if value}
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "RegisterInstance": register_instance,
-    "DeregisterInstance": deregister_instance,
-    "UpdateInstanceCustomHealthStatus": update_health,
-    "GetInstance": get_instance,
-    "ListInstances": list_instances,
-    "GetInstancesHealthStatus": get_health,
-    "DiscoverInstances": discover_instances,
-    "DiscoverInstancesRevision": discover_instances,
-}

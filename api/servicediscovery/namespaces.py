@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.core.quotas import share_refusal
 from api.servicediscovery.lookup import creation, filtered, namespace_of, repeats, shown_named, write
 from api.servicediscovery.operations import done
@@ -26,6 +26,7 @@ NAMESPACES_MAX = 1_000
 @acts_on(
     "Name CreatorRequestId Description Tags(Key Value) Properties.DnsProperties.SOA.TTL",
     ignored={"Vpc": "there is one network"},
+    serves="CreateHttpNamespace CreatePrivateDnsNamespace",
 )
 async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     wanted = _with_ttl(
@@ -53,6 +54,7 @@ async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
 @acts_on(
     "Id Namespace(Description Properties.DnsProperties.SOA.TTL)",
     ignored={"UpdaterRequestId": "the call is idempotent"},
+    serves="UpdateHttpNamespace UpdatePrivateDnsNamespace",
 )
 async def update_namespace(call: Call[Arns]) -> Mapping[str, Any]:
     given = call.get("Namespace")
@@ -119,14 +121,3 @@ def _shown(call: Call[Arns], record: Namespace) -> dict[str, Any]:
             "HttpProperties": {"HttpName": record.name},
         },
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateHttpNamespace": create_namespace,
-    "CreatePrivateDnsNamespace": create_namespace,
-    "UpdateHttpNamespace": update_namespace,
-    "UpdatePrivateDnsNamespace": update_namespace,
-    "DeleteNamespace": delete_namespace,
-    "GetNamespace": get_namespace,
-    "ListNamespaces": list_namespaces,
-}

@@ -9,7 +9,7 @@ from typing import Any
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.core.quotas import share_refusal
 from api.servicediscovery.lookup import (
     creation,
@@ -151,12 +151,3 @@ def _shown(call: Call[Arns], record: Registry) -> dict[str, Any]:
         "DnsConfig": dns if record.ttls else None,
         "HealthCheckCustomConfig": {"FailureThreshold": 1} if record.has_custom_health else None,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateService": create_service,
-    "UpdateService": update_service,
-    "DeleteService": delete_service,
-    "GetService": get_service,
-    "ListServices": list_services,
-}

@@ -10,7 +10,7 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.servicediscovery.lookup import id_of, write
 from cluster.records.names import (
     Namespace,
@@ -20,7 +20,7 @@ from cluster.state import ClusterState
 from journal.offers import Offer
 
 
-@acts_on("ResourceARN Tags(Key Value) TagKeys")
+@acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     """Add the call's ``Tags``, or take away its ``TagKeys``."""
 
@@ -36,7 +36,7 @@ async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("ResourceARN")
-async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Tags": tags.as_list(_tagged(call).tags)}
 
 
@@ -45,10 +45,3 @@ def _tagged(call: Call[Arns]) -> Namespace | Registry:
     if at := names.namespaces.get(id_of(arn)) or names.registries.get(id_of(arn)):
         return at.record
     raise ApiError("ResourceNotFoundException", f"There is no namespace or service {arn!r}.")
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "TagResource": change_tags,
-    "UntagResource": change_tags,
-    "ListTagsForResource": list_tags,
-}

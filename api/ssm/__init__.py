@@ -11,19 +11,16 @@ Plain parameters are encrypted like secure ones: people put passwords into eithe
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from api.auth.policy.builtin import Permissions
+from api.auth.policy.needs import by_action
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Handler, Service
+from api.aws.parameters import handlers_in
+from api.core.calls import Service
 from api.secretsmanager.lookup import sealing
 from api.ssm import reading, rights, writing
 
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    name: sealing(handler, "InvalidKeyId")
-    for name, handler in {**reading.HANDLERS, **writing.HANDLERS}.items()
-}
+HANDLERS = {name: sealing(it, "InvalidKeyId") for name, it in handlers_in(reading, writing).items()}
 
 NAMES = {
     errors.SERVER: "InternalServerError",
@@ -44,6 +41,6 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     permissions=PERMISSIONS,
-    rights=rights.RIGHTS,
+    rights={**dict.fromkeys(HANDLERS, rights.on_parameters), "DescribeParameters": by_action("ssm")},
     errors=NAMES,
 )

@@ -11,7 +11,7 @@ from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.secretsmanager import lookup
 from api.secretsmanager.values import read_value
 from api.ssm.names import PARAMETERS, SECRETS, Asked, Found, arn_of, find, read_name
@@ -245,12 +245,3 @@ def _matches(parameter: StoredParameter, one: Mapping[str, Any]) -> Iterator[boo
                 yield value.lower() in text.lower()
             else:
                 yield text.startswith(value) if option == "BeginsWith" else text == value
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "DescribeParameters": describe_parameters,
-    "GetParameter": get_parameter,
-    "GetParameterHistory": get_parameter_history,
-    "GetParameters": get_parameters,
-    "GetParametersByPath": get_parameters_by_path,
-}

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
-from api.auth.policy.needs import Need, by_action
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.core.calls import Call, Needs
-from api.secretsmanager.rights import to_read
-from api.ssm import reading, writing
+from api.core.calls import Call
+from api.secretsmanager.rights import need_on
 from api.ssm.names import SECRETS, arn_of, read_name
 
 
@@ -18,10 +17,4 @@ def on_parameters(call: Call[Arns]) -> Iterator[Need]:
         name = read_name(name).name
         yield Need(f"ssm:{call.operation}", arn_of(call, name))
         if name.startswith(SECRETS) and call.operation in ("GetParameter", "GetParameters"):
-            yield to_read(call, name.removeprefix(SECRETS))
-
-
-RIGHTS: Mapping[str, Needs[Arns]] = {
-    **dict.fromkeys((*reading.HANDLERS, *writing.HANDLERS), on_parameters),
-    "DescribeParameters": by_action("ssm"),
-}
+            yield need_on(call, name.removeprefix(SECRETS), "GetSecretValue")

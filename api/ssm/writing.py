@@ -11,7 +11,7 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.ssm import allowed_pattern
 from api.ssm.names import PARAMETERS, Asked, Found, check_new, find, read_name, select
 from cluster import keys
@@ -227,14 +227,14 @@ async def _change(
     return seen[-1]
 
 
-@acts_on("ResourceType ResourceId Tags(Key Value) TagKeys")
+@acts_on("ResourceType ResourceId Tags(Key Value) TagKeys", serves="AddTagsToResource RemoveTagsFromResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     await _change(call, (await _resource(call)).name, "", lambda parameter, _: _tagged(call, parameter))
     return {}
 
 
 @acts_on("ResourceType ResourceId")
-async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
+async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
     return {"TagList": tags.as_list((await _resource(call)).tags)}
 
 
@@ -250,15 +250,3 @@ async def _resource(call: Call[Arns]) -> StoredParameter:
 
 def _tagged(call: Call[Arns], parameter: StoredParameter) -> StoredParameter:
     return replace(parameter, tags=tags.merge(parameter.tags, call.get("Tags", ()), call.get("TagKeys", ())))
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "AddTagsToResource": change_tags,
-    "DeleteParameter": delete_parameter,
-    "DeleteParameters": delete_parameters,
-    "LabelParameterVersion": label_parameter_version,
-    "ListTagsForResource": list_tags,
-    "PutParameter": put_parameter,
-    "RemoveTagsFromResource": change_tags,
-    "UnlabelParameterVersion": unlabel_parameter_version,
-}
