@@ -22,9 +22,7 @@ from api.core.app import App, refusal
 from api.core.calls import Api, Service
 from api.core.live import LiveState
 from api.core.settings import CONNECTIONS_SHARE, ApiSettings
-from api.ecs.arns import EcsArns
-from api.services import BUILTIN, SERVICES, routes
-from api.stream.hub import Hub
+from api.services import BUILTIN, SERVICES, event_hub, routes
 from api.stream.route import Stream
 from cluster.controller import Controller
 from cluster.controller.program import run_watched
@@ -129,7 +127,7 @@ async def _gate(
     usual = "require" if settings.verify_signatures else access.tls if access else "off"
     mode = Auth(settings.auth or usual)
     if mode in (Auth.OFF, Auth.ALLOW):
-        log.warning("api.open", auth=str(mode), reason="whoever reaches this port may do everything")
+        log.warning("api.open", auth=str(mode), reason="unauthenticated callers have full access")
     if mode is Auth.OFF:
         yield OPEN
         return
@@ -152,14 +150,13 @@ def _bare_app(
         teams=gate.teams,
     )
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
-    return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads), clock=clock)
+    return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads, BUILTIN.sessions), clock=clock)
 
 
 async def _serve(process: Process) -> None:
     """Serve until the process is to stop; what is being served then may end first."""
     api, options, door, watched = process.app.api, process.options, process.door, process.watched
-    journal, live, log = api.journal, api.live, api.log
-    hub = Hub(journal, EcsArns(api.settings.region, api.settings.account), log)
+    live, log, hub = api.live, api.log, event_hub(api)
     stream = Stream(hub)
     app = replace(process.app, services=SERVICES)
     if options.http_listen:

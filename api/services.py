@@ -13,6 +13,8 @@ from api.console.by_key import Inside
 from api.console.routes import console_routes
 from api.core.calls import Api, Service
 from api.core.routes import Route
+from api.ecs.arns import EcsArns
+from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import SharedFeed
 
@@ -30,6 +32,11 @@ SERVICES: tuple[Service[Any], ...] = (
     sts.SERVICE,
 )
 BUILTIN = Builtin(service.permissions for service in SERVICES)
+
+
+def event_hub(api: Api) -> Hub:
+    """Return the source of the event stream, whose events are those of ECS."""
+    return Hub(api.journal, api.arns(EcsArns), api.log)
 
 
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:

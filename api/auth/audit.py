@@ -17,9 +17,12 @@ from journal.security.policy import Caller
 class ApiAudit:
     """The audit log of one process; without a path, nothing is written."""
 
-    def __init__(self, path: Path | None = None, secret_reads: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, path: Path | None = None, secret_reads: tuple[str, ...] = (), sessions: tuple[str, ...] = ()
+    ) -> None:
         self._log = Audit(path)
         self._secret_reads = secret_reads
+        self._sessions = sessions
 
     def heard(self, caller: Caller, who: Principal) -> None:
         if who.name:
@@ -29,7 +32,7 @@ class ApiAudit:
         for need in needs:
             if need.action.startswith(self._secret_reads):
                 self._log.write("secret", caller, who=who.label, what=what, resource=need.resource)
-            elif need.action == "ecs:ExecuteCommand":  # each keystroke needs it; the agent sees only the API
+            elif need.action in self._sessions:  # each keystroke needs it; the agent sees only the API
                 self._log.hourly("exec", caller, who=who.label, resource=need.resource)
 
     def ran(self, caller: Caller, who: Principal, task: str, command: str) -> None:

@@ -12,12 +12,12 @@ import base64
 import binascii
 import hashlib
 import json
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
+from botocore.exceptions import DataNotFoundError
 from botocore.loaders import Loader
 
 from api.aws.errors import BAD_TOKEN, ApiError, invalid
@@ -67,12 +67,16 @@ class Paging(NamedTuple):
 def paging_of(service: str, operation: str) -> Paging:
     """Return the names in botocore's paginator, or for an operation without one, the service's usual ones."""
     every = _paginators(service)
-    return every.get(operation) or Counter(every.values()).most_common(1)[0][0]
+    usual = list(every.values())
+    return every.get(operation) or max(usual, key=usual.count, default=Paging())
 
 
 @cache
 def _paginators(service: str) -> dict[str, Paging]:
-    models = Loader().load_service_model(service, "paginators-1")["pagination"]
+    try:
+        models = Loader().load_service_model(service, "paginators-1")["pagination"]
+    except DataNotFoundError:
+        return {}
     return {
         operation: Paging(model["limit_key"], model["input_token"], model["output_token"])
         for operation, model in models.items()

@@ -15,7 +15,7 @@ from api.aws.protocols import json
 from api.blox import environments
 from api.blox.environments import Change
 from api.blox.progress import deployments_of, service_of
-from api.blox.rest import JSON, NO_PAGE, Call, answer, arns_of, cluster_named, filters, not_found
+from api.blox.rest import JSON, NO_PAGE, Call, answer, arns_of, cluster_named, filters, need, not_found
 from api.core.quotas import share_refusal
 from api.core.routes import Visit
 from api.ecs.expressions import check_constraint
@@ -306,7 +306,7 @@ def _runnable(visit: Visit, environment: Environment) -> Environment:
 
 def _need(visit: Visit, action: str, environment: Environment) -> Need:
     service = arns_of(visit).service(environment.cluster, environment.service_name)
-    return visit.in_cluster(f"ecs:{action}", environment.cluster)._replace(resource=service)
+    return need(visit, action, environment.cluster, service)
 
 
 def _new_id(visit: Visit) -> str:

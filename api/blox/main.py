@@ -7,9 +7,8 @@ import trio
 from api.blox import daemon, state
 from api.blox.rest import port
 from api.core.app import refusal
-from api.ecs.arns import EcsArns
 from api.main import Process, limits_of
-from api.stream.hub import Hub
+from api.services import event_hub
 from journal.endpoints import endpoint_of
 from journal.http import HttpServer, listeners
 
@@ -24,7 +23,7 @@ async def _listen(address: str) -> list[trio.SocketListener]:
 async def serve(state_listen: str, scheduler_listen: str, process: Process) -> None:
     """Serve until the process is to stop. Raises ``OSError`` where a port is taken."""
     api = process.app.api
-    hub = Hub(api.journal, EcsArns(api.settings.region, api.settings.account), api.log)
+    hub = event_hub(api)
     ports = (
         ("cluster-state", state.calls(hub), await _listen(state_listen)),
         ("daemon-scheduler", daemon.CALLS, await _listen(scheduler_listen)),

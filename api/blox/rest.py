@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import replace
 from urllib.parse import parse_qsl, unquote
 
+from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.core.app import App
 from api.core.routes import Route, Visit
@@ -65,7 +66,12 @@ def answer(value: object) -> Reply:
 
 
 def arns_of(visit: Visit) -> EcsArns:
-    return EcsArns(visit.api.settings.region, visit.api.settings.account)
+    return visit.api.arns(EcsArns)
+
+
+def need(visit: Visit, action: str, cluster: str, arn: str) -> Need:
+    """Return the permission for an action of ECS on something in a cluster."""
+    return Need(f"ecs:{action}", arn, {"ecs:cluster": arns_of(visit).cluster(cluster)})
 
 
 def filters(visit: Visit, known: Collection[str], unsupported: str) -> dict[str, str]:

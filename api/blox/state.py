@@ -9,17 +9,28 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import islice
 
-from api.auth.policy.needs import Need
 from api.aws.errors import invalid
 from api.blox import entities
 from api.blox.entities import Shown
-from api.blox.rest import JSON, Call, answer, arns_of, cluster_named, encoded, filters, not_found
+from api.blox.rest import (
+    JSON,
+    NO_PAGE,
+    Call,
+    answer,
+    arns_of,
+    cluster_named,
+    encoded,
+    filters,
+    need,
+    not_found,
+)
 from api.core.routes import Visit
 from api.ecs import present
 from api.stream.derive import Describing
 from api.stream.event import Position, Type
 from api.stream.hub import Hub
 from api.stream.reading import earliest
+from cluster.arn import name_in
 from cluster.records import LastStatus
 from cluster.state import InstanceView, TaskView
 from journal.errors import JournalError
@@ -28,37 +39,44 @@ from journal.http import Reply
 ITEMS_AT_ONCE = 100
 """A list has no pages. It is sent in pieces, between which others are served."""
 
-_ACTIONS = {Type.TASK: "ecs:DescribeTasks", Type.INSTANCE: "ecs:DescribeContainerInstances"}
+_TASKS, _INSTANCES = "DescribeTasks", "DescribeContainerInstances"
 
 
 def calls(hub: Hub) -> list[Call]:
-    def one(kind: str) -> str:
-        return rf"([\w-]{{1,255}})/arn:aws:ecs:[\w-]+:\d{{12}}:{kind}/(?:([\w-]+)/)?([\w-]{{1,255}})"
-
     return [
         ("GET", "tasks", list_tasks),
-        ("GET", f"tasks/{one('task')}", get_task),
+        ("GET", r"tasks/([\w-]{1,255})/(.+)", get_task),
         ("GET", "instances", list_instances),
-        ("GET", f"instances/{one('container-instance')}", get_instance),
+        ("GET", r"instances/([\w-]{1,255})/(.+)", get_instance),
         ("GET", "stream/tasks", partial(stream, hub, Type.TASK)),
         ("GET", "stream/instances", partial(stream, hub, Type.INSTANCE)),
     ]
 
 
-async def get_task(visit: Visit, cluster: str, in_arn: str | None, task: str) -> Reply:
-    visit.require(_need(visit, Type.TASK, cluster, arns_of(visit).task(cluster, task)))
+async def get_task(visit: Visit, cluster: str, arn: str) -> Reply:
+    in_arn, task = _named(arn, "task")
+    visit.require(need(visit, _TASKS, cluster, arns_of(visit).task(cluster, task)))
     view = visit.api.live.state.task(cluster, task)
-    if view is None or in_arn not in (None, cluster):
+    if view is None or in_arn not in ("", cluster):
         raise not_found("Task not found")
     return answer(_task(visit, view, _version(visit, view)))
 
 
-async def get_instance(visit: Visit, cluster: str, in_arn: str | None, instance: str) -> Reply:
-    visit.require(_need(visit, Type.INSTANCE, cluster, arns_of(visit).instance(cluster, instance)))
+async def get_instance(visit: Visit, cluster: str, arn: str) -> Reply:
+    in_arn, instance = _named(arn, "container-instance")
+    visit.require(need(visit, _INSTANCES, cluster, arns_of(visit).instance(cluster, instance)))
     view = visit.api.live.state.instance(cluster, instance)
-    if view is None or in_arn not in (None, cluster):
+    if view is None or in_arn not in ("", cluster):
         raise not_found("Instance not found")
     return answer(_instance(visit, view))
+
+
+def _named(arn: str, kind: str) -> tuple[str, str]:
+    """Return the cluster in an ARN ("" in the short form) and the id. Raises ``ApiError``."""
+    cluster, _, name = (name_in(arn, "ecs", f"{kind}/") or "").rpartition("/")
+    if not name:
+        raise not_found(NO_PAGE)
+    return cluster, name
 
 
 async def list_tasks(visit: Visit) -> Reply:
@@ -75,7 +93,7 @@ async def list_tasks(visit: Visit) -> Reply:
         (
             _task(visit, view, version)
             for view, version in found
-            if visit.may(_need(visit, Type.TASK, view.cluster, arns.task(view.cluster, view.id)))
+            if visit.may(need(visit, _TASKS, view.cluster, arns.task(view.cluster, view.id)))
         ),
     )
 
@@ -88,7 +106,7 @@ async def list_instances(visit: Visit) -> Reply:
         for cluster in _clusters(visit, asked)
         for view in visit.api.live.state.instances(cluster)
         if status in ("", view.status)
-        and visit.may(_need(visit, Type.INSTANCE, cluster, arns.instance(cluster, view.id)))
+        and visit.may(need(visit, _INSTANCES, cluster, arns.instance(cluster, view.id)))
     ]
     return _listed(visit, (_instance(visit, view) for view in found))
 
@@ -104,6 +122,8 @@ async def stream(hub: Hub, kind: Type, visit: Visit) -> Reply:
             raise invalid("Entity version is out of range")
         after = first - 1
 
+    action = _TASKS if kind is Type.TASK else _INSTANCES
+
     async def lines(position: Position) -> AsyncIterator[bytes]:
         with suppress(JournalError):  # the stream ends; the reader learns why when it resumes
             while True:
@@ -111,7 +131,7 @@ async def stream(hub: Hub, kind: Type, visit: Visit) -> Reply:
                 yield b"".join(
                     _line(kind, event.json)
                     for event in events
-                    if event.type is kind and visit.may(_need(visit, kind, event.cluster, event.resource))
+                    if event.type is kind and visit.may(need(visit, action, event.cluster, event.resource))
                 )
 
     return Reply(b"", 200, "application/octet-stream", stream=lines(Position(after)))
@@ -148,10 +168,6 @@ def _task(visit: Visit, view: TaskView, version: int) -> Shown:
 def _instance(visit: Visit, view: InstanceView) -> Shown:
     shown = present.instance(Describing(visit.api.live.state, arns_of(visit)), view)
     return entities.instance({**shown, "clusterArn": arns_of(visit).cluster(view.cluster)})
-
-
-def _need(visit: Visit, kind: Type, cluster: str, arn: str) -> Need:
-    return visit.in_cluster(_ACTIONS[kind], cluster)._replace(resource=arn)
 
 
 def _clusters(visit: Visit, asked: dict[str, str]) -> list[str]:

@@ -59,6 +59,10 @@ class Api:
     """The calls that are waiting by design, by team. They do not count among the requests being served."""
     _local: dict[Callable[[Api], Any], Any] = field(default_factory=dict)
 
+    def arns(self, kind: type[A]) -> A:
+        """Return the ARNs of this process's own region, for what no request names a region for."""
+        return kind(self.settings.region, self.settings.account)
+
     def local(self, create: Callable[[Api], T]) -> T:
         """Return a service's own state in this process: what ``create`` returned when it was first given."""
         if create not in self._local:
@@ -67,7 +71,7 @@ class Api:
         return state
 
 
-@dataclass(frozen=True, kw_only=True)  # without slots: ``Call[EcsArns](...)`` fails with them
+@dataclass(frozen=True, kw_only=True)  # without slots: ``Call[Arns](...)`` fails with them
 class Call(Generic[A]):
     """One request, checked against its operation's input."""
 
@@ -80,8 +84,8 @@ class Call(Generic[A]):
     scheme: str = "http"
     """How it did."""
     who: Principal = ROOT
-    service: str = "ecs"
-    """botocore's name of the service."""
+    service: str = ""
+    """botocore's name of the service, whose paginators name the parameters of pages."""
 
     @property
     def state(self) -> ClusterState:
@@ -109,7 +113,7 @@ class Call(Generic[A]):
         return self.api.wall()
 
     def new_id(self) -> str:
-        """Return a new id as ECS makes them: 32 hexadecimal digits."""
+        """Return a random id of 32 hexadecimal digits."""
         return f"{self.api.rng.getrandbits(128):032x}"
 
     async def change(self, decide: Decide[T]) -> T:

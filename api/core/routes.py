@@ -41,11 +41,6 @@ class Visit:
         self.who.require(needs, self.api.settings.account)
         self.audit.allowed(self.request.caller, self.who, self.request.path, needs)
 
-    def in_cluster(self, action: str, cluster: str) -> Need:
-        """Return the need to do something, such as ``ecs:DescribeTasks``, in the cluster of that name."""
-        arn = f"arn:aws:ecs:{self.api.settings.region}:{self.api.settings.account}:cluster/{cluster}"
-        return Need(action, arn, {"ecs:cluster": arn})
-
 
 @dataclass(frozen=True, slots=True)
 class Route:

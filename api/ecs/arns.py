@@ -127,9 +127,8 @@ class EcsArns(Arns):
         if arn is None or arn.service != "ecs":
             raise invalid(f"Invalid identifier {shortened(given)}: expected an ECS ARN.")
         if arn.account != self.account:
-            raise invalid(
-                f"Identifier is for {shortened(arn.account) or 'no account'}. Your accountId is {self.account}."
-            )
+            account = shortened(arn.account) or "no account"
+            raise invalid(f"Identifier is for {account}. Your accountId is {self.account}.")
         return arn.resource
 
 

@@ -293,6 +293,7 @@ def _team(cluster: str, others: Sequence[str]) -> Iterator[Json]:
 
 PERMISSIONS = Permissions(
     read=("ecs:Describe*", "ecs:List*", "ecs:GetTaskProtection"),
+    sessions=["ecs:ExecuteCommand"],
     shared=(
         *("ecs:ListClusters", "ecs:ListAccountSettings", "ecs:DescribeTaskDefinition"),
         *("ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),

@@ -55,7 +55,7 @@ class Dispatcher:
         self.attempts: Counter[str] = Counter(delivered=0, retried=0, dead=0)
         self._outbox: Outbox | None = None
         self._api = api
-        self._arns = EcsArns(api.settings.region, api.settings.account)
+        self._arns = api.arns(EcsArns)
 
     @property
     def backlog(self) -> int:
@@ -166,5 +166,5 @@ def background(api: Api) -> Background:
 
         return metrics_of(dispatcher.backlog, dispatcher.attempts)
 
-    timers = RuleTimers(EcsArns(api.settings.region, api.settings.account), dispatcher.attempts)
+    timers = RuleTimers(api.arns(EcsArns), dispatcher.attempts)
     return Background([timers], [dispatcher.run], metrics)

@@ -24,6 +24,8 @@ class Permissions:
     """For ``read-only``: the actions that change nothing and show no secret."""
     secret_reads: Sequence[str] = ()
     """What the actions begin with that show a secret. Each use is written to the audit log."""
+    sessions: Sequence[str] = ()
+    """The actions that open a terminal. The audit log has them once an hour for each user and resource."""
     shared: Sequence[str] = ()
     """For every team, on any resource."""
     named: Mapping[str, Sequence[str]] = field(default_factory=dict)
@@ -38,6 +40,7 @@ class Builtin:
     def __init__(self, services: Iterable[Permissions]) -> None:
         self._services = tuple(services)
         self.secret_reads = tuple(action for service in self._services for action in service.secret_reads)
+        self.sessions = tuple(action for service in self._services for action in service.sessions)
 
     def ready(self, name: str) -> Json:
         """Return ``admin`` or ``read-only``."""

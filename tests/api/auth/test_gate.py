@@ -13,6 +13,7 @@ import pytest
 
 from api.auth.gate import Auth
 from api.auth.limits import Shares
+from api.auth.policy.needs import Need
 from api.auth.policy.principals import KEY_PREFIX, Attached, User, secret_key, user_key
 from api.aws import signature
 from api.core.routes import Route, Visit
@@ -283,13 +284,18 @@ async def test_operators_and_readers_are_known_by_their_certificates() -> None:
     assert world.gate.is_revoked(of("operator")) and not world.gate.is_revoked(of("reader"))
 
 
+def need_in(action: str, cluster: str) -> Need:
+    arn = f"arn:aws:ecs:us-east-1:123456789012:cluster/{cluster}"
+    return Need(action, arn, {"ecs:cluster": arn})
+
+
 async def test_routes_are_behind_the_gate_and_end_with_the_key() -> None:
     async def pieces() -> AsyncIterator[bytes]:
         while True:
             yield b"more"
 
     async def respond(visit: Visit) -> Reply:
-        visit.require(visit.in_cluster("ecs:ListTasks", visit.request.path.rpartition("/")[2]))
+        visit.require(need_in("ecs:ListTasks", visit.request.path.rpartition("/")[2]))
         return Reply(b"", stream=pieces())
 
     world = World()
@@ -306,7 +312,7 @@ async def test_routes_are_behind_the_gate_and_end_with_the_key() -> None:
 
 async def test_the_audit_names_who_ran_commands_in_a_task_once(tmp_path: Path) -> None:
     async def respond(visit: Visit) -> Reply:
-        visit.require(visit.in_cluster("ecs:ExecuteCommand", "web"))
+        visit.require(need_in("ecs:ExecuteCommand", "web"))
         return Reply(b"")
 
     world = World(audit=tmp_path / "audit.log")

@@ -117,7 +117,10 @@ class World:
         app = app_of(dict.fromkeys(names, answer), allow_reset=True)
         nothing: Any = SimpleNamespace()
         self.app = App(
-            replace(app.api, journal=nothing), app.services, self.gate, ApiAudit(audit, BUILTIN.secret_reads)
+            replace(app.api, journal=nothing),
+            app.services,
+            self.gate,
+            ApiAudit(audit, BUILTIN.secret_reads, BUILTIN.sessions),
         )
 
     async def ask(self, request: Request) -> str:
