@@ -19,7 +19,7 @@ from cluster.codec import Record, RecordInvalid
 from cluster.offers.common import label_of
 from journal.client import Journal, OfferRejected
 from journal.client.transactions import RETRIED, Transaction
-from journal.errors import Unavailable
+from journal.errors import JournalError, Unavailable
 from journal.offers import Delete, Offer, Put, Reason, prefix_range
 from journal.types import Revision
 
@@ -37,6 +37,14 @@ FINAL = frozenset({Reason.TYPE, Reason.LIMIT})
 
 class Contended(Unavailable):
     """Every attempt conflicted with another writer. Nothing was written."""
+
+
+class SetAside(JournalError):
+    """A record cannot be decoded. It is not treated as absent, or a write would replace what it holds."""
+
+    def __init__(self, key: bytes, reason: str) -> None:
+        self.key, self.reason = key.decode(errors="replace"), reason
+        super().__init__(f"The record {self.key} is invalid ({reason}). Repair or delete it.")
 
 
 class Replicated(Protocol[S_co]):
@@ -60,7 +68,7 @@ async def change(
     for a reason in ``final``, and the other errors of ``Journal.offer``.
     """
     for _ in range(ATTEMPTS_MAX):
-        offer, value = await _result(decide(feed.state))
+        offer, value = await resolved(decide(feed.state))
         if offer is None:
             return value
         try:
@@ -91,28 +99,42 @@ async def transact(
 
 @dataclass(frozen=True, slots=True)
 class Table(Generic[R]):
-    """Records of one class, by name."""
+    """Records of one class, by name.
+
+    One that cannot be decoded keeps its name: reading or updating it raises ``SetAside``, a listing leaves
+    it out, and it can be deleted.
+    """
 
     record: type[R]
     key: Callable[[str], bytes]
     prefix: bytes
     """Of all its keys."""
     unreadable: R | None = None
-    """What a record that cannot be decoded reads as; by default, as absent. It still takes up its name."""
+    """If given, such a record reads as this instead."""
 
     async def get(self, source: Journal | Transaction, name: str) -> R | None:
         key = self.key(name)
-        return self._decode(await transact(source, lambda transaction: transaction.get(key)))
+        return self.decode(key, await transact(source, lambda transaction: transaction.get(key)))
 
-    async def list(self, source: Journal | Transaction, starting: str = "") -> dict[str, R]:
+    async def list(
+        self,
+        source: Journal | Transaction,
+        starting: str = "",
+        report: Callable[[SetAside], object] = lambda _error: None,
+    ) -> dict[str, R]:
         """Return the records in key order, by what follows the prefix: the name, unless keys are digests.
 
         A transaction that lists conflicts with any change to the table, so it can enforce a quota.
         """
-        span = prefix_range(self.prefix + starting.encode())
-        rows = await transact(source, lambda transaction: transaction.scan(*span))
-        named = ((key[len(self.prefix) :].decode(errors="replace"), value) for key, value in rows)
-        return {name: record for name, value in named if "/" not in name and (record := self._decode(value))}
+        span, records = prefix_range(self.prefix + starting.encode()), {}
+        for key, value in await transact(source, lambda transaction: transaction.scan(*span)):
+            name = key[len(self.prefix) :].decode(errors="replace")
+            try:
+                if "/" not in name and (record := self.decode(key, value)):
+                    records[name] = record
+            except SetAside as error:
+                report(error)
+        return records
 
     async def create(self, source: Journal | Transaction, name: str, record: R, *, label: str = "") -> bool:
         """Write a record unless its name is taken; return whether it was written."""
@@ -136,7 +158,7 @@ class Table(Generic[R]):
 
         async def update(transaction: Transaction) -> R | None:
             old = await self.get(transaction, name)
-            new: R | None = await _result(decide(old))
+            new: R | None = await resolved(decide(old))
             if new is None and old is not None:
                 transaction.delete(self.key(name))
             elif new is not None and new != old:
@@ -158,7 +180,7 @@ class Table(Generic[R]):
     async def read(self, journal: Journal, name: str) -> tuple[R | None, Revision]:
         """Return a record and the revision of its key (0: absent), for ``offer``."""
         found = await journal.get(self.key(name))
-        return (self._decode(found.value), found.mod) if found else (None, Revision(0))
+        return (self.decode(self.key(name), found.value), found.mod) if found else (None, Revision(0))
 
     def offer(self, name: str, record: R | None, revision: int, *, label: str = "") -> Offer:
         """Return the offer that writes a record (None: deletes it) if its key is still at ``revision``."""
@@ -166,12 +188,16 @@ class Table(Generic[R]):
         mutation = Delete(key) if record is None else Put(key, record.pack())
         return Offer((mutation,), expect=((key, revision),), label=label_of(label))
 
-    def _decode(self, value: bytes | None) -> R | None:
+    def decode(self, key: bytes, value: bytes | None) -> R | None:
+        """Return the record of a value that was read elsewhere. Raises ``SetAside``."""
         try:
             return None if value is None else self.record.unpack(value)
-        except RecordInvalid:
+        except RecordInvalid as error:
+            if self.unreadable is None:
+                raise SetAside(key, str(error)) from None
             return self.unreadable
 
 
-async def _result(value: T | Awaitable[T]) -> T:
+async def resolved(value: T | Awaitable[T]) -> T:
+    """Return what a function returned that may or may not be async."""
     return await value if inspect.isawaitable(value) else value

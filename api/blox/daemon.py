@@ -10,7 +10,7 @@ from urllib.parse import quote
 from uuid import UUID
 
 from api.auth.policy.needs import Need
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.aws.protocols import json
 from api.blox import environments
 from api.blox.environments import Change
@@ -21,14 +21,17 @@ from api.core.routes import Visit
 from api.ecs.expressions import check_constraint
 from api.ecs.find import definition_of, require_cluster
 from api.ecs.rights import to_run
+from cluster import update
 from cluster.codec import Record, RecordInvalid
 from cluster.offers import together
 from cluster.records.environments import ENVIRONMENTS, Deployed, Environment, Release, environment_key
 from cluster.rollback import digests_of
-from journal.client import OfferRejected
+from cluster.state import ClusterState
+from cluster.update import SetAside, Table
 from journal.http import Reply
-from journal.offers import Delete, Offer, Put, prefix_range
+from journal.offers import Offer
 
+TABLE = Table(Environment, environment_key, ENVIRONMENTS)
 ENVIRONMENTS_MAX = 1_000
 EMPTY = Reply(b"", 200, JSON)
 
@@ -84,13 +87,11 @@ async def create_environment(visit: Visit) -> Reply:
     )
     visit.require(_need(visit, "CreateService", new))
     new = _runnable(visit, new)
-    if len(known := await _all(visit)) >= ENVIRONMENTS_MAX:
-        raise invalid(f"There can be at most {ENVIRONMENTS_MAX} environments")
     owner = visit.api.teams.owner
-    owners = (owner(other.cluster) for other in known)
+    owners = [owner(other.cluster) for other in await _all(visit)]
     if why := share_refusal(owner(new.cluster), owners, ENVIRONMENTS_MAX, "environments"):
         raise invalid(why)
-    if not await _commit(visit, new.name, 0, Change(new)):
+    if not await TABLE.create(visit.api.journal, new.name, new, label=f"blox environment {new.name}"):
         raise invalid(f"An environment with name {new.name} already exists")
     return answer(_environment(visit, new))
 
@@ -140,6 +141,9 @@ async def delete_environment(visit: Visit, name: str) -> Reply:
 
     try:
         await _change(visit, name, decide, "DeleteService")
+    except SetAside:  # its cluster is unknown, and its service stays
+        visit.require(Need("ecs:DeleteService"))
+        await TABLE.delete(visit.api.journal, name, label=f"blox environment {name}")
     except ApiError as error:
         if error.status != 404:
             raise
@@ -223,56 +227,41 @@ def _find(visit: Visit, environment: Environment, deployment: str) -> Deployed:
 
 
 async def _all(visit: Visit) -> list[Environment]:
-    found = await visit.api.journal.scan(*prefix_range(ENVIRONMENTS))
-    await visit.api.live.reached(found.revision)
-    return [Environment.unpack(record.value) for _, record in found.items]
+    found = await visit.api.list(TABLE)
+    await visit.api.live.latest()  # their services were written with them
+    return list(found.values())
 
 
 async def _read(visit: Visit, name: str, action: str) -> tuple[Environment, int]:
     """Return an environment and its revision, once the state is as new. Raises ``ApiError``."""
-    found = await visit.api.journal.get_many([environment_key(name)])
-    await visit.api.live.reached(found.revision)
-    (record,) = found.records
-    if record is None:
+    environment, revision = await TABLE.read(visit.api.journal, name)
+    if environment is None:
         raise not_found(f"Environment {quote(name)} does not exist")
-    environment = Environment.unpack(record.value)
+    await visit.api.live.reached(revision)
     visit.require(_need(visit, action, environment))
-    return environment, record.mod
+    return environment, revision
 
 
 async def _change(
     visit: Visit, name: str, decide: Callable[[Environment], Change], action: str = "UpdateService"
 ) -> Environment:
-    """Make a change, decided anew where another was faster. Return the environment as it last was."""
-    while True:
+    """Change an environment and its service in one offer. Return the environment as it last was."""
+
+    async def offer(_: ClusterState) -> tuple[Offer, Environment]:
         old, revision = await _read(visit, name, action)
-        change = decide(old)
-        if await _commit(visit, name, revision, change):
-            return change.environment or old
+        new, of_service = decide(old)
+        own = TABLE.offer(name, new, revision, label=f"blox environment {name}")
+        return together(own, of_service) if of_service else own, new or old
 
-
-async def _commit(visit: Visit, name: str, revision: int, change: Change) -> bool:
-    key = environment_key(name)
-    mutation = Put(key, change.environment.pack()) if change.environment else Delete(key)
-    offer = Offer((mutation,), expect=((key, revision),), label=f"blox environment {name}")
-    try:
-        accepted = await visit.api.journal.offer(
-            together(offer, change.of_service) if change.of_service else offer
-        )
-    except OfferRejected:
-        return False
-    await visit.api.live.reached(accepted)
-    return True
+    return await update.change(visit.api.journal, visit.api.live, offer)
 
 
 # -- what comes and goes ----------------------------------------------------------------
 
 
 def _body(visit: Visit) -> _Body:
-    try:
+    with translate(RecordInvalid, _not_valid):
         return _Body.from_map(json.load(visit.request.body))
-    except RecordInvalid as error:
-        raise _not_valid(str(error)) from None
 
 
 def _not_valid(why: str) -> ApiError:

@@ -30,6 +30,7 @@ from api.aws.errors import (
     THROTTLED,
     ApiError,
     contended,
+    invalid,
     malformed,
     server,
     throttled,
@@ -45,7 +46,7 @@ from api.core.calls import Api, Call, Needs, Service
 from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
-from cluster.update import Contended
+from cluster.update import Contended, SetAside
 from journal.errors import JournalError, SpaceFull
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock
@@ -187,7 +188,7 @@ class App:
         """Serve within the limits of time and number. Whatever goes wrong is raised as ``ApiError``."""
         settings = self.api.settings
         if self.clock and (doubt := self.clock.doubt()):
-            raise server(f"This API process serves no requests: {doubt}.")
+            raise server(f"This API process is not ready: {doubt}.")
         if self.inflight - self.api.long_polls.total.count >= settings.requests_inflight_max:
             raise throttled()
         self.inflight += 1
@@ -198,10 +199,12 @@ class App:
             raise server(f"The request took longer than {settings.request_timeout_s:g} s.") from None
         except ApiError:
             raise
+        except SetAside as error:
+            raise invalid(str(error)) from None
         except Contended:
             raise contended() from None
         except SpaceFull as error:
-            raise server(f"The journal has no room: {error}") from None
+            raise server(f"The journal is full: {error}") from None
         except JournalError as error:
             raise server(f"The journal is unavailable: {error}") from None
         except Exception as error:
@@ -217,7 +220,7 @@ class App:
         try:
             params = asked.protocol.parameters(asked.operation, request, asked.form)
         except RecursionError:
-            raise malformed("The request is nested too deep.") from None
+            raise malformed("The request is nested too deeply.") from None
         shown = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
         return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
@@ -273,7 +276,7 @@ class App:
     async def _reset(self, request: Request, who: Principal) -> Reply:
         who.require([Need("synod:Reset")], self.api.settings.account)
         if not self.api.settings.allow_reset:
-            raise ApiError("AccessDeniedException", "Resetting is not allowed here (--allow-reset).")
+            raise ApiError("AccessDeniedException", "Reset is disabled; start the API with --allow-reset.")
         await self.gate.spend(request, who)
         await reset(self._api_of(who))
         return Reply(b"{}", 200, "application/json")

@@ -57,11 +57,22 @@ class Api:
     teams: Teams = NO_TEAMS
     long_polls: Tally = field(default_factory=Tally)
     """The calls that are waiting by design, by team. They do not count among the requests being served."""
+    _reported: set[str] = field(default_factory=set)
     _local: dict[Callable[[Api], Any], Any] = field(default_factory=dict)
 
     def arns(self, kind: type[A]) -> A:
         """Return the ARNs of this process's own region, for what no request names a region for."""
         return kind(self.settings.region, self.settings.account)
+
+    async def list(self, table: update.Table[update.R], starting: str = "") -> dict[str, update.R]:
+        """Return a table's records. Each one that is set aside is logged once."""
+
+        def report(error: update.SetAside) -> None:
+            if str(error) not in self._reported:
+                self._reported.add(str(error))
+                self.log.warning("record.invalid", key=error.key, reason=error.reason)
+
+        return await table.list(self.journal, starting, report)
 
     def local(self, create: Callable[[Api], T]) -> T:
         """Return a service's own state in this process: what ``create`` returned when it was first given."""
@@ -128,6 +139,8 @@ class Call(Generic[A]):
             raise invalid(f"The change is not possible: {rejected.receipt}") from None
         except OfferInvalid as error:
             raise invalid(f"The request is too large, or cannot be stored: {error}") from None
+        except update.SetAside as error:
+            raise invalid(str(error)) from None
         except update.Contended:
             raise contended() from None
         except JournalError as error:

@@ -14,11 +14,10 @@ from api.events import documents, store
 from api.events.arns import bus_arn, webhook_arn
 from api.events.patterns import Fields
 from api.events.rules import pattern_of
+from api.events.tables import WEBHOOK_TABLE
 from cluster.keys import uuid_of
-from cluster.records.events import PUBLISHED, WEBHOOKS, Entry, Published, Webhook, webhook_key
-from cluster.update import Table
+from cluster.records.events import PUBLISHED, Entry, Published, Webhook
 
-DESTINATIONS = Table(Webhook, webhook_key, WEBHOOKS)
 EVENT_BYTES_MAX = 32 * 1024
 """Of an event of one's own. It is matched against every rule, and copied into the journal for each target."""
 DETAIL_DEPTH_MAX = 30
@@ -120,14 +119,14 @@ def _destination(call: Call, name: str, webhook: Webhook) -> dict[str, Any]:
 
 @acts_on("NamePrefix ConnectionArn Limit NextToken")
 async def list_api_destinations(call: Call) -> Mapping[str, Any]:
-    webhooks = await DESTINATIONS.list(call.api.journal, call.get("NamePrefix", ""))
+    webhooks = await call.api.list(WEBHOOK_TABLE, call.get("NamePrefix", ""))
     names, more = call.paginate(() if call.get("ConnectionArn") else webhooks)  # none has a connection
     return {"ApiDestinations": [_destination(call, name, webhooks[name]) for name in names], **more}
 
 
 @acts_on("Name")
 async def describe_api_destination(call: Call) -> Mapping[str, Any]:
-    webhook = await DESTINATIONS.get(call.api.journal, call.get("Name"))
+    webhook = await WEBHOOK_TABLE.get(call.api.journal, call.get("Name"))
     if webhook is None:
         raise store.not_found(f"An api-destination '{call.get('Name')}' does not exist.")
     return _destination(call, call.get("Name"), webhook)

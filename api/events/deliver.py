@@ -15,15 +15,17 @@ from api.ecs.calls import Call
 from api.events import documents, inputs, retries, webhooks
 from api.events.arns import Sink, rule_arn, sink_of
 from api.events.retries import Undelivered
+from api.events.tables import QUEUE_TABLE, WEBHOOK_TABLE
 from api.events.targets import dead_letter_arn
 from api.events.timing import started_by
 from api.sqs.replica import queues_of
 from cluster import keys, offers
 from cluster.messages.offers import is_full, send
-from cluster.messages.records import MESSAGE_BYTES_MAX, Attribute, Message, Queue, queue_key
-from cluster.records.events import Delivery, Endpoint, Webhook, readable, webhook_key
+from cluster.messages.records import MESSAGE_BYTES_MAX, Attribute, Message, Queue
+from cluster.records.events import Delivery, Endpoint, Webhook, webhook_key
 from cluster.state import At
 from cluster.targets import address_of
+from cluster.update import R, SetAside, Table
 from journal.client import OfferRejected
 from journal.endpoints import host_port
 from journal.errors import InvalidRequest, VaultClosed
@@ -64,7 +66,7 @@ class Courier:
             attributes = {key: Attribute(data_type="String", value=it.encode()) for key, it in said.items()}
             message = Message(id=_id(dead), body=dead.event, attributes=attributes)
             try:
-                queue = await self._queue(name)
+                queue = await self._require(QUEUE_TABLE, "queue", name)
                 await self._send(queue, [_fitting(message, queue)], retries.done([at], "give up"))
                 return
             except Undelivered as error:
@@ -80,7 +82,7 @@ class Courier:
             raise Undelivered(str(error), is_final=True) from None
 
     async def _to_queue(self, name: str, batch: Sequence[At[Delivery]]) -> int:
-        queue = await self._queue(name)
+        queue = await self._require(QUEUE_TABLE, "queue", name)
         messages = [self._message(batch[0].record, queue)]
         with suppress(Undelivered):  # it fails again when it is the first
             for at in batch[1:]:
@@ -94,12 +96,14 @@ class Courier:
         group = self.target.get("SqsParameters", {}).get("MessageGroupId") or "".join(event["resources"][:1])
         return _fitting(Message(id=_id(delivery), body=payload or delivery.event, group=group), queue)
 
-    async def _queue(self, name: str) -> Queue:
-        at = await self.api.journal.get(queue_key(name))
-        queue = readable(Queue, at.value) if at else None
-        if queue is None:
-            raise Undelivered(f"queue {name} does not exist", is_final=True)
-        return queue
+    async def _require(self, table: Table[R], what: str, name: str) -> R:
+        try:
+            record, _ = await table.read(self.api.journal, name)
+        except SetAside as error:
+            raise Undelivered(str(error)) from None  # retried: it may be repaired
+        if record is None:
+            raise Undelivered(f"{what} {name} does not exist", is_final=True)
+        return record
 
     async def _send(self, queue: Queue, messages: Sequence[Message], done: Offer) -> None:
         if refusal := queues_of(self.api).refusal(queue, messages):
@@ -126,7 +130,7 @@ class Courier:
             sum(it.record.started_by == run.started_by for it in state.queue(cluster).values())
             >= RUNS_WAITING_MAX
         ):
-            raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are waiting for room already")
+            raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")
         definition = state.definition(run.task_definition)
         assert definition is not None, "run_of has found it"
         run = replace(run, task_definition=definition.record.name, submitted_at=now)
@@ -146,14 +150,11 @@ class Courier:
 
     async def _webhook(self, name: str) -> tuple[Webhook, Endpoint]:
         journal, key = self.api.journal, webhook_key(name)
-        at = await journal.get(key)
-        webhook = readable(Webhook, at.value) if at else None
-        if webhook is None:
-            raise Undelivered(f"webhook {name} does not exist", is_final=True)
+        webhook = await self._require(WEBHOOK_TABLE, "webhook", name)
         try:
             packed = await journal.open_sealed(key, webhook.endpoint) if webhook.sealed else webhook.endpoint
         except (VaultClosed, InvalidRequest) as error:
-            raise Undelivered(f"the URL of webhook {name} cannot be unsealed: {error}") from None
+            raise Undelivered(f"the URL of webhook {name} cannot be decrypted: {error}") from None
         return webhook, Endpoint.unpack(packed)
 
     def _own_addresses(self) -> set[str]:
@@ -169,5 +170,5 @@ def _id(delivery: Delivery) -> str:
 
 def _fitting(message: Message, queue: Queue) -> Message:
     if message.size > queue.maximum_message_size:
-        raise Undelivered(f"queue {queue.name} takes no message of {message.size} bytes", is_final=True)
+        raise Undelivered(f"{message.size} bytes exceed the limit of queue {queue.name}", is_final=True)
     return message

@@ -19,9 +19,11 @@ from api.events import retries
 from api.events.backlog import Backlog
 from api.events.deliver import Courier
 from api.events.retries import Undelivered
+from api.events.tables import RULE_TABLE
 from api.events.webhooks import WAIT_S_MAX
-from cluster.records.events import DEAD, OUTBOX, Delivery, Rule, readable, rule_key
+from cluster.records.events import DEAD, OUTBOX, Delivery, readable, rule_key
 from cluster.state import At
+from cluster.update import SetAside
 from journal.client import OfferRejected, SnapshotPage
 from journal.clocks import is_future
 from journal.errors import JournalError, OfferInvalid
@@ -97,14 +99,18 @@ class Outbox:
 
     async def _target(self, delivery: Delivery) -> Mapping[str, Any] | None:
         """A rule that is newer than the event only has the name of the one that matched."""
-        at = await self._api.journal.get(rule_key(delivery.rule))
-        rule = readable(Rule, at.value) if at and at.create <= delivery.revision else None
+        at = await self._api.journal.get(key := rule_key(delivery.rule))
+        rule = RULE_TABLE.decode(key, at.value) if at and at.create <= delivery.revision else None
         return rule.targets.get(delivery.target) if rule else None
 
     async def _step(self, batch: Sequence[At[Delivery]]) -> int:
         """Do what is next for a lane; return how many of its first deliveries have left the outbox."""
         api, first = self._api, batch[0].record
-        target = await self._target(first)
+        try:
+            target = await self._target(first)
+        except SetAside:  # its events wait until the rule is repaired or deleted
+            await trio.sleep(LOOK_AGAIN_S)
+            return 0
         if target is None:
             await api.journal.offer(retries.done(batch[:1], "drop"))
             return 1
@@ -136,6 +142,6 @@ class Outbox:
             raise
         except Exception as error:  # a bug that one event shows must not stop all others
             self._api.log.error("api.bug", exc_info=error)
-            raise Undelivered("an unexpected fault; the API's log has the details", is_final=True) from None
+            raise Undelivered("internal error; see the API's log", is_final=True) from None
         self._attempts["delivered"] += delivered
         return delivered

@@ -13,7 +13,9 @@ from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.events import patterns, store
 from api.events.arns import rule_arn
+from api.events.tables import RULE_TABLE
 from cluster.records.events import Rule
+from cluster.update import SetAside
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
 
@@ -66,7 +68,13 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
         if old and old.targets:
             raise invalid("Rule can't be deleted since it has targets.")
 
-    await store.change(call, delete)
+    store.check_bus(call.get("EventBusName"))
+    try:
+        await RULE_TABLE.get(call.api.journal, store.rule_name(call))
+    except SetAside:
+        await store.discard(call)
+    else:
+        await store.change(call, delete)
     return {}
 
 

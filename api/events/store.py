@@ -11,6 +11,7 @@ from api.core.quotas import share_refusal
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
 from api.events.arns import NAME
+from api.events.tables import RULE_TABLE
 from api.events.timing import fires, schedules_of, started_by
 from api.stream.route import to_read
 from cluster import offers
@@ -18,11 +19,9 @@ from cluster.arn import name_in
 from cluster.records import Schedule
 from cluster.records.events import RULES, Rule, fired_key, rule_key
 from cluster.state import ClusterState
-from cluster.update import Table
 from journal.offers import Delete, Offer, prefix_range
 from journal.types import Revision
 
-TABLE = Table(Rule, rule_key, RULES)
 RULES_MAX = 300
 BUS = "default"
 
@@ -57,13 +56,13 @@ def existing(call: Call, rule: Rule | None) -> Rule:
 
 async def find(call: Call) -> Rule:
     check_bus(call.get("EventBusName"))
-    return existing(call, await TABLE.get(call.api.journal, rule_name(call)))
+    return existing(call, await RULE_TABLE.get(call.api.journal, rule_name(call)))
 
 
 async def every(call: Call) -> list[Rule]:
     """Return the rules whose names begin with the call's ``NamePrefix``."""
     check_bus(call.get("EventBusName"))
-    return [*(await TABLE.list(call.api.journal, call.get("NamePrefix", ""))).values()]
+    return [*(await call.api.list(RULE_TABLE, call.get("NamePrefix", ""))).values()]
 
 
 def confined(call: Call, rule: Rule) -> Rule:
@@ -81,14 +80,14 @@ async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> No
     name = rule_name(call)
 
     async def offer(_: ClusterState) -> tuple[Offer | None, None]:
-        old, revision = await TABLE.read(call.api.journal, name)
+        old, revision = await RULE_TABLE.read(call.api.journal, name)
         await call.api.live.reached(revision)  # its schedules were written with it
         new = decide(old)
         if new == old:
             return None, None
         if new and (old is None or _timing(old) != _timing(new)):
             new = replace(new, scheduled_at=call.now())
-        parts = [TABLE.offer(name, new, revision), *_schedules(call, old, new)]
+        parts = [RULE_TABLE.offer(name, new, revision), *_schedules(call, old, new)]
         if old is None:
             parts.append(await _room(call, name))
         if new is None:
@@ -98,6 +97,21 @@ async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> No
     await call.change(offer)
 
 
+async def discard(call: Call) -> None:
+    """Delete the call's rule without reading it, with the schedules of its targets."""
+    name = rule_name(call)
+
+    def offer(state: ClusterState) -> Offer:
+        views = (view for cluster in state.cluster_names() for view in state.schedules(cluster).values())
+        own = [
+            view for view in views if view.schedule.run and view.schedule.run.started_by == started_by(name)
+        ]
+        rule = Offer((Delete(rule_key(name)), Delete(fired_key(name))))
+        return offers.together(rule, *map(offers.delete_schedule, own), label=f"{call.operation} {name}")
+
+    await call.commit(offer)
+
+
 def _timing(rule: Rule) -> tuple[str, bool, bool]:
     return rule.schedule, rule.enabled, fires(rule)
 
@@ -105,8 +119,6 @@ def _timing(rule: Rule) -> tuple[str, bool, bool]:
 async def _room(call: Call, name: str) -> Offer:
     """Return the condition that there is room for one more rule."""
     found = await call.api.journal.scan(*prefix_range(RULES))
-    if len(found.items) >= RULES_MAX:
-        raise too_many(f"There can be at most {RULES_MAX} rules.")
     owner = call.api.teams.owner
     names = (key[len(RULES) :].decode(errors="replace") for key, _ in found.items)
     if why := share_refusal(owner(name), map(owner, names), RULES_MAX, "rules"):

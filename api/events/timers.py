@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from api.aws.arns import Arns
 from api.events import gaps, timing
+from cluster.codec import RecordInvalid
 from cluster.controller import Context, Controller, Key, Result
 from cluster.records.events import DEAD, FIRED, RULES, Fired, Rule, fired_key, readable, rule_key
 from cluster.state import At
@@ -14,7 +15,7 @@ from journal.clocks import Repairs
 from journal.offers import Offer, Put
 from journal.types import Revision
 
-FROM_THE_FUTURE = "a clock that was far ahead had put its progress in the future"
+FROM_THE_FUTURE = "a wrong clock had dated its last run in the future"
 
 
 class RuleTimers(Controller):
@@ -36,9 +37,13 @@ class RuleTimers(Controller):
 
     def reconcile(self, context: Context, key: Key) -> Result:
         (name,), now = key, context.now
-        if (rule := readable(Rule, context.value(rule_key(name)))) is None:
+        if (stored := context.records.get(rule_key(name))) is None:
             return Result()
-        at = At(rule, context.records[rule_key(name)][1])
+        try:
+            rule = Rule.unpack(stored[0])
+        except RecordInvalid as error:
+            return Result(parts={"record": error})  # so that ``synod status`` lists it
+        at = At(rule, stored[1])
         value, revision = context.records.get(fired_key(name), (None, Revision(0)))
         fired = readable(Fired, value)
         if repair := timing.repair(at, fired, revision, now):

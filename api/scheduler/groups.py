@@ -28,7 +28,6 @@ from journal.offers import Offer
 DEFAULT = "default"
 GROUPS = Table(ScheduleGroup, keys.schedule_group, keys.SCHEDULE_GROUPS)
 GROUPS_MAX = 500
-QUOTA_EXCEEDED = "ServiceQuotaExceededException"
 
 
 class Group(NamedTuple):
@@ -50,8 +49,8 @@ def conflict(what: str) -> ApiError:
     return ApiError("ConflictException", f"{what} already exists.", status=409)
 
 
-def too_many(what: str) -> ApiError:
-    return ApiError(QUOTA_EXCEEDED, f"There can be at most {what}.", status=402)
+def too_many(message: str) -> ApiError:
+    return ApiError("ServiceQuotaExceededException", message, status=402)
 
 
 def name_of(call: Call[Arns]) -> str:
@@ -71,9 +70,9 @@ def members(state: ClusterState, group: str | None) -> Iterator[tuple[Origin, Sc
                 yield origin, view
 
 
-async def read(call: Call[Arns], name: str) -> Group:
+async def read(call: Call[Arns], name: str, table: Table[ScheduleGroup] = GROUPS) -> Group:
     """Return a group, once the state is at least as new. Raises ``ApiError``."""
-    record, revision = await GROUPS.read(call.api.journal, name)
+    record, revision = await table.read(call.api.journal, name)
     await call.api.live.reached(revision)
     return Group(_existing(name, record), revision)
 
@@ -89,11 +88,9 @@ async def create_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
     name, token = name_of(call), call.get("ClientToken") or call.new_id()
     new = _tagged(call, ScheduleGroup(name=name, token=token, created_at=call.now()))
     if name not in (known := await _all(call)):
-        if len(known) >= GROUPS_MAX:
-            raise too_many(f"{GROUPS_MAX} schedule groups")
         owner = call.api.teams.owner
         if why := share_refusal(owner(name), map(owner, known), GROUPS_MAX, "schedule groups"):
-            raise ApiError(QUOTA_EXCEEDED, why, status=402)
+            raise too_many(why)
         await GROUPS.create(call.api.journal, name, new, label=f"{call.operation} {name}")
     if (await read(call, name)).record.token != token:
         raise conflict(f"Schedule group {name}")
@@ -108,7 +105,7 @@ async def delete_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
         raise invalid("The default schedule group cannot be deleted.")
 
     async def delete_if_empty() -> Offer | None:
-        group = await read(call, name)
+        group = await read(call, name, replace(GROUPS, unreadable=ScheduleGroup(name=name)))
         return None if any(members(call.state, name)) else GROUPS.offer(name, None, group.revision)
 
     while not await tokens.once(call, delete_if_empty):
@@ -149,7 +146,7 @@ def _tagged(call: Call[Arns], group: ScheduleGroup) -> ScheduleGroup:
 
 
 async def _all(call: Call[Arns]) -> dict[str, ScheduleGroup]:
-    stored = (await GROUPS.list(call.api.journal)).values()
+    stored = (await call.api.list(GROUPS)).values()
     return {group.name: group for group in (ScheduleGroup(name=DEFAULT), *stored)}
 
 

@@ -153,7 +153,7 @@ def _added(call: Call[Arns], group: Group, cluster: str, schedule: Schedule) -> 
     if call.state.schedule(cluster, name):
         raise conflict(f"Schedule {name} of cluster {cluster}, created by `synod cron` or a rule,")
     if call.state.schedule_count(cluster) >= SCHEDULES_MAX:
-        raise too_many(f"{SCHEDULES_MAX} schedules in a cluster")
+        raise too_many(f"There can be at most {SCHEDULES_MAX} schedules in a cluster.")
     return offers.together(offers.put_schedule(cluster, name, schedule, Revision(0)), group.touch())
 
 

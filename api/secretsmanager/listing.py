@@ -10,11 +10,8 @@ from typing import Any, Final
 from api.aws.arns import Arns
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import described, find, named
-from cluster import keys
+from api.secretsmanager.lookup import SECRETS, described, find, living, named
 from cluster.records.secrets import StoredSecret
-from cluster.secrets.versions import living
-from journal.offers import prefix_range
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _WORD_PART: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W_A-Za-z0-9]+")
@@ -39,8 +36,7 @@ async def list_secrets(call: Call[Arns]) -> Mapping[str, Any]:
         is_visible = secret.deleted_at is None or call.get("IncludePlannedDeletion", False)
         return is_visible and all(_passes(secret, key, values) for key, values in filters)
 
-    rows = (await call.api.journal.scan(*prefix_range(keys.NAMED_SECRETS))).items
-    secrets = filter(None, (living(row.value, call.now()) for _, row in rows))
+    secrets = [secret for secret in (await call.api.list(SECRETS)).values() if living(call, secret)]
     shown, more = call.paginate(secrets, position, keep=is_listed, descending=call.get("SortOrder") == "desc")
     return {"SecretList": [described(call, secret) for secret in shown], **more}
 
@@ -69,7 +65,7 @@ def _matches(secret: StoredSecret, key: str, value: str) -> bool:
 
 @acts_on("SecretId IncludeDeprecated MaxResults NextToken")
 async def list_secret_version_ids(call: Call[Arns]) -> Mapping[str, Any]:
-    secret = (await find(call, call.get("SecretId", ""))).secret
+    secret = await find(call, call.get("SecretId"))
     versions = (one for one in secret.versions if one.stages or call.get("IncludeDeprecated"))
     shown, more = call.paginate(versions, lambda version: version.id)
     return {

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import wraps
-from typing import Any, NamedTuple
+from typing import Any
 
 from api.auth.policy.needs import ANY_SUFFIX, Need
 from api.aws import tags
@@ -18,8 +19,10 @@ from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.references import SUFFIX
 from cluster.secrets.store import Change
-from cluster.secrets.versions import living
+from cluster.update import SetAside, Table, resolved
 from journal.errors import VaultClosed
+
+SECRETS = Table(StoredSecret, keys.secret, keys.NAMED_SECRETS)
 
 
 def refused(message: str) -> ApiError:
@@ -47,21 +50,19 @@ def sealing(handler: Handler[Arns], code: str) -> Handler[Arns]:
     return call
 
 
-class Found(NamedTuple):
-    """A secret, and the key of its record."""
-
-    key: bytes
-    secret: StoredSecret
-
-
 def name_in_arn(text: str) -> str | None:
     return name_in(text, "secretsmanager", "secret:")
 
 
-async def find(call: Call[Arns], secret_id: str) -> Found:
+def living(call: Call[Arns], secret: StoredSecret | None) -> StoredSecret | None:
+    """Return a secret unless its recovery window is over, and it only waits to be erased."""
+    return None if secret and secret.goes_at is not None and secret.goes_at <= call.now() else secret
+
+
+async def find(call: Call[Arns], secret_id: str) -> StoredSecret:
     """Return the secret that has this name or ARN, whole or without the six characters that end it.
 
-    Raises ``ApiError``.
+    Raises ``ApiError`` and ``SetAside``.
     """
     in_arn = name_in_arn(secret_id)
     name = in_arn or secret_id
@@ -69,11 +70,9 @@ async def find(call: Call[Arns], secret_id: str) -> Found:
     if in_arn and (match := SUFFIX.fullmatch(name)):
         names.append(match[1])
     for one in names:
-        key = keys.secret(one)
-        at = await call.api.journal.get(key)
-        secret = None if at is None else living(at.value, call.now())
+        secret = living(call, (await SECRETS.read(call.api.journal, one))[0])
         if secret is not None and name in (secret.name, f"{secret.name}-{secret.suffix}"):
-            return Found(key, secret)
+            return secret
     raise not_found()
 
 
@@ -82,19 +81,14 @@ async def exactly(call: Call[Arns], need: Need) -> Need:
 
     A secret can be named in three ways, and a policy must say the same to all of them.
     """
-    name = name_in_arn(need.resource)
-    if name is None:
-        return need
-    try:
-        found = await find(
-            call, name.removesuffix(ANY_SUFFIX) if name.endswith(ANY_SUFFIX) else need.resource
-        )
-    except ApiError:
-        return need
-    return need._replace(resource=arn_of(call, found.secret))
+    if name := name_in_arn(need.resource):
+        secret_id = name.removesuffix(ANY_SUFFIX) if name.endswith(ANY_SUFFIX) else need.resource
+        with suppress(ApiError, SetAside):
+            return need._replace(resource=arn_of(call, await find(call, secret_id)))
+    return need
 
 
-Changed = Callable[[StoredSecret], Awaitable[Change | None]]
+Changed = Callable[[StoredSecret], Change | Awaitable[Change | None]]
 
 
 async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = False) -> StoredSecret:
@@ -102,24 +96,24 @@ async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = F
 
     Raises ``ApiError``.
     """
-    found = await find(call, call.get("SecretId", ""))
-    last = found.secret
+    last = await find(call, call.get("SecretId"))
+    key = keys.secret(last.name)
 
     async def decide(value: bytes | None) -> Change | None:
         nonlocal last
-        secret = living(value, call.now())
-        if secret is None or secret.suffix != found.secret.suffix:
+        secret = living(call, SECRETS.decode(key, value))
+        if secret is None or secret.suffix != last.suffix:
             raise not_found()
         if not may_be_deleted:
             check_kept(secret)
         last = secret
-        wanted = await changed(secret)
+        wanted = await resolved(changed(secret))
         if wanted is not None and isinstance(wanted.record, StoredSecret):
             last = replace(wanted.record, changed_at=call.now())
             return wanted._replace(record=last)
         return wanted
 
-    await store.change(call.api.journal, found.key, decide, f"{call.operation} {found.secret.name}")
+    await store.change(call.api.journal, key, decide, f"{call.operation} {last.name}")
     return last
 
 

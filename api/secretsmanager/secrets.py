@@ -8,16 +8,17 @@ from typing import Any, Final
 
 from api.aws import tags
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import arn_of, change, described, find, named, refused, wrong
+from api.secretsmanager.lookup import SECRETS, change, described, find, living, named, refused, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.store import Change
-from cluster.secrets.versions import NameRefused, living, new_secret
+from cluster.secrets.versions import NameRefused, new_secret
+from cluster.update import SetAside
 
 WINDOW_DAYS: Final = 30
 
@@ -35,19 +36,17 @@ async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
             "AddReplicaRegions is not supported: there is one region, and every node has every secret."
         )
     key, now, value = keys.secret(name), call.now(), new_value(call)
-    try:
+    with translate(NameRefused, invalid):
         made = new_secret(name, now, call.api.rng)
-    except NameRefused as error:
-        raise invalid(str(error)) from None
     token = call.get("ClientRequestToken", "")
-    made = replace(_configured(call, made), token=token, tags=tags.merge(made.tags, call.get("Tags", [])))
+    made = tags.tagged(replace(_configured(call, made), token=token), call.params)
 
     async def decide(there: bytes | None) -> Change | None:
         nonlocal made
-        old = living(there, now)
+        old = living(call, SECRETS.decode(key, there))
         if old is None:
             made = replace(made, versions=())
-            wanted = Change(made) if value is None else await with_value(call, key, made, value)
+            wanted = Change(made) if value is None else await with_value(call, made, value)
             assert wanted is not None and isinstance(wanted.record, StoredSecret)
             made = wanted.record
             return wanted._replace(is_new=True)
@@ -59,7 +58,7 @@ async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
         is_retry = old.version(id=value.id) if value else token and token == old.token
         if is_retry:
             if value is not None:
-                await with_value(call, key, old, value)  # raises if the value differs
+                await with_value(call, old, value)  # raises if the value differs
             made = old
             return None
         raise ApiError(
@@ -81,7 +80,7 @@ def _configured(call: Call[Arns], secret: StoredSecret) -> StoredSecret:
 
 @acts_on("SecretId")
 async def describe_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    return described(call, (await find(call, call.get("SecretId", ""))).secret)
+    return described(call, await find(call, call.get("SecretId")))
 
 
 @acts_on("SecretId ClientRequestToken Description SecretString SecretBinary", stored="KmsKeyId Type")
@@ -91,9 +90,7 @@ async def update_secret(call: Call[Arns]) -> Mapping[str, Any]:
 
     async def changed(secret: StoredSecret) -> Change | None:
         secret = _configured(call, secret)
-        if value is None:
-            return Change(secret)
-        return await with_value(call, keys.secret(secret.name), secret, value)
+        return Change(secret) if value is None else await with_value(call, secret, value)
 
     secret = await change(call, changed)
     return {**named(call, secret), "VersionId": value.id if value is not None else None}
@@ -108,40 +105,35 @@ async def delete_secret(call: Call[Arns]) -> Mapping[str, Any]:
     if days is not None and not 7 <= days <= 30:
         raise wrong("The RecoveryWindowInDays value must be between 7 and 30 days (inclusive).")
     now = call.now()
-    goes_at = now if at_once else now + (days or WINDOW_DAYS) * DAY_S
-
-    async def changed(secret: StoredSecret) -> Change | None:
-        if at_once:
-            return Change(None)
-        return Change(replace(secret, deleted_at=now, goes_at=goes_at))
-
-    try:
-        secret = await change(call, changed, may_be_deleted=at_once)
-    except ApiError as error:
-        if not at_once or error.code != "ResourceNotFoundException":
-            raise
-        name = call.get("SecretId", "")  # as in AWS, a forced deletion of a missing secret succeeds
-        return {
-            "ARN": arn_of(call, StoredSecret(name=name, suffix="none")),
-            "Name": name,
-            "DeletionDate": now,
-        }
+    if at_once:
+        return {**named(call, await _erase(call)), "DeletionDate": now}
+    goes_at = now + (days or WINDOW_DAYS) * DAY_S
+    secret = await change(call, lambda secret: Change(replace(secret, deleted_at=now, goes_at=goes_at)))
     return {**named(call, secret), "DeletionDate": goes_at}
+
+
+async def _erase(call: Call[Arns]) -> StoredSecret:
+    """Delete a secret at once, even an invalid one. As in AWS, it succeeds for a missing secret too."""
+    try:
+        return await change(call, lambda _: Change(None), may_be_deleted=True)
+    except SetAside as error:
+        if at := await call.api.journal.get(key := error.key.encode()):
+            await call.api.journal.offer(store.erasure(key, at.mod)._replace(label=call.operation))
+    except ApiError as error:
+        if error.code != "ResourceNotFoundException":
+            raise
+    return StoredSecret(name=call.get("SecretId"), suffix="none")
 
 
 @acts_on("SecretId")
 async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
-    async def changed(secret: StoredSecret) -> Change | None:
+    def restored(secret: StoredSecret) -> Change:
         return Change(replace(secret, deleted_at=None, goes_at=None))
 
-    return named(call, await change(call, changed, may_be_deleted=True))
+    return named(call, await change(call, restored, may_be_deleted=True))
 
 
 @acts_on("SecretId Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    async def changed(secret: StoredSecret) -> Change | None:
-        merged = tags.merge(secret.tags, call.get("Tags", ()), call.get("TagKeys", ()))
-        return Change(replace(secret, tags=merged))
-
-    await change(call, changed)
+    await change(call, lambda secret: Change(tags.tagged(secret, call.params)))
     return {}

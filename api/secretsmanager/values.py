@@ -11,11 +11,11 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.secretsmanager.lookup import (
-    Found,
+    SECRETS,
     arn_of,
     change,
     check_kept,
@@ -30,13 +30,12 @@ from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
 from cluster.secrets.references import CURRENT
 from cluster.secrets.store import Change
-from cluster.secrets.versions import VALUE_BYTES_MAX, StageRefused, living, move, with_version
+from cluster.secrets.versions import VALUE_BYTES_MAX, StageRefused, move, with_version
+from cluster.update import SetAside
 from journal.errors import JournalError
 
 BATCH_MAX: Final = 20
 DAY_S: Final = 86_400.0
-PASSWORD_MAX: Final = 4_096
-PUNCTUATION: Final = string.punctuation
 
 
 class NewValue(NamedTuple):
@@ -64,7 +63,7 @@ def new_value(call: Call[Arns]) -> NewValue | None:
 
 
 async def with_value(
-    call: Call[Arns], key: bytes, secret: StoredSecret, value: NewValue, stages: tuple[str, ...] = (CURRENT,)
+    call: Call[Arns], secret: StoredSecret, value: NewValue, stages: tuple[str, ...] = (CURRENT,)
 ) -> Change | None:
     """Return the change that gives a secret one more value; None where it has it by the same request.
 
@@ -72,7 +71,7 @@ async def with_value(
     """
     there = secret.version(id=value.id)
     if there is not None:
-        before = await store.read(call.api.journal, key, value.id)
+        before = await store.read(call.api.journal, keys.secret(secret.name), value.id)
         if (
             before is not None
             and there.is_binary == value.is_binary
@@ -102,10 +101,7 @@ async def put_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
         raise refused("You must provide either SecretString or SecretBinary.")
     stages = tuple(dict.fromkeys(call.get("VersionStages") or (CURRENT,)))
 
-    async def changed(secret: StoredSecret) -> Change | None:
-        return await with_value(call, keys.secret(secret.name), secret, value, stages)
-
-    secret = await change(call, changed)
+    secret = await change(call, lambda secret: with_value(call, secret, value, stages))
     version = secret.version(id=value.id)
     return {
         **named(call, secret),
@@ -120,9 +116,10 @@ async def get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     return await read_value(call, found, call.get("VersionId", ""), call.get("VersionStage", ""))
 
 
-async def read_value(call: Call[Arns], found: Found, version: str = "", stage: str = "") -> dict[str, Any]:
+async def read_value(
+    call: Call[Arns], secret: StoredSecret, version: str = "", stage: str = ""
+) -> dict[str, Any]:
     """Return GetSecretValue's response. Raises ``ApiError``."""
-    secret = found.secret
     check_kept(secret)
     wanted = secret.version(id=version, stage=stage or CURRENT)
     if wanted is None:
@@ -130,10 +127,10 @@ async def read_value(call: Call[Arns], found: Found, version: str = "", stage: s
         raise not_found(f" value for {what}")
     if version and stage and stage not in wanted.stages:
         raise refused("You provided a VersionStage that is not associated to the provided VersionId.")
-    value = await store.read(call.api.journal, found.key, wanted.id)
+    value = await store.read(call.api.journal, keys.secret(secret.name), wanted.id)
     if value is None:
         raise not_found(f" value for VersionId: {wanted.id}")
-    await _note_access(call, found)
+    await _note_access(call, secret)
     return {
         **named(call, secret),
         "VersionId": wanted.id,
@@ -143,17 +140,17 @@ async def read_value(call: Call[Arns], found: Found, version: str = "", stage: s
     }
 
 
-async def _note_access(call: Call[Arns], found: Found) -> None:
+async def _note_access(call: Call[Arns], secret: StoredSecret) -> None:
     """Record the day of a read: at most one write a day, which the read does not depend on."""
-    today = call.now() // DAY_S * DAY_S
-
-    async def decide(stored: bytes | None) -> Change | None:
-        secret = living(stored, call.now())
-        return None if secret is None else Change(replace(secret, accessed_at=today))
-
-    if found.secret.accessed_at != today:
+    today, label = call.now() // DAY_S * DAY_S, f"read secret {secret.name}"
+    if secret.accessed_at != today:
         with suppress(JournalError):
-            await store.change(call.api.journal, found.key, decide, f"read secret {found.secret.name}")
+            await SECRETS.update(
+                call.api.journal,
+                secret.name,
+                lambda old: old and replace(old, accessed_at=today),
+                label=label,
+            )
 
 
 @acts_on("SecretIdList MaxResults NextToken", refused="Filters")
@@ -167,21 +164,19 @@ async def batch_get_secret_value(call: Call[Arns]) -> Mapping[str, Any]:
     for _, secret_id in page:
         try:
             values.append(await read_value(call, await find(call, secret_id)))
-        except ApiError as error:
+        except (ApiError, SetAside) as cause:
+            error = cause if isinstance(cause, ApiError) else refused(str(cause))
             errors.append({"SecretId": secret_id, "ErrorCode": error.code, "Message": error.message})
     return {"SecretValues": values, "Errors": errors, **more}
 
 
 @acts_on("SecretId VersionStage MoveToVersionId RemoveFromVersionId")
 async def update_secret_version_stage(call: Call[Arns]) -> Mapping[str, Any]:
-    async def changed(secret: StoredSecret) -> Change | None:
-        stage, to = call.get("VersionStage", ""), call.get("MoveToVersionId", "")
-        try:
-            return Change(move(secret, stage, to, call.get("RemoveFromVersionId", ""), call.now()))
-        except StageRefused as error:
-            raise wrong(str(error)) from None
-
-    return named(call, await change(call, changed))
+    stage, to, of = (
+        call.get(name, "") for name in ("VersionStage", "MoveToVersionId", "RemoveFromVersionId")
+    )
+    with translate(StageRefused, wrong):
+        return named(call, await change(call, lambda secret: Change(move(secret, stage, to, of, call.now()))))
 
 
 @acts_on(
@@ -196,7 +191,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
             (string.ascii_lowercase, call.get("ExcludeLowercase")),
             (string.ascii_uppercase, call.get("ExcludeUppercase")),
             (string.digits, call.get("ExcludeNumbers")),
-            (PUNCTUATION, call.get("ExcludePunctuation")),
+            (string.punctuation, call.get("ExcludePunctuation")),
             (" ", not call.get("IncludeSpace")),
         )
         if not is_out
@@ -204,7 +199,7 @@ async def get_random_password(call: Call[Arns]) -> Mapping[str, Any]:
     kinds = [kind for kind in kinds if kind]
     length = call.get("PasswordLength", 32)
     one_each = call.get("RequireEachIncludedType", True)
-    if not kinds or not 1 <= length <= PASSWORD_MAX or (one_each and length < len(kinds)):
+    if not kinds or (one_each and length < len(kinds)):
         raise wrong("No password of this length can be generated from the allowed characters.")
     rng = call.api.rng
     drawn = [rng.choice(kind) for kind in kinds] if one_each else []

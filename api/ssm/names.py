@@ -75,6 +75,10 @@ def check_new(name: str) -> None:
         )
 
 
+def not_found(name: str) -> ApiError:
+    return ApiError("ParameterNotFound", f"Parameter {name} not found.")
+
+
 async def find(call: Call[Arns], asked: Asked) -> Found:
     """Return what a call names. Raises ``ApiError``."""
     return select(asked, await PARAMETERS.get(call.api.journal, asked.name))
@@ -83,7 +87,7 @@ async def find(call: Call[Arns], asked: Asked) -> Found:
 def select(asked: Asked, parameter: StoredParameter | None) -> Found:
     """Raises ``ApiError``."""
     if parameter is None:
-        raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found.")
+        raise not_found(asked.name)
     return Found(asked, parameter, version_of(asked, parameter))
 
 

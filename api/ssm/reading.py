@@ -62,7 +62,7 @@ async def _secret(call: Call[Arns], asked: Asked) -> dict[str, Any]:
         raise invalid("WithDecryption flag must be True for retrieving a Secret Manager secret.")
     try:
         found = await lookup.find(call, asked.name.removeprefix(SECRETS))
-        version = asked.selector if found.secret.version(id=asked.selector) else ""
+        version = asked.selector if found.version(id=asked.selector) else ""
         read = await read_value(call, found, version, "" if version else asked.selector)
     except ApiError as error:
         raise ApiError("ParameterNotFound", f"Parameter {asked.name} not found: {error.message}") from None
@@ -131,7 +131,7 @@ async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
 
     below = (
         Found(Asked(parameter.name), parameter, version)
-        for parameter in (await PARAMETERS.list(call.api.journal)).values()
+        for parameter in (await call.api.list(PARAMETERS)).values()
         if _is_below(parameter.name, path, deep=call.get("Recursive", False))
         and (version := _labelled(parameter, labels))
     )
@@ -175,7 +175,7 @@ async def describe_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     for one in filters:
         _check_key(one, (*FIELDS, "Path"))
     filters = filters or [{**one, "Option": "BeginsWith"} for one in old]
-    parameters = {} if call.get("Shared") else await PARAMETERS.list(call.api.journal)  # there is one account
+    parameters = {} if call.get("Shared") else await call.api.list(PARAMETERS)  # there is one account
     matching = (one for one in parameters.values() if _fits(one, filters))
     shown, more = call.paginate(matching, lambda parameter: parameter.name, most=DESCRIBED_MAX, usual=10)
     return {"Parameters": [_described(call, one, one.latest) for one in shown], **more}

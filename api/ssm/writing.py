@@ -13,9 +13,8 @@ from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ssm import allowed_pattern
-from api.ssm.names import PARAMETERS, Asked, Found, check_new, find, read_name, select
+from api.ssm.names import PARAMETERS, Asked, Found, check_new, not_found, read_name, select
 from cluster import keys
-from cluster.records.events import readable
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.secrets import store
 from cluster.secrets.store import Change
@@ -56,7 +55,7 @@ async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
 
     async def decide(there: bytes | None) -> Change:
         nonlocal made
-        old = readable(StoredParameter, there)
+        old = PARAMETERS.decode(keys.parameter(name), there)
         if old is not None and not overwrites:
             raise ApiError(
                 "ParameterAlreadyExists",
@@ -142,8 +141,7 @@ def _tier(asked: str, value: str, last: ParameterVersion | None) -> str:
 
 @acts_on("Name")
 async def delete_parameter(call: Call[Arns]) -> Mapping[str, Any]:
-    found = await find(call, Asked(call.get("Name", "")))
-    await _delete(call, found.asked)
+    await _delete(call, call.get("Name"))
     return {}
 
 
@@ -152,18 +150,20 @@ async def delete_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     deleted, wrong = [], []
     for name in sorted(set(call.limited("Names", DELETED_MAX))):
         try:
-            await _delete(call, (await find(call, Asked(name))).asked)
+            await _delete(call, name)
             deleted.append(name)
         except ApiError:
             wrong.append(name)
     return {"DeletedParameters": deleted, "InvalidParameters": wrong}
 
 
-async def _delete(call: Call[Arns], asked: Asked) -> None:
-    async def decide(there: bytes | None) -> Change | None:
-        return None if there is None else Change(None)
+async def _delete(call: Call[Arns], name: str) -> None:
+    async def decide(there: bytes | None) -> Change:
+        if there is None:
+            raise not_found(name)
+        return Change(None)
 
-    await store.change(call.api.journal, asked.key, decide, f"{call.operation} {asked.name}")
+    await store.change(call.api.journal, keys.parameter(name), decide, f"{call.operation} {name}")
 
 
 @acts_on("Name ParameterVersion Labels")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from cluster import keys
 from cluster.feed import share
 from cluster.records import Cluster
 from cluster.state import ClusterState
-from cluster.update import ATTEMPTS_MAX, Contended, Table, change, transact
+from cluster.update import ATTEMPTS_MAX, Contended, SetAside, Table, change, transact
 from journal.client import OfferRejected
 from journal.client.transactions import Transaction
 from journal.offers import Adjust, Offer
@@ -52,7 +53,12 @@ async def test_a_table(tmp_path: Path, autojump_clock: MockClock) -> None:
         revision = await journal.put(keys.cluster("bad"), b"\xc1")
         assert await CLUSTERS.list(journal) == {"a": a, "b": b}
         assert await CLUSTERS.list(journal, "b") == {"b": b}
-        assert await CLUSTERS.read(journal, "bad") == (None, revision)
+        skipped = []
+        assert await CLUSTERS.list(journal, "ba", skipped.append) == {}
+        assert [error.key for error in skipped] == ["cluster/bad"]
+        for use in (CLUSTERS.get, CLUSTERS.read, partial(CLUSTERS.update, decide=lambda _: a)):
+            with pytest.raises(SetAside, match="cluster/bad is invalid"):
+                await use(journal, "bad")
         assert await replace(CLUSTERS, unreadable=b).get(journal, "bad") == b
         assert not await CLUSTERS.create(journal, "bad", a)
         await CLUSTERS.update(journal, "a", lambda old: old)
