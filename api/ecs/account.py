@@ -1,4 +1,4 @@
-"""Account settings: kept and shown. ARNs are long whatever they say; tags are not a matter of rights yet."""
+"""Account settings: stored and shown. Whatever they say, ARNs are long and policies do not look at tags."""
 
 from __future__ import annotations
 
@@ -35,14 +35,21 @@ ALLOWED = {
 PRINCIPAL_CHARACTERS_MAX = 2_048
 
 
-@acts_on("name value principalArn")
+@acts_on("name value principalArn", serves="PutAccountSetting PutAccountSettingDefault")
 async def put_account_setting(call: Call) -> Mapping[str, Any]:
-    return await _put(call, _principal(call))
+    name, value = call.get("name"), call.get("value")
+    principal = _principal(call) if call.operation == "PutAccountSetting" else ""
+    check_setting(name, value)
+    if _own(call, name, principal) != value:
+        setting = AccountSetting(name=name, value=value, principal_arn=principal)
+        await call.commit(lambda _: offers.put_account_setting(setting))
+    return {"setting": _shown(call, name, value, principal)}
 
 
-@acts_on("name value")
-async def put_account_setting_default(call: Call) -> Mapping[str, Any]:
-    return await _put(call, "")
+def check_setting(name: str, value: str) -> None:
+    allowed = ALLOWED.get(name, ("enabled", "disabled"))
+    if value not in allowed:
+        raise invalid(f"Invalid value for {name}: {value[:40]!r} is not one of {', '.join(allowed)}.")
 
 
 @acts_on("name principalArn")
@@ -50,9 +57,8 @@ async def delete_account_setting(call: Call) -> Mapping[str, Any]:
     """Go back to the default."""
     name, principal = call.get("name", ""), _principal(call)
     known = _own(call, name, principal)
-    await call.change(
-        lambda state: (offers.delete_account_setting(name, principal) if known is not None else None, None)
-    )
+    if known is not None:
+        await call.commit(lambda _: offers.delete_account_setting(name, principal))
     return {"setting": _shown(call, name, known if known is not None else DEFAULTS[name], principal)}
 
 
@@ -70,17 +76,6 @@ async def list_account_settings(call: Call) -> Mapping[str, Any]:
     fitting = (one for one in settings if name in (None, one[0]) and value in (None, one[1]))
     found, more = call.paginate(fitting, lambda one: f"{one[0]} {one[2]}", most=PAGE_MAX)
     return {"settings": [_shown(call, *one) for one in found], **more}
-
-
-async def _put(call: Call, principal: str) -> Mapping[str, Any]:
-    name, value = call.get("name", ""), call.get("value", "")
-    allowed = ALLOWED.get(name, ("enabled", "disabled"))
-    if value not in allowed:
-        raise invalid(f"Invalid value for {name}: {value[:40]!r} is not one of {', '.join(allowed)}.")
-    setting = AccountSetting(name=name, value=value, principal_arn=principal)
-    same = _own(call, name, principal) == value
-    await call.change(lambda state: (None if same else offers.put_account_setting(setting), None))
-    return {"setting": _shown(call, name, value, principal)}
 
 
 def _principal(call: Call) -> str:

@@ -6,16 +6,17 @@ of Synod's is reported on by that agent alone, in the journal.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
-from api.ecs.find import cluster_of, require_task
+from api.ecs.find import TASKS, cluster_of
 from api.ecs.instances import NO_AGENT, heard
-from cluster import offers
+from api.ecs.tasks import reporting
 from cluster.codec import RecordInvalid
 from cluster.records import (
     ContainerStatus,
@@ -28,7 +29,6 @@ from cluster.records import (
 from cluster.state import ClusterState, TaskView
 from cluster.transitions import TASK_LAST, may_become
 from journal.offers import Offer
-from journal.types import Revision
 
 ORDER = list(LastStatus)
 CONTAINERS_MAX = 20
@@ -59,12 +59,10 @@ async def discover_poll_endpoint(call: Call) -> Mapping[str, Any]:
 )
 async def submit_task_state_change(call: Call) -> Mapping[str, Any]:
     """Take note of what became of a task. What is no news, or comes too late, changes nothing."""
-    cluster, view = await _reported(call)
     said = _status(call.get("status"))
     containers = call.limited("containers", CONTAINERS_MAX, least=0)
 
-    def changed(now: TaskView, before: TaskStatus | None) -> TaskStatus:
-        status = before or TaskStatus(last_status=LastStatus.PENDING)
+    def changed(view: TaskView, status: TaskStatus) -> TaskStatus:
         for container in containers:
             status = _with_container(status, container.get("containerName"), container)
         if said is not None:
@@ -76,20 +74,18 @@ async def submit_task_state_change(call: Call) -> Mapping[str, Any]:
             execution_stopped_at=call.get("executionStoppedAt", status.execution_stopped_at),
         )
 
-    return await _report(call, cluster, view.id, changed)
+    return await _report(call, changed)
 
 
 @acts_on(f"cluster task {_CONTAINER}")
 async def submit_container_state_change(call: Call) -> Mapping[str, Any]:
     """Take note of what became of a container. The task is as far as the container that is least far."""
-    cluster, view = await _reported(call)
 
-    def changed(now: TaskView, before: TaskStatus | None) -> TaskStatus:
-        status = before or TaskStatus(last_status=LastStatus.PENDING)
+    def changed(view: TaskView, status: TaskStatus) -> TaskStatus:
         status = _with_container(status, call.get("containerName"), call.params)
-        return replace(status, last_status=_least(call, now, status))
+        return replace(status, last_status=_least(call, view, status))
 
-    return await _report(call, cluster, view.id, changed)
+    return await _report(call, changed)
 
 
 @acts_on("cluster", ignored=_NO_ATTACHMENTS)
@@ -99,47 +95,25 @@ async def submit_attachment_state_changes(call: Call) -> Mapping[str, Any]:
     return ACKNOWLEDGED
 
 
-async def _reported(call: Call) -> tuple[str, TaskView]:
-    """Return the task that is reported on; its instance has been heard."""
+async def _report(call: Call, changed: Callable[[TaskView, TaskStatus], TaskStatus]) -> Mapping[str, Any]:
+    """Change the status of the call's task. This counts as a heartbeat of its instance."""
     cluster = cluster_of(call)
-    view = require_task(call, cluster, call.get("task") or "")
-    instance = call.state.instance(cluster, view.instance)
-    if instance is not None and instance.record.host:
+    task = TASKS.require(call, cluster, call.get("task", ""))
+    on = call.state.instance(cluster, task.instance)
+    if on and (on.record.host or (on.alive and on.alive.record.incarnation != NO_AGENT)):
         raise invalid("The task is reported on by its own agent.")
-    if instance is not None and instance.alive and instance.alive.record.incarnation != NO_AGENT:
-        raise invalid("The task is reported on by its own agent.")
-    await heard(call, cluster, view.instance, connect=True)
-    return cluster, view
+    await heard(call, cluster, task.instance, connect=True)
 
+    def decide(_: ClusterState) -> Offer | None:
+        view = TASKS.require(call, cluster, task.id)
+        old = view.status.last_status if view.status else None
+        with translate(RecordInvalid, invalid):
+            status = changed(view, view.status or TaskStatus(last_status=LastStatus.PENDING))
+            status = TaskStatus.from_map(_ends(call, view, status).to_map())
+        is_late = old is LastStatus.STOPPED or not may_become(TASK_LAST, old, status.last_status)
+        return None if is_late or status == view.status else reporting(view, status)
 
-async def _report(call: Call, cluster: str, task_id: str, changed: Any) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        view = state.task(cluster, task_id)
-        if view is None or view.desired is None:
-            raise invalid("The referenced task was not found.")
-        before = view.status
-        old = before.last_status if before else None
-        try:
-            status = TaskStatus.from_map(_ends(call, view, changed(view, before)).to_map())
-        except RecordInvalid as error:
-            raise invalid(str(error)) from None
-        if old is LastStatus.STOPPED or not may_become(TASK_LAST, old, status.last_status):
-            return None, None
-        if status == before:
-            return None, None
-        offer = offers.report(
-            cluster,
-            view.instance,
-            task_id,
-            view.task,
-            view.desired.revision,
-            status,
-            before=before,
-            before_revision=view.observed.revision if view.observed else Revision(0),
-        )
-        return offer, None
-
-    await call.change(decide)
+    await call.commit(decide)
     return ACKNOWLEDGED
 
 
@@ -176,7 +150,9 @@ def _with_container(status: TaskStatus, name: str | None, said: Mapping[str, Any
     new = _status(said.get("status"))
     if new is None or ORDER.index(new) < ORDER.index(before.last_status):
         new = before.last_status
-    bindings = said.get("networkBindings")
+    bindings = before.network_bindings
+    if said.get("networkBindings") is not None:
+        bindings = tuple(NetworkBinding.from_map(it, "networkBindings") for it in said["networkBindings"])
     after = replace(
         before,
         last_status=new,
@@ -184,17 +160,10 @@ def _with_container(status: TaskStatus, name: str | None, said: Mapping[str, Any
         reason=said.get("reason") or before.reason,
         runtime_id=said.get("runtimeId") or before.runtime_id,
         image_digest=said.get("imageDigest") or before.image_digest,
-        network_bindings=before.network_bindings if bindings is None else _bindings(bindings),
+        network_bindings=bindings,
     )
     others = tuple(c for c in status.containers if c.name != name)
     return replace(status, containers=(*others, after))
-
-
-def _bindings(given: list[Mapping[str, Any]]) -> tuple[NetworkBinding, ...]:
-    try:
-        return tuple(NetworkBinding.from_map(dict(binding)) for binding in given)
-    except RecordInvalid as error:
-        raise invalid(f"networkBindings: {error}") from None
 
 
 def _least(call: Call, view: TaskView, status: TaskStatus) -> LastStatus:
@@ -207,9 +176,6 @@ def _least(call: Call, view: TaskView, status: TaskStatus) -> LastStatus:
 
 
 def _status(text: str | None) -> LastStatus | None:
-    if text is None:
-        return None
-    try:
-        return LastStatus(text)
-    except ValueError:
-        raise invalid(f"status {text[:40]!r} is not one of {', '.join(LastStatus)}.") from None
+    if text is not None and text not in ORDER:
+        raise invalid(f"status {text[:40]!r} is not one of {', '.join(LastStatus)}.")
+    return None if text is None else LastStatus(text)

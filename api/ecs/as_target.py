@@ -69,7 +69,7 @@ def needs_of(call: calls.Call[Any], target: Mapping[str, Any]) -> Iterable[Need]
 def _as_run_task(call: calls.Call[Any], target: Mapping[str, Any]) -> Call:
     given = dict(target.get("EcsParameters") or {})
     if not given:
-        raise invalid("EcsParameters are required where the target is a cluster.")
+        raise invalid("EcsParameters are required if the target is a cluster.")
     tags = [tag for item in given.pop("Tags", None) or () for tag in _tags(item)]
     params = {**_in_ecs_names(given), "tags": tags, "cluster": target["Arn"]}
     try:

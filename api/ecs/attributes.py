@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, target_not_found
-from api.ecs.find import cluster_of
+from api.ecs.find import INSTANCES, cluster_of
 from cluster import offers
 from cluster.records import Attribute, InstanceSettings, InstanceStatus
 from cluster.state import ClusterState, InstanceView
@@ -35,42 +35,25 @@ class Given(NamedTuple):
 
 @acts_on("cluster attributes(name value targetType targetId)")
 async def put_attributes(call: Call) -> Mapping[str, Any]:
-    """Set attributes; all of one instance in one offer."""
-    cluster = cluster_of(call)
-    given = [_given(call, cluster, item) for item in call.limited("attributes", CHANGED_MAX)]
-    for one in given:
+    def put(by_name: dict[str, Attribute], one: Given) -> None:
         if one.value is not None and (not _VALUE.fullmatch(one.value) or one.value != one.value.strip()):
             raise invalid(f"attributes: the value {one.value[:40]!r} of {one.name} is not allowed.")
-
-    def put(present: tuple[Attribute, ...], wanted: Sequence[Given]) -> tuple[Attribute, ...]:
-        by_name = {attribute.name: attribute for attribute in present}
-        by_name.update({one.name: Attribute(name=one.name, value=one.value or None) for one in wanted})
+        by_name[one.name] = Attribute(name=one.name, value=one.value or None)
         if len(by_name) > INSTANCE_ATTRIBUTES_MAX:
-            raise ApiError(
-                "AttributeLimitExceededException",
-                f"An instance can have at most {INSTANCE_ATTRIBUTES_MAX} custom attributes.",
-            )
-        return tuple(by_name[name] for name in sorted(by_name))
+            why = f"An instance can have at most {INSTANCE_ATTRIBUTES_MAX} custom attributes."
+            raise ApiError("AttributeLimitExceededException", why)
 
-    await _change(call, cluster, given, put)
-    return {"attributes": [_shown(call, cluster, one.instance, one.name, one.value) for one in given]}
+    return await _change(call, put)
 
 
 @acts_on("cluster attributes(name value targetType targetId)")
 async def delete_attributes(call: Call) -> Mapping[str, Any]:
-    cluster = cluster_of(call)
-    given = [_given(call, cluster, item) for item in call.limited("attributes", CHANGED_MAX)]
+    def delete(by_name: dict[str, Attribute], one: Given) -> None:
+        found = by_name.pop(one.name, None)
+        if found is None or (one.value is not None and (found.value or "") != one.value):
+            raise target_not_found(f"The attribute {one.name} was not found on {one.instance}.")
 
-    def delete(present: tuple[Attribute, ...], unwanted: Sequence[Given]) -> tuple[Attribute, ...]:
-        by_name = {attribute.name: attribute for attribute in present}
-        for one in unwanted:
-            found = by_name.pop(one.name, None)
-            if found is None or (one.value is not None and (found.value or "") != one.value):
-                raise target_not_found(f"The attribute {one.name} was not found on {one.instance}.")
-        return tuple(by_name.values())
-
-    await _change(call, cluster, given, delete)
-    return {"attributes": [_shown(call, cluster, one.instance, one.name, one.value) for one in given]}
+    return await _change(call, delete)
 
 
 @acts_on("cluster targetType attributeName attributeValue maxResults nextToken")
@@ -86,18 +69,13 @@ async def list_attributes(call: Call) -> Mapping[str, Any]:
         for view in call.state.instances(cluster):
             if view.status is InstanceStatus.INACTIVE or view.id < wanted.after.partition(" ")[0]:
                 continue
-            for one in _attributes(view):
+            for one in (Given(view.id, *pair) for pair in sorted(view.attributes.items())):
                 fits = (name is None or one.name == name) and (value is None or (one.value or "") == value)
                 if fits and _key(one) > wanted.after:
                     yield one
 
     found, token = wanted.cut(matching(), _key)
-    shown = [_shown(call, cluster, one.instance, one.name, one.value) for one in found]
-    return {"attributes": shown, "nextToken": token}
-
-
-def _attributes(view: InstanceView) -> list[Given]:
-    return [Given(view.id, name, value or None) for name, value in sorted(view.attributes.items())]
+    return {"attributes": [_shown(call, cluster, one) for one in found], "nextToken": token}
 
 
 def _key(one: Given) -> str:
@@ -108,48 +86,54 @@ def _given(call: Call, cluster: str, item: Mapping[str, Any]) -> Given:
     name = item.get("name") or ""
     if not _NAME.fullmatch(name):
         raise invalid(f"attributes: {name[:40]!r} is not a valid attribute name.")
-    if item.get("targetType") not in (None, "container-instance"):
-        raise invalid("attributes: targetType must be container-instance.")
     target = item.get("targetId") or ""
     if not target:
         raise invalid("attributes: targetId is required.")
-    instance = call.arns.read_instance(target, cluster)
-    view = call.state.instance(cluster, instance) if instance else None
+    view = INSTANCES.get(call, cluster, target)
     if view is None or view.status is InstanceStatus.INACTIVE:
         raise target_not_found(f"The target {target[:120]} was not found.")
     return Given(view.id, name, item.get("value"))
 
 
-async def _change(call: Call, cluster: str, given: Sequence[Given], changed: Any) -> None:
-    """Change what all the named instances have, in one offer: all of it, or nothing."""
+async def _change(call: Call, edit: Callable[[dict[str, Attribute], Given], None]) -> Mapping[str, Any]:
+    """Apply each of the call's attributes to those of its instance, in one offer: all of them, or none."""
+    cluster = cluster_of(call)
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+    def decide(_: ClusterState) -> tuple[Offer | None, list[Given]]:
+        given = [_given(call, cluster, item) for item in call.limited("attributes", CHANGED_MAX)]
         changes = []
         for instance in sorted({one.instance for one in given}):
-            view = state.instance(cluster, instance)
-            if view is None or view.registration is None:
-                raise target_not_found(f"The target {instance} was not found.")
-            before = view.settings.record if view.settings else InstanceSettings()
-            attributes = changed(before.attributes, [one for one in given if one.instance == instance])
-            if attributes != before.attributes:
-                changes.append(
-                    offers.change_settings(
-                        cluster,
-                        instance,
-                        replace(before, attributes=attributes),
-                        view.settings.revision if view.settings else Revision(0),
-                        registration=view.registration.revision,
-                    )
-                )
-        return (offers.together(*changes) if changes else None), None
+            view = INSTANCES.require(call, cluster, instance)
+            by_name = {attribute.name: attribute for attribute in settings_of(view).attributes}
+            for one in given:
+                if one.instance == instance:
+                    edit(by_name, one)
+            attributes = tuple(by_name[name] for name in sorted(by_name))
+            if offer := changing_settings(view, replace(settings_of(view), attributes=attributes)):
+                changes.append(offer)
+        return offers.together(*changes) if changes else None, given
 
-    await call.change(decide)
+    return {"attributes": [_shown(call, cluster, one) for one in await call.change(decide)]}
 
 
-def _shown(call: Call, cluster: str, instance: str, name: str, value: str | None) -> dict[str, Any]:
+def settings_of(view: InstanceView) -> InstanceSettings:
+    return view.settings.record if view.settings else InstanceSettings()
+
+
+def changing_settings(view: InstanceView, new: InstanceSettings) -> Offer | None:
+    """Return the offer that replaces an instance's settings; None if they are the same."""
+    if view.registration is None or new == settings_of(view):
+        return None
+    revision = view.settings.revision if view.settings else Revision(0)
+    return offers.change_settings(
+        view.cluster, view.id, new, revision, registration=view.registration.revision
+    )
+
+
+def _shown(call: Call, cluster: str, one: Given) -> dict[str, Any]:
     return {
-        "name": name,
-        "value": value or None,
+        "name": one.name,
+        "value": one.value or None,
         "targetType": "container-instance",
-        "targetId": call.arns.instance(cluster, instance),
+        "targetId": call.arns.instance(cluster, one.instance),
     }

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present
-from api.ecs.account import DEFAULTS, effective
+from api.ecs.account import DEFAULTS, check_setting, effective
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
-from api.ecs.find import cluster_of, missing, tags_of
+from api.ecs.find import cluster_of, found_and_missing, tags_of
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
@@ -21,68 +23,55 @@ from journal.offers import Offer
 
 DESCRIBED_MAX = 100
 INSIGHTS = "containerInsights"
-SETTINGS = {INSIGHTS: ("enabled", "disabled", "enhanced")}
+_SETTINGS = "settings configuration capacityProviders defaultCapacityProviderStrategy"
 
 
-@acts_on(
-    "clusterName tags(key value) serviceConnectDefaults.namespace",
-    stored="settings configuration capacityProviders defaultCapacityProviderStrategy",
-)
+@acts_on("clusterName tags(key value) serviceConnectDefaults.namespace", stored=_SETTINGS)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
     """Create a cluster; where there is an ACTIVE one of that name, return it as it is."""
     name = call.get("clusterName", "default")
-    try:
+    with translate(NameInvalid, invalid):
         check_name(name, "cluster")
-    except NameInvalid as error:
-        raise invalid(str(error)) from None
     wanted = _record(call, Cluster(cluster_name=name, created_at=call.now()))
     insights = effective(call, INSIGHTS)
     if not wanted.settings and insights != DEFAULTS[INSIGHTS]:
         wanted = Cluster.from_map({**wanted.to_map(), "settings": [{"name": INSIGHTS, "value": insights}]})
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = state.cluster(name)
-        if at is None:
-            return offers.create_cluster(name, wanted), None
-        if at.record.status is ClusterStatus.ACTIVE:
-            return None, None
-        return offers.create_cluster(name, wanted, before=at.record, revision=at.revision), None
-
-    await call.change(decide)
+    await call.commit(partial(creation, wanted))
     return _shown(call, name)
+
+
+def creation(wanted: Cluster, state: ClusterState) -> Offer | None:
+    """Return the offer that creates a cluster, unless it is ACTIVE."""
+    at = state.cluster(name := wanted.cluster_name)
+    if at is None:
+        return offers.create_cluster(name, wanted)
+    if at.record.status is ClusterStatus.ACTIVE:
+        return None
+    return offers.create_cluster(name, wanted, before=at.record, revision=at.revision)
 
 
 @acts_on(
     "cluster serviceConnectDefaults.namespace",
-    stored="settings configuration",
-    serves="UpdateCluster UpdateClusterSettings",
+    stored=_SETTINGS,
+    serves="UpdateCluster UpdateClusterSettings PutClusterCapacityProviders",
 )
 async def update_cluster(call: Call) -> Mapping[str, Any]:
     """Change settings, configuration and defaults; what is not given stays."""
-    name = cluster_of(call)
-    return await _change(call, name, lambda record: _record(call, record))
 
+    def decide(_: ClusterState) -> Offer | None:
+        at = _require(call, cluster_of(call))
+        new = _record(call, at.record)
+        return None if new == at.record else offers.change_cluster(at.record, new, at.revision)
 
-@acts_on("cluster", stored="capacityProviders defaultCapacityProviderStrategy")
-async def put_cluster_capacity_providers(call: Call) -> Mapping[str, Any]:
-    """Keep which capacity providers a cluster names. None of them does anything here."""
-    return await _change(call, cluster_of(call), lambda record: _record(call, record))
+    await call.commit(decide)
+    return _shown(call, call.arns.read_cluster(call.get("cluster")))
 
 
 @acts_on("clusters include")
 async def describe_clusters(call: Call) -> Mapping[str, Any]:
-    named = call.get("clusters") or ["default"]
-    if len(named) > DESCRIBED_MAX:
-        raise invalid(f"clusters can have at most {DESCRIBED_MAX} items.")
-    found, failures = [], []
-    for given in named:
-        name = call.arns.read_cluster(given)
-        at = call.state.cluster(name)
-        if at is None:
-            failures.append(missing(call.arns.cluster(name)))
-        else:
-            found.append(present.cluster(call, at.record))
-    return {"clusters": found, "failures": failures}
+    names = map(call.arns.read_cluster, call.limited("clusters", DESCRIBED_MAX, least=0) or ["default"])
+    found, failures = found_and_missing((call.arns.cluster(it), call.state.cluster(it)) for it in names)
+    return {"clusters": [present.cluster(call, at.record) for at in found], "failures": failures}
 
 
 @acts_on("maxResults nextToken")
@@ -97,16 +86,14 @@ async def delete_cluster(call: Call) -> Mapping[str, Any]:
     """Make a cluster INACTIVE that has no instances, tasks and services. It stays describable."""
     name = call.arns.read_cluster(call.get("cluster"))
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = state.cluster(name)
-        if at is None:
-            raise cluster_not_found()
+    def decide(state: ClusterState) -> Offer | None:
+        at = _require(call, name)
         if at.record.status is ClusterStatus.INACTIVE:
-            return None, None
+            return None
         _require_empty(state, name)
-        return offers.delete_cluster(at.record, at.revision, at=state.revision), None
+        return offers.delete_cluster(at.record, at.revision, at=state.revision)
 
-    await call.change(decide)
+    await call.commit(decide)
     return _shown(call, name)
 
 
@@ -126,45 +113,22 @@ def _require_empty(state: ClusterState, name: str) -> None:
         )
 
 
-async def _change(call: Call, name: str, changed: Any) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = state.cluster(name)
-        if at is None or at.record.status is not ClusterStatus.ACTIVE:
-            raise cluster_not_found()
-        new = changed(at.record)
-        return (None if new == at.record else offers.change_cluster(at.record, new, at.revision)), None
-
-    await call.change(decide)
-    return _shown(call, name)
-
-
 def _record(call: Call, before: Cluster) -> Cluster:
-    """Return a cluster's record with what the call says of it. Raises ``ApiError``."""
+    """Return a cluster's record with the call's changes. Raises ``ApiError``."""
     for setting in call.get("settings", []):
-        allowed = SETTINGS.get(setting.get("name") or "")
-        if allowed is None:
+        if setting.get("name") != INSIGHTS:
             raise invalid("settings: a setting needs the name containerInsights.")
-        if setting.get("value") not in allowed:
-            raise invalid(f"settings: containerInsights is one of {', '.join(allowed)}.")
-    fields = before.to_map()
-    for name in (
-        "settings",
-        "configuration",
-        "capacityProviders",
-        "defaultCapacityProviderStrategy",
-        "serviceConnectDefaults",
-    ):
-        if call.get(name) is not None:
-            fields[name] = call.get(name)
-    try:
-        record = Cluster.from_map(fields)
-    except RecordInvalid as error:
-        raise invalid(str(error)) from None
+        check_setting(INSIGHTS, setting.get("value") or "")
+    with translate(RecordInvalid, invalid):
+        record = Cluster.from_map(before.to_map() | call.given(*_SETTINGS.split(), "serviceConnectDefaults"))
     return replace(record, tags=tags_of(call, record.tags))
 
 
-def _shown(call: Call, name: str) -> Mapping[str, Any]:
-    at: At[Cluster] | None = call.state.cluster(name)
-    if at is None:
+def _require(call: Call, name: str) -> At[Cluster]:
+    if (at := call.state.cluster(name)) is None:
         raise cluster_not_found()
-    return {"cluster": present.cluster(call, at.record, everything=True)}
+    return at
+
+
+def _shown(call: Call, name: str) -> Mapping[str, Any]:
+    return {"cluster": present.cluster(call, _require(call, name).record, everything=True)}

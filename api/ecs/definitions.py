@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
 from api.ecs import present
@@ -16,13 +17,13 @@ from api.ecs.awslogs import check_log_options
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client
 from api.ecs.expressions import DEFINITION_CHARACTERS_MAX, check_constraint
-from api.ecs.find import tags_of, valid_revision
+from api.ecs.find import definition_at, tags_of
 from api.ecs.network import check_definition
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import DefinitionStatus, Tag, TaskDefinition
-from cluster.state import At, ClusterState
+from cluster.state import ClusterState
 from journal.offers import Offer
 
 CONTAINERS_MAX = 10
@@ -82,10 +83,8 @@ _MOUNT_OPTIONS = """volumes(
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""
     family = call.get("family", "")
-    try:
+    with translate(NameInvalid, client, "Invalid family: {}"):
         check_name(family, "family")
-    except NameInvalid as error:
-        raise client(f"Invalid family: {error}") from None
     fields, tags = _fields(call), tags_of(call)
     first = _record({**fields, "revision": 1}, tags)
     check_definition(first)
@@ -108,18 +107,17 @@ async def register_task_definition(call: Call) -> Mapping[str, Any]:
 
 def _fields(call: Call) -> dict[str, Any]:
     """Return the record's fields of what is registered. Raises ``ApiError``."""
-    fields = {name: value for name, value in call.params.items() if value is not None and name != "tags"}
+    fields = with_amounts({**call.params, "tags": None})
     containers = call.get("containerDefinitions", [])
     if not containers:
         raise client("Container list cannot be empty.")
     if len(containers) > CONTAINERS_MAX:
         raise client(f"Too many containers: at most {CONTAINERS_MAX} are allowed.")
-    fields["containerDefinitions"] = [_container(container) for container in containers]
-    if call.get("cpu") is not None:
-        fields["cpu"] = cpu_units(call.get("cpu"))
-    if call.get("memory") is not None:
-        fields["memory"] = memory_mib(call.get("memory"))
+    fields["containerDefinitions"] = [_without_nulls(container) for container in containers]
     for container in containers:
+        for name in ("name", "image"):
+            if not container.get(name):
+                raise client(f"Container.{name} should not be null or empty.")
         if call.get("memory") is None and not (container.get("memory") or container.get("memoryReservation")):
             raise client(
                 f"Invalid setting for container '{container.get('name')}'. "
@@ -138,19 +136,19 @@ def _fields(call: Call) -> dict[str, Any]:
     return fields
 
 
-def _container(given: Mapping[str, Any]) -> dict[str, Any]:
-    if not given.get("name"):
-        raise client("Container.name should not be null or empty.")
-    if not given.get("image"):
-        raise client("Container.image should not be null or empty.")
+def _record(fields: Mapping[str, Any], tags: tuple[Tag, ...]) -> TaskDefinition:
+    with translate(RecordInvalid, client, "Invalid task definition: {}"):
+        return replace(TaskDefinition.from_map(fields), tags=tags)
+
+
+def _without_nulls(given: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in given.items() if value is not None}
 
 
-def _record(fields: Mapping[str, Any], tags: tuple[Tag, ...]) -> TaskDefinition:
-    try:
-        return replace(TaskDefinition.from_map(fields), tags=tags)
-    except RecordInvalid as error:
-        raise client(f"Invalid task definition: {error}") from None
+def with_amounts(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a task definition or of overrides, with ``cpu`` and ``memory`` as numbers."""
+    fields, readers = _without_nulls(given), {"cpu": cpu_units, "memory": memory_mib}
+    return fields | {name: read(fields[name]) for name, read in readers.items() if name in fields}
 
 
 def cpu_units(text: str) -> int:
@@ -179,18 +177,13 @@ def memory_mib(text: str) -> int:
 @acts_on("taskDefinition include")
 async def describe_task_definition(call: Call) -> Mapping[str, Any]:
     """Describe any revision, ACTIVE or not; of a bare family, the latest ACTIVE one."""
-    at = find(call, call.state, call.get("taskDefinition", ""))
+    at = definition_at(call, call.get("taskDefinition", ""))
     if at is None:
         raise client("Unable to describe task definition.")
     shown: dict[str, Any] = {"taskDefinition": present.definition(call, at.record)}
     if call.includes("TAGS"):
         shown["tags"] = present.tags(at.record.tags)
     return shown
-
-
-def find(call: Call, state: ClusterState, given: str) -> At[TaskDefinition] | None:
-    name = call.arns.read_definition(given)
-    return state.definition(name) if valid_revision(name) else None
 
 
 @acts_on("familyPrefix status sort maxResults nextToken")
@@ -250,7 +243,7 @@ async def deregister_task_definition(call: Call) -> Mapping[str, Any]:
         raise client("Invalid revision number. Number: a revision must be given.")
 
     def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
-        at = find(call, state, given)
+        at = definition_at(call, given)
         if at is None:
             raise client("The specified task definition does not exist.")
         if at.record.status is not DefinitionStatus.ACTIVE:
@@ -266,32 +259,25 @@ async def delete_task_definitions(call: Call) -> Mapping[str, Any]:
     """Ask for INACTIVE revisions to be deleted. Their numbers are never used again."""
     found, failures = [], []
     for given in call.limited("taskDefinitions", DELETED_MAX):
+        arn = given
         try:
-            name = call.arns.read_definition(given)
+            arn = call.arns.definition(name := call.arns.read_definition(given))
+            found.append(present.definition(call, await call.change(partial(_deletion, name, call.now()))))
         except ApiError as error:
-            failures.append({"arn": given, "reason": error.message})
-            continue
-        if ":" not in name:
-            why = "The specified task definition identifier is invalid: a revision must be given."
-            failures.append({"arn": call.arns.definition(name), "reason": why})
-            continue
-        record, why = await call.change(partial(_deletion, call, given))
-        if record is None:
-            failures.append({"arn": call.arns.definition(name), "reason": why})
-        else:
-            found.append(present.definition(call, record))
+            if error.status >= 500:
+                raise
+            failures.append({"arn": arn, "reason": error.message})
     return {"taskDefinitions": found, "failures": failures}
 
 
-def _deletion(
-    call: Call, given: str, state: ClusterState
-) -> tuple[Offer | None, tuple[TaskDefinition | None, str]]:
-    at = find(call, state, given)
-    if at is None:
-        return None, (None, "The specified task definition does not exist.")
+def _deletion(name: str, now: float, state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
+    if ":" not in name:
+        raise client("The specified task definition identifier is invalid: a revision must be given.")
+    if (at := state.definition(name)) is None:
+        raise client("The specified task definition does not exist.")
     if at.record.status is DefinitionStatus.ACTIVE:
-        return None, (None, "The specified task definition is still in ACTIVE status. Deregister it first.")
+        raise client("The specified task definition is still in ACTIVE status. Deregister it first.")
     if at.record.status is DefinitionStatus.DELETE_IN_PROGRESS:
-        return None, (at.record, "")
-    new = replace(at.record, status=DefinitionStatus.DELETE_IN_PROGRESS, delete_requested_at=call.now())
-    return offers.change_task_definition(at.record, new, at.revision), (new, "")
+        return None, at.record
+    new = replace(at.record, status=DefinitionStatus.DELETE_IN_PROGRESS, delete_requested_at=now)
+    return offers.change_task_definition(at.record, new, at.revision), new

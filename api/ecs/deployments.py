@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
-from api.ecs.find import cluster_of, missing, require_service
+from api.ecs.find import SERVICES, cluster_of, found_and_missing
 from api.ecs.present_services import counts, desired
 from cluster.records import Deployment, RolloutState
 from cluster.state import ServiceView
@@ -37,7 +37,7 @@ class Found(NamedTuple):
 async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     """List a service's deployments, the newest first."""
     cluster = cluster_of(call)
-    view = require_service(call, cluster, call.get("service", ""))
+    view = SERVICES.require(call, cluster, call.get("service", ""))
     wanted = call.page(usual=LISTED)
     statuses, when = call.get("status", []), call.get("createdAt", {})
     before, after = when.get("before"), when.get("after")
@@ -59,26 +59,16 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
 
 @acts_on("serviceDeploymentArns")
 async def describe_service_deployments(call: Call) -> Mapping[str, Any]:
-    found, failures = [], []
-    for arn in call.limited("serviceDeploymentArns", DESCRIBED_MAX):
-        one = _find(call, arn, DEPLOYMENT)
-        if one is None:
-            failures.append(missing(arn))
-        else:
-            found.append(_deployment(call, one))
-    return {"serviceDeployments": found, "failures": failures}
+    arns = call.limited("serviceDeploymentArns", DESCRIBED_MAX)
+    found, failures = found_and_missing((arn, _find(call, arn, DEPLOYMENT)) for arn in arns)
+    return {"serviceDeployments": [_deployment(call, one) for one in found], "failures": failures}
 
 
 @acts_on("serviceRevisionArns")
 async def describe_service_revisions(call: Call) -> Mapping[str, Any]:
-    found, failures = [], []
-    for arn in call.limited("serviceRevisionArns", DESCRIBED_MAX):
-        one = _find(call, arn, REVISION)
-        if one is None:
-            failures.append(missing(arn))
-        else:
-            found.append(_revision(call, one))
-    return {"serviceRevisions": found, "failures": failures}
+    arns = call.limited("serviceRevisionArns", DESCRIBED_MAX)
+    found, failures = found_and_missing((arn, _find(call, arn, REVISION)) for arn in arns)
+    return {"serviceRevisions": [_revision(call, one) for one in found], "failures": failures}
 
 
 def _find(call: Call, arn: str, kind: str) -> Found | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from api.aws.errors import translate
 from api.ecs.errors import ApiError, invalid
 from cluster.query import Budget, BudgetSpent, QueryInvalid, compiled, facts_of
 from cluster.state import ClusterState, InstanceView
@@ -19,10 +20,8 @@ def instance_filter(state: ClusterState, expression: str | None) -> Callable[[In
     """Return whether an instance fits an expression; None where there is none. Both raise ``ApiError``."""
     if not expression:
         return None
-    try:
+    with translate(QueryInvalid, invalid, "Invalid filter: {}"):
         matches = compiled(expression).within(Budget())
-    except QueryInvalid as error:
-        raise invalid(f"Invalid filter: {error}") from None
 
     def fits(view: InstanceView) -> bool:
         try:
@@ -45,7 +44,5 @@ def check_constraint(given: Mapping[str, Any], error: Callable[[str], ApiError])
         case _:
             if not expression:
                 raise error("placementConstraints: memberOf needs an expression.")
-            try:
+            with translate(QueryInvalid, error, "Invalid expression in placementConstraints: {}"):
                 compiled(expression)
-            except QueryInvalid as wrong:
-                raise error(f"Invalid expression in placementConstraints: {wrong}") from None

@@ -1,17 +1,21 @@
-"""Finds what a call names: its cluster, instances, tasks, a task definition. Raises ECS's errors.
-
-What is named by id or ARN and is not there is no error of the call where ECS answers with
-``failures``: then these return None.
-"""
+"""Finds what a call names: its cluster, instances, tasks, a task definition. Raises ECS's errors."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Generic, TypeVar
 
 from api.aws import tags
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
-from api.ecs.errors import client, cluster_not_found, invalid, service_not_found
+from api.ecs.errors import ApiError, client, cluster_not_found, invalid, service_not_found
 from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
-from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
+from cluster.state import At, ClusterState
+
+V = TypeVar("V")
+Failures = list[dict[str, str]]
 
 
 def cluster_of(call: Call) -> str:
@@ -30,63 +34,63 @@ def require_cluster(state: ClusterState, name: str) -> None:
         raise cluster_not_found("The referenced cluster was inactive.")
 
 
-def instance_of(call: Call, cluster: str, given: str) -> InstanceView | None:
-    """Return the container instance of an id or ARN; None if there is none. INACTIVE ones are there."""
-    instance_id = call.arns.read_instance(given, cluster)
-    return call.state.instance(cluster, instance_id) if instance_id else None
+@dataclass(frozen=True, slots=True)
+class Finder(Generic[V]):
+    """Finds one kind of resource in a cluster, by name or ARN. INACTIVE ones are found too."""
+
+    read: Callable[[EcsArns, str, str], str | None]
+    arn: Callable[[EcsArns, str, str], str]
+    view: Callable[[ClusterState, str, str], V | None]
+    not_found: Callable[[], ApiError]
+
+    def get(self, call: Call, cluster: str, given: str) -> V | None:
+        name = self.read(call.arns, given, cluster)
+        return self.view(call.state, cluster, name) if name else None
+
+    def require(self, call: Call, cluster: str, given: str) -> V:
+        if (view := self.get(call, cluster, given)) is None:
+            raise self.not_found()
+        return view
+
+    def each(self, call: Call, cluster: str, named: Iterable[str]) -> tuple[list[V], Failures]:
+        return found_and_missing(
+            (self.arn(call.arns, cluster, given.rpartition("/")[2]), self.get(call, cluster, given))
+            for given in named
+        )
 
 
-def require_instance(call: Call, cluster: str, given: str) -> InstanceView:
-    found = instance_of(call, cluster, given)
-    if found is None:
-        raise invalid("Could not find container instance.")
-    return found
+INSTANCES = Finder(
+    EcsArns.read_instance,
+    EcsArns.instance,
+    ClusterState.instance,
+    partial(invalid, "Could not find container instance."),
+)
+TASKS = Finder(
+    EcsArns.read_task, EcsArns.task, ClusterState.task, partial(invalid, "The referenced task was not found.")
+)
+SERVICES = Finder(EcsArns.read_service, EcsArns.service, ClusterState.service, service_not_found)
 
 
-def task_of(call: Call, cluster: str, given: str) -> TaskView | None:
-    task_id = call.arns.read_task(given, cluster)
-    return call.state.task(cluster, task_id) if task_id else None
+def found_and_missing(results: Iterable[tuple[str, V | None]]) -> tuple[list[V], Failures]:
+    """Split what a batch call looked up, by ARN, into what exists and ``failures``."""
+    pairs = list(results)
+    failures = [{"arn": arn, "reason": "MISSING"} for arn, found in pairs if found is None]
+    return [found for _, found in pairs if found is not None], failures
 
 
-def require_task(call: Call, cluster: str, given: str) -> TaskView:
-    found = task_of(call, cluster, given)
-    if found is None:
-        raise invalid("The referenced task was not found.")
-    return found
-
-
-def service_of(call: Call, cluster: str, given: str) -> ServiceView | None:
-    name = call.arns.read_service(given, cluster)
-    return call.state.service(cluster, name) if name else None
-
-
-def require_service(call: Call, cluster: str, given: str) -> ServiceView:
-    found = service_of(call, cluster, given)
-    if found is None:
-        raise service_not_found()
-    return found
+def definition_at(call: Call, given: str) -> At[TaskDefinition] | None:
+    """Return any revision, ACTIVE or not; of a bare family, the latest ACTIVE one."""
+    return call.state.definition(call.arns.read_definition(given))
 
 
 def definition_of(state: ClusterState, arns: EcsArns, given: str) -> TaskDefinition:
     """Return the ACTIVE task definition of ``family``, ``family:revision`` or an ARN, to run it."""
-    name = arns.read_definition(given)
-    at = state.definition(name) if valid_revision(name) else None
+    at = state.definition(arns.read_definition(given))
     if at is None:
         raise client("TaskDefinition not found.")
     if at.record.status is not DefinitionStatus.ACTIVE:
         raise client("TaskDefinition is inactive")
     return at.record
-
-
-def valid_revision(name: str) -> bool:
-    """Say whether ``family:revision`` has a number that a revision can have."""
-    _, colon, revision = name.partition(":")
-    return not colon or not revision.startswith("0")
-
-
-def missing(arn: str) -> dict[str, str]:
-    """Return the failure of a resource that is not there."""
-    return {"arn": arn, "reason": "MISSING"}
 
 
 def tags_of(call: Call, before: tuple[Tag, ...] = ()) -> tuple[Tag, ...]:

@@ -9,30 +9,34 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
+from api.ecs.clusters import creation
 from api.ecs.errors import ApiError, client, invalid
 from api.ecs.expressions import instance_filter
-from api.ecs.find import cluster_of, instance_of, missing, require_instance, tags_of
+from api.ecs.find import (
+    INSTANCES,
+    cluster_of,
+    require_cluster,
+    tags_of,
+)
+from api.ecs.tasks import give_up, stopping
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
 from cluster.records import (
     Alive,
     Attribute,
     Cluster,
-    ClusterStatus,
     ContainerInstance,
-    DesiredStatus,
     InstanceSettings,
     InstanceStatus,
-    LastStatus,
     Resource,
     StopCode,
-    TaskStatus,
     VersionInfo,
 )
-from cluster.state import At, ClusterState, InstanceView, TaskView
+from cluster.state import ClusterState, InstanceView, TaskView
 from journal.errors import JournalError, LeaseNotFound
 from journal.offers import LeaseRevoke, Offer, prefix_range
 from journal.types import Revision
@@ -64,19 +68,21 @@ async def register_container_instance(call: Call) -> Mapping[str, Any]:
     It counts as connected for ``heartbeat_s`` from now: each word from it makes it so again.
     """
     name = call.arns.read_cluster(call.get("cluster"))
-    await _ensure_cluster(call, name)
+    if name == keys.DEFAULT_CLUSTER:  # which ECS creates on demand
+        await call.commit(partial(creation, Cluster(cluster_name=name, created_at=call.now())))
+    require_cluster(call.state, name)
     given = call.get("containerInstanceArn")
     instance_id = call.arns.read_instance(given, name) if given else call.new_id()
     if instance_id is None:
-        raise invalid("containerInstanceArn is of another cluster.")
+        raise invalid("containerInstanceArn belongs to another cluster.")
     wanted = _registration(call)
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+    def decide(state: ClusterState) -> Offer:
         view = state.instance(name, instance_id)
         if view is None or view.registration is None:
             if given:
                 raise client(f"Container instance {instance_id} is not registered.")
-            return _first(call, name, instance_id, wanted), None
+            return _first(call, name, instance_id, wanted)
         old = view.registration.record
         if old.status is InstanceStatus.INACTIVE:
             raise client(f"Container instance {instance_id} was deregistered: register as a new one.")
@@ -86,9 +92,9 @@ async def register_container_instance(call: Call) -> Mapping[str, Any]:
             wanted, status=old.status, registered_at=old.registered_at, host=old.host, folder=old.folder
         )
         _require_free(view, old, new)
-        return offers.change_instance(name, instance_id, old, new, view.registration.revision), None
+        return offers.change_instance(name, instance_id, old, new, view.registration.revision)
 
-    await call.change(decide)
+    await call.commit(decide)
     await heard(call, name, instance_id, connect=True)
     return _shown(call, name, instance_id)
 
@@ -124,23 +130,6 @@ def _first(call: Call, cluster: str, instance_id: str, wanted: ContainerInstance
     return offers.together(registered, put)
 
 
-async def _ensure_cluster(call: Call, name: str) -> None:
-    """Create the cluster where it is the default one, as ECS does; any other must be there."""
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = state.cluster(name)
-        if at is not None and at.record.status is ClusterStatus.ACTIVE:
-            return None, None
-        if name != keys.DEFAULT_CLUSTER:
-            raise ApiError("ClusterNotFoundException", "Cluster not found.")
-        record = Cluster(cluster_name=name, created_at=call.now())
-        if at is None:
-            return offers.create_cluster(name, record), None
-        return offers.create_cluster(name, record, before=at.record, revision=at.revision), None
-
-    await call.change(decide)
-
-
 def _registration(call: Call) -> ContainerInstance:
     resources = []
     for given in call.get("totalResources", []):
@@ -156,7 +145,7 @@ def _registration(call: Call) -> ContainerInstance:
         )
     attributes = []
     for given in call.get("attributes", []):
-        if not given.get("name"):
+        if not given["name"]:
             raise invalid("attributes: an attribute needs a name.")
         attributes.append(Attribute(name=given["name"], value=given.get("value") or None))
     version = call.get("versionInfo") or {}
@@ -167,10 +156,8 @@ def _registration(call: Call) -> ContainerInstance:
         ec2_instance_id=_machine(call),
         registered_at=call.now(),
     )
-    try:
+    with translate(RecordInvalid, invalid):
         return ContainerInstance.from_map(record.to_map())
-    except RecordInvalid as error:
-        raise invalid(str(error)) from None
 
 
 def _machine(call: Call) -> str:
@@ -213,7 +200,7 @@ async def heard(call: Call, cluster: str, instance_id: str, *, connect: bool = F
             return  # it will be heard again
     elif not connect and view.registration.record.host:
         return
-    await call.change(lambda state: (_connect(call, state, cluster, instance_id, lease), None))
+    await call.commit(lambda state: _connect(call, state, cluster, instance_id, lease))
 
 
 def _connect(call: Call, state: ClusterState, cluster: str, instance_id: str, lease: int) -> Offer | None:
@@ -236,14 +223,10 @@ def _connect(call: Call, state: ClusterState, cluster: str, instance_id: str, le
 
 @acts_on("cluster containerInstances include")
 async def describe_container_instances(call: Call) -> Mapping[str, Any]:
-    cluster = cluster_of(call)
-    found, failures = [], []
-    for given in call.limited("containerInstances", DESCRIBED_MAX):
-        view = instance_of(call, cluster, given)
-        if view is None:
-            failures.append(missing(call.arns.instance(cluster, given.rpartition("/")[2])))
-        else:
-            found.append(present.instance(call, view, with_tags=call.includes("TAGS")))
+    views, failures = INSTANCES.each(
+        call, cluster_of(call), call.limited("containerInstances", DESCRIBED_MAX)
+    )
+    found = [present.instance(call, view, with_tags=call.includes("TAGS")) for view in views]
     return {"containerInstances": found, "failures": failures}
 
 
@@ -279,20 +262,14 @@ async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
     status = call.get("status")
     if status not in STATUSES:
         raise invalid("status must be ACTIVE or DRAINING.")
-    found, failures = [], []
-    for given in call.limited("containerInstances", CHANGED_MAX):
-        view = instance_of(call, cluster, given)
-        if view is None:
-            failures.append(missing(call.arns.instance(cluster, given.rpartition("/")[2])))
-            continue
+    views, failures = INSTANCES.each(call, cluster, call.limited("containerInstances", CHANGED_MAX))
+    found = []
+    for view in views:
         if view.status is InstanceStatus.INACTIVE:
-            arn = call.arns.instance(cluster, view.id)
-            failures.append({"arn": arn, "reason": "INACTIVE"})
-            continue
-        await _set_status(call, cluster, view.id, InstanceStatus(status))
-        changed = call.state.instance(cluster, view.id)
-        if changed is not None:
-            found.append(present.instance(call, changed))
+            failures.append({"arn": call.arns.instance(cluster, view.id), "reason": "INACTIVE"})
+        else:
+            await call.commit(partial(_set_status, cluster, view.id, InstanceStatus(status)))
+            found.append(present.instance(call, call.state.instance(cluster, view.id) or view))
     return {"containerInstances": found, "failures": failures}
 
 
@@ -300,91 +277,46 @@ async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
 async def deregister_container_instance(call: Call) -> Mapping[str, Any]:
     """Make an instance INACTIVE for good. It must have no tasks; with ``force`` they are to stop."""
     cluster = cluster_of(call)
-    view = require_instance(call, cluster, call.get("containerInstance", ""))
+    view = INSTANCES.require(call, cluster, call.get("containerInstance", ""))
     force = call.get("force", False)
-    await call.change(partial(_leave, cluster, view.id, force))
+
+    def stop(task_id: str, state: ClusterState) -> Offer | None:
+        task = state.task(cluster, task_id)
+        return stopping(task, StopCode.TERMINATION_NOTICE, FORCED, call.now()) if task else None
+
+    def report_stopped(task_id: str, state: ClusterState) -> Offer | None:
+        task = state.task(cluster, task_id)
+        return give_up(task, call.now()) if task and not task.stopped else None
+
+    await call.commit(partial(_leave, cluster, view.id, force))
     for task in _running(call.state, cluster, view.id) if force else ():
-        await call.change(partial(_stop, call, cluster, task.id))
-        if not view.record.host:  # nobody else will ever say so
-            await call.change(partial(_stopped, call, cluster, task.id))
+        await call.commit(partial(stop, task.id))
+        if not view.record.host:  # no agent will
+            await call.commit(partial(report_stopped, task.id))
     await _disconnect(call, cluster, view.id)
     return _shown(call, cluster, view.id)
 
 
-async def _set_status(call: Call, cluster: str, instance_id: str, status: InstanceStatus) -> None:
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        at = _registered(state, cluster, instance_id)
-        if at is None or at.record.status is status:
-            return None, None
-        return offers.set_instance_status(cluster, instance_id, at.record, at.revision, status), None
-
-    await call.change(decide)
+def _set_status(cluster: str, instance_id: str, status: InstanceStatus, state: ClusterState) -> Offer | None:
+    view = state.instance(cluster, instance_id)
+    if view is None or view.registration is None or view.status is status:
+        return None
+    return offers.set_instance_status(cluster, instance_id, view.record, view.registration.revision, status)
 
 
-def _leave(cluster: str, instance_id: str, force: bool, state: ClusterState) -> tuple[Offer | None, None]:
+def _leave(cluster: str, instance_id: str, force: bool, state: ClusterState) -> Offer | None:
     """Make an instance INACTIVE; without ``force`` only if no task comes to it meanwhile."""
-    at = _registered(state, cluster, instance_id)
-    if at is None or at.record.status is InstanceStatus.INACTIVE:
-        return None, None
-    offer = offers.set_instance_status(cluster, instance_id, at.record, at.revision, InstanceStatus.INACTIVE)
-    if force:
-        return offer, None
+    offer = _set_status(cluster, instance_id, InstanceStatus.INACTIVE, state)
+    if offer is None or force:
+        return offer
     if _running(state, cluster, instance_id):
         raise invalid("Found running tasks on the instance.")
     tasks = prefix_range(keys.tasks_of(cluster, instance_id))
-    return offers.together(offer, Offer(mutations=(), ranges=(tasks,), at=state.revision)), None
+    return offers.together(offer, Offer(mutations=(), ranges=(tasks,), at=state.revision))
 
 
 def _running(state: ClusterState, cluster: str, instance_id: str) -> list[TaskView]:
     return [task for task in state.tasks(cluster, instance=instance_id) if not task.stopped]
-
-
-def _stop(call: Call, cluster: str, task_id: str, state: ClusterState) -> tuple[Offer | None, None]:
-    view = state.task(cluster, task_id)
-    if view is None or view.desired is None or view.task.desired_status is DesiredStatus.STOPPED:
-        return None, None
-    offer = offers.stop(
-        cluster,
-        view.instance,
-        task_id,
-        view.task,
-        view.desired.revision,
-        code=StopCode.TERMINATION_NOTICE,
-        reason=FORCED,
-        now=call.now(),
-    )
-    return offer, None
-
-
-def _stopped(call: Call, cluster: str, task_id: str, state: ClusterState) -> tuple[Offer | None, None]:
-    view = state.task(cluster, task_id)
-    if view is None or view.desired is None or view.stopped:
-        return None, None
-    return give_up(view, call.now()), None
-
-
-def give_up(view: TaskView, now: float) -> Offer:
-    """Report a task as STOPPED whose instance was given up: it is accounted for no longer."""
-    assert view.desired is not None, f"task {view.id} has no record"
-    before = view.status or TaskStatus(last_status=LastStatus.PENDING)
-    status = replace(
-        before,
-        last_status=LastStatus.STOPPED,
-        stop_code=view.task.stop_code,
-        stopped_reason=view.task.stopped_reason,
-        stopped_at=now,
-        containers=tuple(replace(c, last_status=LastStatus.STOPPED) for c in before.containers),
-    )
-    return offers.report(
-        view.cluster,
-        view.instance,
-        view.id,
-        view.task,
-        view.desired.revision,
-        status,
-        before=view.status,
-        before_revision=view.observed.revision if view.observed else Revision(0),
-    )
 
 
 async def _disconnect(call: Call, cluster: str, instance_id: str) -> None:
@@ -404,21 +336,12 @@ async def _disconnect(call: Call, cluster: str, instance_id: str) -> None:
 async def update_container_agent(call: Call) -> Mapping[str, Any]:
     """There is no other version of the agent to be had from here: that is what ECS says then."""
     cluster = cluster_of(call)
-    view = require_instance(call, cluster, call.get("containerInstance", ""))
-    if view.registration is None or view.registration.record.version_info is None:
-        raise ApiError("MissingVersionException", "The agent's version is not known.")
-    raise ApiError(
-        "NoUpdateAvailableException", "There is no update available for your container agent; install one."
-    )
-
-
-def _registered(state: ClusterState, cluster: str, instance_id: str) -> At[ContainerInstance] | None:
-    view = state.instance(cluster, instance_id)
-    return view.registration if view else None
+    view = INSTANCES.require(call, cluster, call.get("containerInstance", ""))
+    if view.record.version_info is None:
+        raise ApiError("MissingVersionException", "The agent's version is unknown.")
+    raise ApiError("NoUpdateAvailableException", "Agents cannot be updated through the API.")
 
 
 def _shown(call: Call, cluster: str, instance_id: str) -> Mapping[str, Any]:
-    view = call.state.instance(cluster, instance_id)
-    if view is None:
-        raise invalid("Could not find container instance.")
+    view = INSTANCES.require(call, cluster, instance_id)
     return {"containerInstance": present.instance(call, view, with_tags=True)}

@@ -11,6 +11,7 @@ from api.core.calls import Needs
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
+from api.ecs.network import has_port
 from cluster.aliases import aliases_of, asked_for, connect_of, namespace_of
 from cluster.names import registries_of
 from cluster.records import NetworkMode, Protocol, Service, TaskDefinition
@@ -32,7 +33,9 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
     if before and (before.task_definition, known, connect_of(before)) == (at.record.name, entries, connect):
         return
     if len(entries) > REGISTRIES_MAX or len({entry.registry for entry in entries}) < len(entries):
-        raise invalid(f"serviceRegistries can have at most {REGISTRIES_MAX} items, each of another registry.")
+        raise invalid(
+            f"serviceRegistries can have at most {REGISTRIES_MAX} items, each with its own registry."
+        )
     for entry in entries:
         if registry := state.names.registries.get(entry.registry):
             _check_registry(entry, at.record, needs_port="SRV" in registry.record.ttls)
@@ -42,7 +45,7 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
         _check_ports(connect, at.record)
         _check_aliases(state, cluster, service.service_name, connect)
         if _are_names_used(state) and any(port.extra.get("tls") for port in connect.services):
-            raise unsupported(f"{CONNECT}: tls is not supported here; connections are passed on as they are.")
+            raise unsupported(f"{CONNECT}: tls is not supported here; connections are forwarded unchanged.")
 
 
 def _are_names_used(state: ClusterState) -> bool:
@@ -63,13 +66,8 @@ def _check_registry(entry: ServiceRegistry, definition: TaskDefinition, *, needs
     container = next((each for each in definition.container_definitions if each.name == name), None)
     if container is None and (name or port):
         raise invalid(f"serviceRegistries: the container {name!r} does not exist in the task definition.")
-    if container and port:
-        ranges = [
-            each.container_ports() if each.container_port_range else (each.container_port,) * 2
-            for each in container.port_mappings
-        ]
-        if not any(first <= port <= last for first, last in ranges):
-            raise invalid(f"serviceRegistries: the container {name} has no container port {port}.")
+    if container and port and not has_port(container, port):
+        raise invalid(f"serviceRegistries: the container {name} has no container port {port}.")
 
 
 def _check_ports(connect: ServiceConnect, definition: TaskDefinition) -> None:
@@ -90,7 +88,7 @@ def _check_aliases(state: ClusterState, cluster: str, service: str, connect: Ser
     if wanted and not namespace:
         if not _are_names_used(state):
             return
-        raise invalid(f"{CONNECT}: namespace is missing or unknown, and not the cluster's default either.")
+        raise invalid(f"{CONNECT}: namespace is missing or unknown, and the cluster has no default.")
     if len(wanted) > ALIASES_MAX:
         raise invalid(f"{CONNECT} can have at most {ALIASES_MAX} clientAliases.")
     others = [each for each in aliases_of(state) if (each.cluster, each.service) != (cluster, service)]

@@ -12,7 +12,7 @@ from typing import Any
 
 from api.ecs.errors import client, invalid, unsupported
 from cluster.keys import uuid_of
-from cluster.records import LastStatus, NetworkMode, TaskDefinition
+from cluster.records import ContainerDefinition, LastStatus, NetworkMode, TaskDefinition
 from cluster.state import ClusterState, TaskView
 
 FARGATE = "FARGATE"
@@ -30,7 +30,7 @@ MEMORY_MIB = {
     16384: range(32 * GIB, 120 * GIB + 1, 8 * GIB),
 }
 """The sizes that FARGATE has, by CPU units."""
-SHARED = "The task is in its machine's network: the agent there gives processes none of their own."
+SHARED = "The task uses the host's network: its agent does not give processes their own."
 _OWN = (NetworkMode.HOST, NetworkMode.AWSVPC)
 """Modes in which a container's ports are those of its network: nothing translates them."""
 
@@ -57,6 +57,13 @@ def check_definition(record: TaskDefinition) -> None:
         raise client(problem)
 
 
+def has_port(container: ContainerDefinition, port: int | None) -> bool:
+    """Say whether a container maps a port, by itself or in a range."""
+    ranges = (each.container_ports() for each in container.port_mappings if each.container_port_range)
+    in_range = any(first <= (port or 0) <= last for first, last in ranges)
+    return in_range or any(each.container_port == port for each in container.port_mappings)
+
+
 def fargate_problem(record: TaskDefinition) -> str:
     """Return why a definition cannot run on FARGATE, "" if it can."""
     if record.network_mode is not NetworkMode.AWSVPC:
@@ -66,13 +73,9 @@ def fargate_problem(record: TaskDefinition) -> str:
             return f"Fargate requires that '{name}' be defined at the task level."
     if any(container.privileged for container in record.container_definitions):
         return "Fargate does not support privileged containers."
-    return _size_problem(record.cpu or 0, record.memory or 0)
-
-
-def _size_problem(cpu: int, memory: int) -> str:
-    if memory in MEMORY_MIB.get(cpu, ()):
-        return ""
-    return f"No Fargate configuration exists for given values: {cpu} CPU, {memory} memory."
+    if record.memory not in MEMORY_MIB.get(record.cpu or 0, ()):
+        return f"No Fargate configuration exists for given values: {record.cpu} CPU, {record.memory} memory."
+    return ""
 
 
 def compatibilities(record: TaskDefinition) -> list[str]:

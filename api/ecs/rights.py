@@ -13,7 +13,7 @@ from functools import wraps
 from typing import Any
 
 from api.auth.policy.builtin import Json, Permissions, allow, named_after
-from api.auth.policy.needs import ANY_SUFFIX, Need
+from api.auth.policy.needs import ANY_SUFFIX, Need, by_action
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.core import calls
@@ -21,7 +21,7 @@ from api.ecs.arns import EcsArns
 from api.ecs.awslogs import check_log_groups, to_define, to_log
 from api.ecs.balancing import registering
 from api.ecs.calls import Call
-from api.ecs.find import valid_revision
+from api.ecs.find import definition_at
 from api.ecs.names import naming
 from api.ecs.tags import named_by
 from cluster.records import TaskDefinition
@@ -31,15 +31,12 @@ from cluster.state import At, ClusterState
 from cluster.task_keys import role_of
 
 Needs = calls.Needs[EcsArns]
+_by_action = by_action("ecs")
 
 
 def _need(call: Call, resource: str = "*", cluster: str = "") -> Need:
     context = {"ecs:cluster": call.arns.cluster(cluster)} if cluster else {}
     return Need(f"ecs:{call.operation}", resource, context)
-
-
-def nothing_by_name(call: Call) -> Iterator[Need]:
-    yield _need(call)
 
 
 def in_its_cluster(call: Call) -> Iterator[Need]:
@@ -75,16 +72,6 @@ def on_attributes(call: Call) -> Iterator[Need]:
         yield _need(call, call.arns.instance(cluster, target.rpartition("/")[2]), cluster)
 
 
-def on_definitions(name: str) -> Needs:
-    """Need the action on the task definitions in the parameter ``name``; of a family, on the newest one."""
-
-    def needs(call: Call) -> Iterator[Need]:
-        for given in _all(call, name):
-            yield _on_definition(call, given)
-
-    return needs
-
-
 def to_delete_definitions(call: Call) -> Iterator[Need]:
     """What is no name needs nothing: it is one of the answer's failures."""
     for given in _all(call, "taskDefinitions"):
@@ -93,9 +80,19 @@ def to_delete_definitions(call: Call) -> Iterator[Need]:
 
 
 def _on_definition(call: Call, given: str) -> Need:
-    at = _definition(call, given)
-    found = at.record.name if at else call.arns.read_definition(given)
-    return _need(call, call.arns.definition(found), _cluster_if_any(call))
+    at = definition_at(call, given)
+    return _need(call, call.arns.definition(at.record.name if at else call.arns.read_definition(given)))
+
+
+def on_definition(call: Call) -> Iterator[Need]:
+    """Need the action on the call's task definition; of a family, on the newest one."""
+    yield _on_definition(call, call.get("taskDefinition"))
+
+
+def to_start(call: Call) -> Iterator[Need]:
+    """Need RunTask or StartTask, and what the task would get."""
+    run = call.get("cluster", ""), call.get("taskDefinition"), call.get("overrides"), call.api.teams.names()
+    return to_run(call.state, call.arns, *run, operation=call.operation)
 
 
 def passing(needs: Needs) -> Needs:
@@ -103,8 +100,8 @@ def passing(needs: Needs) -> Needs:
 
     def with_given(call: Call) -> Iterator[Need]:
         yield from needs(call)
-        at = _definition(call, call.get("taskDefinition")) if call.get("taskDefinition") else None
-        yield from _given(call.arns, at, call.get("overrides") or call.params)
+        at = definition_at(call, call.get("taskDefinition")) if call.get("taskDefinition") else None
+        yield from _given(call.arns, at, call.params)
         if at is not None:
             yield from to_log(
                 call.api.teams.names(), call.arns, at.record, call.arns.read_cluster(call.get("cluster"))
@@ -119,7 +116,7 @@ def checking_logs(handler: calls.Handler[EcsArns]) -> calls.Handler[EcsArns]:
     @wraps(handler)
     async def checked(call: Call) -> Mapping[str, Any]:
         teams = call.api.teams.names()
-        if teams and call.get("taskDefinition") and (at := _definition(call, call.get("taskDefinition"))):
+        if teams and call.get("taskDefinition") and (at := definition_at(call, call.get("taskDefinition"))):
             check_log_groups(teams, at.record, call.arns.read_cluster(call.get("cluster")))
         return await handler(call)
 
@@ -133,16 +130,17 @@ def to_run(
     definition: str,
     overrides: Mapping[str, Any] | None = None,
     teams: Collection[str] = (),
+    operation: str = "RunTask",
 ) -> Iterator[Need]:
-    """Yield what RunTask would need, for calls of other services that have tasks run later.
+    """Yield what RunTask needs, also for calls of other services that have tasks run later.
 
     ``cluster`` and ``definition`` are names or ARNs. Raises ``ApiError``.
     """
     ecs = EcsArns(arns.region, arns.account)
     name = ecs.read_definition(definition)
-    at = state.definition(name) if valid_revision(name) else None
+    at = state.definition(name)
     context = {"ecs:cluster": ecs.cluster(ecs.read_cluster(cluster))}
-    yield Need("ecs:RunTask", ecs.definition(at.record.name if at else name), context)
+    yield Need(f"ecs:{operation}", ecs.definition(at.record.name if at else name), context)
     yield from _given(ecs, at, overrides or {})
     if at is not None:
         yield from to_log(teams, ecs, at.record, ecs.read_cluster(cluster))
@@ -212,22 +210,11 @@ def _all(call: Call, name: str) -> list[str]:
     return list(given) if isinstance(given, list) else [given]
 
 
-def _definition(call: Call, given: str) -> At[TaskDefinition] | None:
-    name = call.arns.read_definition(given)
-    return call.state.definition(name) if valid_revision(name) else None
-
-
-def _cluster_if_any(call: Call) -> str:
-    """Return the cluster of operations that have one."""
-    is_run = call.operation in ("RunTask", "StartTask")
-    return call.arns.read_cluster(call.get("cluster")) if is_run else ""
-
-
 RIGHTS: Mapping[str, Needs] = {
     "CreateCluster": naming(on_clusters("clusterName")),
     "DeleteCluster": on_clusters("cluster"),
     "DescribeClusters": on_clusters("clusters"),
-    "ListClusters": nothing_by_name,
+    "ListClusters": _by_action,
     "PutClusterCapacityProviders": on_clusters("cluster"),
     "UpdateCluster": naming(on_clusters("cluster")),
     "UpdateClusterSettings": on_clusters("cluster"),
@@ -241,13 +228,13 @@ RIGHTS: Mapping[str, Needs] = {
     "ListAttributes": on_clusters("cluster"),
     "PutAttributes": on_attributes,
     "DeleteTaskDefinitions": to_delete_definitions,
-    "DeregisterTaskDefinition": on_definitions("taskDefinition"),
-    "DescribeTaskDefinition": on_definitions("taskDefinition"),
-    "ListTaskDefinitionFamilies": nothing_by_name,
-    "ListTaskDefinitions": nothing_by_name,
+    "DeregisterTaskDefinition": on_definition,
+    "DescribeTaskDefinition": on_definition,
+    "ListTaskDefinitionFamilies": _by_action,
+    "ListTaskDefinitions": _by_action,
     "RegisterTaskDefinition": passing(on_family),
-    "RunTask": passing(on_definitions("taskDefinition")),
-    "StartTask": passing(on_definitions("taskDefinition")),
+    "RunTask": to_start,
+    "StartTask": to_start,
     "DescribeTasks": on("task", "tasks"),
     "GetTaskProtection": on("task", "tasks"),
     "ListTasks": in_its_cluster,
@@ -268,10 +255,10 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTagsForResource": on_tagged,
     "TagResource": on_tagged,
     "UntagResource": on_tagged,
-    "DeleteAccountSetting": nothing_by_name,
-    "ListAccountSettings": nothing_by_name,
-    "PutAccountSetting": nothing_by_name,
-    "PutAccountSettingDefault": nothing_by_name,
+    "DeleteAccountSetting": _by_action,
+    "ListAccountSettings": _by_action,
+    "PutAccountSetting": _by_action,
+    "PutAccountSettingDefault": _by_action,
 }
 
 

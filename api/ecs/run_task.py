@@ -11,21 +11,27 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
-from api.ecs.definitions import OVERRIDABLE, cpu_units, memory_mib
+from api.ecs.definitions import OVERRIDABLE, with_amounts
 from api.ecs.errors import ApiError, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
-from api.ecs.find import cluster_of, definition_of, instance_of, require_cluster, tags_of
+from api.ecs.find import (
+    INSTANCES,
+    cluster_of,
+    definition_of,
+    tags_of,
+)
 from api.ecs.network import FARGATE, check_launch, launch_of
-from api.ecs.placing import Placement, alone, choose, refusal, volume_conditions
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.feasible import Judge, need_of
 from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
@@ -38,9 +44,12 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.offers import Offer
+from schedulers.placement import Plan, Request, StrategyInvalid, place
 
 COUNT_MAX = 10
 STRATEGIES_MAX = 5
+FAILURES_MAX = 100
+"""In one response: of more instances that refuse, the first by id."""
 TOKEN_CHARACTERS_MAX = 64
 TEXT_CHARACTERS_MAX = 255
 LAUNCH_TYPES = ("EC2", "EXTERNAL", FARGATE)
@@ -95,44 +104,32 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         known = state.token(cluster, token) if token is not None else None
         if known is not None:
             return None, _repeated(call, cluster, known.record, digest)
-        require_cluster(state, cluster)
         definition, task = wanted_task(call, state)
-        where = choose(
-            call,
-            state,
-            cluster,
-            definition,
-            task,
-            count,
-            (*definition.placement_constraints, *constraints),
-            strategy,
-        )
-        return _placing(call, state, cluster, task, where, ids, token, digest)
+        need = need_of(definition, overrides=task.overrides, group=task.group, constraints=constraints)
+        request = Request(cluster=cluster, need=need, count=count, strategy=strategy)
+        with translate(StrategyInvalid, invalid, "placementStrategy: {}."):
+            plan = place(state, request, call.api.rng)
+        outcome = Outcome(tuple(ids[: len(plan.placements)]), _failures(plan) if plan.unplaced else ())
+        if not outcome.tasks:
+            return None, outcome
+        parts = [
+            offers.place(cluster, instance, task_id, task, at=state.revision, by="RunTask", alone=plan.alone)
+            for instance, task_id in zip(plan.placements, ids, strict=False)
+        ]
+        if token is not None:
+            record = Token(
+                request=digest, tasks=outcome.tasks, failures=outcome.failures, created_at=call.now()
+            )
+            parts.append(offers.claim_token(cluster, token, record))
+        return offers.together(*parts, *plan.volumes, label=f"RunTask: place {len(outcome.tasks)}"), outcome
 
     return _answer(call, cluster, await call.change(decide))
 
 
-def _placing(
-    call: Call,
-    state: ClusterState,
-    cluster: str,
-    task: Task,
-    where: Placement,
-    ids: Sequence[str],
-    token: str | None,
-    digest: str,
-) -> tuple[Offer | None, Outcome]:
-    outcome = Outcome(tuple(ids[: len(where.instances)]), where.failures)
-    if not outcome.tasks:
-        return None, outcome
-    parts = [
-        offers.place(cluster, instance, task_id, task, at=state.revision, by="RunTask", alone=where.alone)
-        for instance, task_id in zip(where.instances, ids, strict=False)
-    ]
-    if token is not None:
-        record = Token(request=digest, tasks=outcome.tasks, failures=outcome.failures, created_at=call.now())
-        parts.append(offers.claim_token(cluster, token, record))
-    return offers.together(*parts, *where.volumes, label=f"RunTask: place {len(outcome.tasks)}"), outcome
+def _failures(plan: Plan) -> tuple[TokenFailure, ...]:
+    refused = sorted(plan.refused.items())[:FAILURES_MAX]
+    failures = tuple(TokenFailure(instance=it, reason=why.code, detail=why.reason) for it, why in refused)
+    return failures or (TokenFailure(reason="No Container Instances were found in your cluster."),)
 
 
 def _repeated(call: Call, cluster: str, token: Token, digest: str) -> Outcome:
@@ -172,37 +169,31 @@ async def start_task(call: Call) -> Mapping[str, Any]:
     ids = [call.new_id() for _ in named]
 
     def decide(state: ClusterState) -> tuple[Offer | None, Outcome]:
-        require_cluster(state, cluster)
         definition, task = wanted_task(call, state)
-        placed, failures, parts = [], [], []
-        taken: list[str] = []
+        need = need_of(definition, overrides=task.overrides, group=task.group)
+        judge, failures = Judge(state, need), []
+        placed: dict[str, str] = {}  # task ids by instance
         for given, task_id in zip(named, ids, strict=True):
-            view = instance_of(call, cluster, given)
+            view = INSTANCES.get(call, cluster, given)
             if view is None:
                 failures.append(TokenFailure(instance=given.rpartition("/")[2], reason="MISSING"))
-                continue
-            why = refusal(state, cluster, view.id, definition, task, taken[0] if taken else "")
-            if why is None and view.id in taken:
-                why = TokenFailure(instance=view.id, reason="MISSING", detail="It is named twice.")
-            if why is not None:
-                failures.append(why)
-                continue
-            taken.append(view.id)
-            placed.append(task_id)
-            parts.append(
-                offers.place(
-                    cluster,
-                    view.id,
-                    task_id,
-                    task,
-                    at=state.revision,
-                    by="StartTask",
-                    alone=alone(state, definition, task),
-                )
+            elif why := Judge(state, need, first=next(iter(placed), "")).refusal(view):
+                failures.append(TokenFailure(instance=view.id, reason=why.code, detail=why.reason))
+            elif view.id in placed:
+                failures.append(TokenFailure(instance=view.id, reason="MISSING", detail="It is named twice."))
+            else:
+                placed[view.id] = task_id
+        outcome = Outcome(tuple(placed.values()), tuple(failures))
+        if not placed:
+            return None, outcome
+        parts = [
+            offers.place(
+                cluster, instance, task_id, task, at=state.revision, by="StartTask", alone=judge.alone
             )
-        volumes = volume_conditions(state, cluster, taken[0], definition, task) if taken else ()
-        offer = offers.together(*parts, *volumes, label=f"StartTask: place {len(parts)}") if parts else None
-        return offer, Outcome(tuple(placed), tuple(failures))
+            for instance, task_id in placed.items()
+        ]
+        volumes = judge.volume_conditions(cluster, next(iter(placed)))
+        return offers.together(*parts, *volumes, label=f"StartTask: place {len(parts)}"), outcome
 
     return _answer(call, cluster, await call.change(decide))
 
@@ -212,10 +203,10 @@ async def start_task(call: Call) -> Mapping[str, Any]:
 
 def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
     """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``."""
-    definition = definition_of(state, call.arns, call.get("taskDefinition", ""))
+    cluster, definition = cluster_of(call), definition_of(state, call.arns, call.get("taskDefinition", ""))
     propagate = call.get("propagateTags", "NONE")
     if propagate == "SERVICE":
-        raise invalid("propagateTags: only tasks of a service can have its tags.")
+        raise invalid("propagateTags: SERVICE is valid only for the tasks of a service.")
     tags = {tag.key: tag for tag in definition.tags} if propagate == "TASK_DEFINITION" else {}
     tags.update({tag.key: tag for tag in tags_of(call)})
     group = call.get("group", "")
@@ -238,7 +229,7 @@ def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
         enable_ecs_managed_tags=call.get("enableECSManagedTags", False),
         launch_type=launch_type,
         reference_id=call.get("referenceId", ""),
-        cluster=cluster_of(call),
+        cluster=cluster,
     )
     task = replace(
         task,
@@ -249,7 +240,7 @@ def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
     problem = task.problem()
     if problem:
         raise invalid(f"overrides: {problem}")
-    _refuse_unsupported(call)
+    refuse_unsupported(call)
     return definition, task
 
 
@@ -257,11 +248,7 @@ def overrides_of(given: Mapping[str, Any] | None, definition: TaskDefinition) ->
     """Return overrides as a record, None where there are none. Raises ``ApiError``."""
     if not given:
         return None
-    fields = {name: value for name, value in given.items() if value is not None}
-    if "cpu" in fields:
-        fields["cpu"] = cpu_units(fields["cpu"])
-    if "memory" in fields:
-        fields["memory"] = memory_mib(fields["memory"])
+    fields = with_amounts(given)
     names = [container.name for container in definition.container_definitions]
     for override in fields.get("containerOverrides", []):
         if override.get("name") not in names:
@@ -269,14 +256,12 @@ def overrides_of(given: Mapping[str, Any] | None, definition: TaskDefinition) ->
                 f"Override for container named {str(override.get('name'))[:60]} is not a container in the "
                 "TaskDefinition."
             )
-    try:
+    with translate(RecordInvalid, invalid):
         record = TaskOverride.from_map(fields, "overrides")
         for container in definition.containers(record):
             problem = container.problem()
             if problem:
                 raise invalid(f"overrides: container {container.name}: {problem}")
-    except RecordInvalid as error:
-        raise invalid(str(error)) from None
     return record
 
 
@@ -311,12 +296,17 @@ def strategy_of(call: Call) -> tuple[PlacementStrategy, ...]:
     return tuple(found)
 
 
-def _refuse_unsupported(call: Call) -> None:
+def refuse_unsupported(call: Call) -> None:
+    """Refuse what neither a task nor a service can have here."""
+    controller = call.get("deploymentController", {}).get("type", "ECS")
+    if controller != "ECS":
+        raise unsupported(f"deploymentController {controller} is not supported here.")
     launch_type = call.get("launchType", "EC2")
     if launch_type not in LAUNCH_TYPES:
-        raise unsupported(f"launchType {launch_type}: tasks run on container instances of your own here.")
-    if call.get("volumeConfigurations"):
-        raise unsupported("volumeConfigurations are not supported here.")
+        raise unsupported(f"launchType {launch_type} is not supported: tasks run on your own instances.")
+    for name in ("volumeConfigurations", "vpcLatticeConfigurations"):
+        if call.get(name):
+            raise unsupported(f"{name} is not supported here.")
 
 
 def _answer(call: Call, cluster: str, outcome: Outcome) -> Mapping[str, Any]:

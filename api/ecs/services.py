@@ -6,25 +6,23 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
-from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
 from api.ecs.find import (
+    SERVICES,
     cluster_of,
     definition_of,
-    missing,
     require_cluster,
-    require_service,
-    service_of,
     tags_of,
 )
 from api.ecs.names import check_names
-from api.ecs.network import check_launch, launch_of
+from api.ecs.network import check_launch, has_port, launch_of
 from api.ecs.present import ZONE
-from api.ecs.run_task import LAUNCH_TYPES, NO_VPC, PLACEMENT, strategy_of
+from api.ecs.run_task import NO_VPC, PLACEMENT, constraints_of, refuse_unsupported, strategy_of
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
@@ -64,8 +62,6 @@ BROUGHT = (
     "capacityProviderStrategy",
 )
 """Of these, what each deployment shows as it had it."""
-DEPLOYED = (*BROUGHT, "loadBalancers", "serviceRegistries")
-"""Of these, what a change of makes a new deployment."""
 
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
@@ -98,32 +94,30 @@ async def create_service(call: Call) -> Mapping[str, Any]:
     """Create a service, or find that it was created by the same call before."""
     cluster = cluster_of(call)
     name = call.get("serviceName", "")
-    try:
+    with translate(NameInvalid, invalid):
         check_name(name, "service")
-    except NameInvalid as error:
-        raise invalid(str(error)) from None
     deployment = deployment_id(call.api.rng.getrandbits(63))
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+    def decide(state: ClusterState) -> Offer | None:
         require_cluster(state, cluster)
         wanted = _new(call, state, deployment)
-        _refuse_unsupported(call)
+        refuse_unsupported(call)
         check_names(state, cluster, wanted)
         view = state.service(cluster, name)
         if view is None or view.desired is None:
-            return offers.create_service(cluster, wanted, at=state.revision), None
+            return offers.create_service(cluster, wanted, at=state.revision)
         before = view.service
         if before.status is ServiceStatus.ACTIVE:
             if _is_same(before, wanted):
-                return None, None
+                return None
             raise invalid("Creation of service was not idempotent.")
         if before.status is ServiceStatus.DRAINING:
             raise invalid("Unable to Start a service that is still Draining.")
         return offers.create_service(
             cluster, wanted, at=state.revision, before=before, revision=view.desired.revision
-        ), None
+        )
 
-    await call.change(decide)
+    await call.commit(decide)
     return _shown(call, cluster, name)
 
 
@@ -135,49 +129,57 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     strategy = SchedulingStrategy(call.get("schedulingStrategy", "REPLICA"))
     count = call.get("desiredCount")
     if strategy is SchedulingStrategy.REPLICA and count is None:
-        raise invalid("desiredCount is required for a service of the scheduling strategy REPLICA.")
-    if strategy is SchedulingStrategy.DAEMON and (count or call.get("placementStrategy")):
-        what = "desiredCount" if count else "placementStrategy"
-        raise invalid(f"The daemon scheduling strategy does not support {what}.")
-    now, launch_type = call.now(), launch_of(call.params)[0]
+        raise invalid("desiredCount is required for a REPLICA service.")
+    launch_type = launch_of(call.params)[0]
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     fields = {
         "serviceName": call.get("serviceName"),
         "taskDefinition": definition.name,
         "schedulingStrategy": strategy,
-        "desiredCount": _count(count or 0),
         "launchType": launch_type,
         "roleArn": call.get("role", ""),
-        "propagateTags": call.get("propagateTags", "NONE"),
+        "propagateTags": "NONE",
         "clientToken": call.get("clientToken", ""),
-        "createdAt": now,
+        "createdAt": call.now(),
         "createdBy": call.principal,
-        "placementConstraints": _constraints(call),
-        "placementStrategy": present.maps(strategy_of(call)),
-        "deploymentConfiguration": _configuration(call),
         "availabilityZoneRebalancing": _rebalancing(call, strategy),
-        **{name: call.get(name) for name in KEPT if call.get(name) is not None},
     }
-    _check_targets(fields, definition)
-    record = _record(fields)
+    record = _updated(call, fields)
+    _check_targets(call.get("loadBalancers", []), definition)
     check_groups(state, record.load_balancers, definition)
-    first = Deployment(
+    return replace(record, deployments=(_deployment(call, record, deployment, {}),), tags=tags_of(call))
+
+
+def _updated(call: Call, before: Mapping[str, Any]) -> Service:
+    """Return the record of these fields, with what CreateService and UpdateService can both set."""
+    fields = {**before, **call.given(*KEPT, "propagateTags", "desiredCount")}
+    if fields.get("schedulingStrategy") == SchedulingStrategy.DAEMON:
+        for name in ("desiredCount", "placementStrategy"):
+            if call.get(name):
+                raise invalid(f"The daemon scheduling strategy does not support {name}.")
+    if not 0 <= call.get("desiredCount", 0) <= COUNT_MAX:
+        raise invalid(f"desiredCount must be between 0 and {COUNT_MAX}.")
+    if call.get("placementConstraints") is not None:
+        fields["placementConstraints"] = present.maps(constraints_of(call))
+    if call.get("placementStrategy") is not None:
+        fields["placementStrategy"] = present.maps(strategy_of(call))
+    fields["deploymentConfiguration"] = fields.get("deploymentConfiguration", {}) | _configuration(call)
+    with translate(RecordInvalid, invalid):
+        return Service.from_map(fields)
+
+
+def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[str, str]) -> Deployment:
+    now, fields = call.now(), service.to_map() | call.given(*BROUGHT)
+    return Deployment(
         id=deployment,
-        task_definition=definition.name,
+        task_definition=service.task_definition,
         created_at=now,
         updated_at=now,
-        launch_type=launch_type,
-        load_balancers=record.load_balancers,
-        extra=_brought(fields),
+        launch_type=service.launch_type,
+        load_balancers=service.load_balancers,
+        image_digests=digests,
+        extra={name: fields[name] for name in BROUGHT if fields.get(name)},
     )
-    return replace(record, deployments=(first,), tags=tags_of(call))
-
-
-def _record(fields: Mapping[str, Any]) -> Service:
-    try:
-        return Service.from_map(dict(fields))
-    except RecordInvalid as error:
-        raise invalid(str(error)) from None
 
 
 def _is_same(before: Service, wanted: Service) -> bool:
@@ -199,83 +201,44 @@ async def update_service(call: Call, *, image_digests: Mapping[str, str] | None 
     ``image_digests``: of an earlier deployment, for a rollback. Else a new one resolves its tags again.
     """
     cluster = cluster_of(call)
-    view = require_service(call, cluster, call.get("service", ""))
+    view = SERVICES.require(call, cluster, call.get("service", ""))
     deployment = deployment_id(call.api.rng.getrandbits(63))
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        now = state.service(cluster, view.name)
-        if now is None or now.desired is None:
-            raise service_not_found()
-        if now.service.status is not ServiceStatus.ACTIVE:
+    def decide(state: ClusterState) -> Offer | None:
+        now = SERVICES.require(call, cluster, view.name)
+        if now.desired is None or now.service.status is not ServiceStatus.ACTIVE:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
         new = _changed(call, state, now, deployment, image_digests or {})
-        _refuse_unsupported(call)
+        refuse_unsupported(call)
         check_names(state, cluster, new, now.service)
         if new == now.service:
-            return None, None
-        return offers.change_service(cluster, now.service, new, now.desired.revision), None
+            return None
+        return offers.change_service(cluster, now.service, new, now.desired.revision)
 
-    await call.change(decide)
+    await call.commit(decide)
     return _shown(call, cluster, view.name)
 
 
 def _changed(
     call: Call, state: ClusterState, view: ServiceView, deployment: str, digests: Mapping[str, str]
 ) -> Service:
-    """Return a service's record with what the call says of it. Raises ``ApiError``."""
-    before = view.service
-    fields = before.to_map()
-    fields.update({name: call.get(name) for name in KEPT if call.get(name) is not None})
-    if call.get("propagateTags") is not None:
-        fields["propagateTags"] = call.get("propagateTags")
-    if call.get("desiredCount") is not None:
-        if not before.is_replica:
-            raise invalid("The daemon scheduling strategy does not support desiredCount.")
-        fields["desiredCount"] = _count(call.get("desiredCount"))
-    if call.get("placementConstraints") is not None:
-        fields["placementConstraints"] = _constraints(call)
-    if call.get("placementStrategy") is not None:
-        if not before.is_replica and call.get("placementStrategy"):
-            raise invalid("The daemon scheduling strategy does not support placementStrategy.")
-        fields["placementStrategy"] = present.maps(strategy_of(call))
-    if call.get("deploymentConfiguration") is not None:
-        fields["deploymentConfiguration"] = {
-            **fields.get("deploymentConfiguration", {}),
-            **_configuration(call),
-        }
-    definition = before.task_definition
-    if call.get("taskDefinition") is not None:
-        found = definition_of(state, call.arns, call.get("taskDefinition"))
-        definition = fields["taskDefinition"] = found.name
-        _check_targets(fields, found)
-    elif call.get("loadBalancers") and (known := state.definition(definition)):
-        _check_targets(fields, known.record)
-    if call.get("capacityProviderStrategy"):
-        launch_of({"capacityProviderStrategy": call.get("capacityProviderStrategy")})
-    if (call.get("taskDefinition") or call.get("networkConfiguration")) and (
-        at := state.definition(definition)
-    ):
-        check_launch(at.record, before.launch_type, fields.get("networkConfiguration"))
-    new = _record(fields)
-    if new.load_balancers != before.load_balancers and (at := state.definition(definition)):
-        check_groups(state, new.load_balancers, at.record, before.load_balancers)
-    deploys = (
-        definition != before.task_definition
-        or call.get("forceNewDeployment", False)
-        or any(_member(new, name) != _member(before, name) for name in DEPLOYED)
-    )
-    if deploys:
-        now = call.now()
-        latest = Deployment(
-            id=deployment,
-            task_definition=definition,
-            created_at=now,
-            updated_at=now,
-            launch_type=before.launch_type,
-            load_balancers=new.load_balancers,
-            image_digests=digests,
-            extra=_brought(fields),
-        )
+    """Return a service's record with the call's changes. Raises ``ApiError``."""
+    before, given = view.service, call.get("taskDefinition")
+    if call.get("desiredCount") is not None and not before.is_replica:
+        raise invalid("The daemon scheduling strategy does not support desiredCount.")
+    name = before.task_definition if given is None else definition_of(state, call.arns, given).name
+    new = _updated(call, {**before.to_map(), "taskDefinition": name})
+    launch_of(call.params)  # which checks the capacity providers
+    if at := state.definition(name):
+        fields = new.to_map()
+        if given or call.get("loadBalancers"):
+            _check_targets(fields.get("loadBalancers", []), at.record)
+        if given or call.get("networkConfiguration"):
+            check_launch(at.record, before.launch_type, fields.get("networkConfiguration"))
+        if new.load_balancers != before.load_balancers:
+            check_groups(state, new.load_balancers, at.record, before.load_balancers)
+    if call.get("forceNewDeployment") or _deployed(new) != _deployed(before):
+        latest = _deployment(call, new, deployment, digests)
         return replace(new, deployments=(latest, *still_needed(state, view)))
     if new != before and before.deployments:
         primary = replace(before.deployments[0], updated_at=call.now())
@@ -283,28 +246,21 @@ def _changed(
     return new
 
 
-def _member(service: Service, name: str) -> Any:
-    value = service.to_map().get(name)
-    return present.network(value) if name == "networkConfiguration" else value
+def _deployed(service: Service) -> list[Any]:
+    """Return what cannot change without a new deployment."""
+    fields = service.to_map()
+    fields["networkConfiguration"] = present.network(fields.get("networkConfiguration"))
+    return [fields.get(name) for name in ("taskDefinition", "loadBalancers", "serviceRegistries", *BROUGHT)]
 
 
-def _brought(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what a deployment shows of its own, beside its definition."""
-    return {name: fields[name] for name in BROUGHT if fields.get(name)}
-
-
-def _check_targets(fields: Mapping[str, Any], definition: TaskDefinition) -> None:
+def _check_targets(balancers: list[Mapping[str, Any]], definition: TaskDefinition) -> None:
     """Raise ``ApiError`` where a load balancer is to have a container or port that is not there."""
     containers = {container.name: container for container in definition.container_definitions}
-    for balancer in fields.get("loadBalancers", []):
+    for balancer in balancers:
         name, port = balancer.get("containerName") or "", balancer.get("containerPort")
         if name not in containers:
             raise invalid(f"The container {name} does not exist in the task definition.")
-        mappings = containers[name].port_mappings
-        ranges = [each.container_ports() for each in mappings if each.container_port_range]
-        if port not in {each.container_port for each in mappings} and not any(
-            first <= (port or 0) <= last for first, last in ranges
-        ):
+        if not has_port(containers[name], port):
             raise invalid(f"The container {name} did not have a container port {port} defined.")
 
 
@@ -327,27 +283,24 @@ def _rebalancing(call: Call, strategy: SchedulingStrategy) -> str:
 async def delete_service(call: Call) -> Mapping[str, Any]:
     """Let a service end: its tasks are stopped, and then it is INACTIVE. It stays describable."""
     cluster = cluster_of(call)
-    view = require_service(call, cluster, call.get("service", ""))
+    view = SERVICES.require(call, cluster, call.get("service", ""))
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        now = state.service(cluster, view.name)
-        if now is None or now.desired is None:
-            raise service_not_found()
+    def decide(state: ClusterState) -> Offer | None:
+        now = SERVICES.require(call, cluster, view.name)
         before = now.service
-        if before.status is ServiceStatus.INACTIVE:
+        if now.desired is None or before.status is ServiceStatus.INACTIVE:
             raise service_not_found()
         if before.status is ServiceStatus.DRAINING:
-            return None, None
+            return None
         if before.is_replica and before.desired_count > 0 and not call.get("force", False):
             raise invalid("The service cannot be stopped while it is scaled above 0.")
         draining = replace(before, status=ServiceStatus.DRAINING, desired_count=0)
         if state.service_index(cluster, view.name):
-            return offers.change_service(cluster, before, draining, now.desired.revision), None
+            return offers.change_service(cluster, before, draining, now.desired.revision)
         closed = replace(draining, status=ServiceStatus.INACTIVE, deployments=())
-        offer = offers.close_service(cluster, before, closed, now.desired.revision, at=state.revision)
-        return offer, None
+        return offers.close_service(cluster, before, closed, now.desired.revision, at=state.revision)
 
-    await call.change(decide)
+    await call.commit(decide)
     return _shown(call, cluster, view.name)
 
 
@@ -356,15 +309,9 @@ async def delete_service(call: Call) -> Mapping[str, Any]:
 
 @acts_on("cluster services include")
 async def describe_services(call: Call) -> Mapping[str, Any]:
-    cluster = cluster_of(call)
-    found, failures = [], []
-    for given in call.limited("services", DESCRIBED_MAX):
-        view = service_of(call, cluster, given)
-        if view is None:
-            failures.append(missing(call.arns.service(cluster, given.rpartition("/")[2])))
-        else:
-            found.append(present.service(call, view, with_tags=call.includes("TAGS")))
-    return {"services": found, "failures": failures}
+    views, failures = SERVICES.each(call, cluster_of(call), call.limited("services", DESCRIBED_MAX))
+    services = [present.service(call, view, with_tags=call.includes("TAGS")) for view in views]
+    return {"services": services, "failures": failures}
 
 
 @acts_on("cluster launchType schedulingStrategy resourceManagementType maxResults nextToken")
@@ -390,19 +337,6 @@ async def list_services(call: Call) -> Mapping[str, Any]:
 
 
 # -- what calls have in common --------------------------------------------------------
-
-
-def _count(count: int) -> int:
-    if not 0 <= count <= COUNT_MAX:
-        raise invalid(f"desiredCount must be between 0 and {COUNT_MAX}.")
-    return count
-
-
-def _constraints(call: Call) -> list[Mapping[str, Any]]:
-    given = call.limited("placementConstraints", CONSTRAINTS_MAX, least=0)
-    for constraint in given:
-        check_constraint(constraint, invalid)
-    return given
 
 
 def _configuration(call: Call) -> dict[str, Any]:
@@ -433,20 +367,5 @@ def _configuration(call: Call) -> dict[str, Any]:
     return given
 
 
-def _refuse_unsupported(call: Call) -> None:
-    controller = (call.get("deploymentController") or {}).get("type", "ECS")
-    if controller != "ECS":
-        raise unsupported(f"deploymentController {controller} is not supported here.")
-    launch_type = call.get("launchType", "EC2")
-    if launch_type not in LAUNCH_TYPES:
-        raise unsupported(f"launchType {launch_type}: tasks run on container instances of your own here.")
-    for name in ("volumeConfigurations", "vpcLatticeConfigurations"):
-        if call.get(name):
-            raise unsupported(f"{name} is not supported here.")
-
-
 def _shown(call: Call, cluster: str, name: str) -> Mapping[str, Any]:
-    view: ServiceView | None = call.state.service(cluster, name)
-    if view is None:
-        raise service_not_found()
-    return {"service": present.service(call, view, with_tags=True)}
+    return {"service": present.service(call, SERVICES.require(call, cluster, name), with_tags=True)}

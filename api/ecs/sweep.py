@@ -19,11 +19,11 @@ from itertools import chain, islice
 
 from api.core.settings import ApiSettings
 from api.ecs import deleted
-from api.ecs.instances import give_up
+from api.ecs.tasks import give_up
 from cluster import keys, offers
 from cluster.controller import Context, Controller, Key, Result
 from cluster.records import InstanceStatus, LastStatus
-from cluster.state import ClusterState, Phase, TaskView
+from cluster.state import ClusterState, Phase
 from journal.clocks import is_future
 from journal.offers import Offer
 
@@ -54,19 +54,10 @@ class Sweep(Controller):
             due = deleted.definitions(state, now - settings.sweep_interval_s, now)
         else:
             grace = self._grace.setdefault(cluster := key[1], deleted.GracePeriod(settings.deleted_keep_s))
-            unused = chain(
-                deleted.unused(state, cluster), _dated_in_the_future(state, cluster, now, settings)
-            )
-            due = chain(
-                outlived(
-                    state,
-                    cluster,
-                    now,
-                    token_keep_s=settings.token_keep_s,
-                    stopped_keep_s=settings.stopped_keep_s,
-                ),
-                (record.erase() for record in grace.expired(unused, context.monotonic)),
-            )
+            keep_s = {"token_keep_s": settings.token_keep_s, "stopped_keep_s": settings.stopped_keep_s}
+            future = (record for date, record in _dated(state, cluster, **keep_s) if is_future(date, now))
+            expired = grace.expired(chain(deleted.unused(state, cluster), future), context.monotonic)
+            due = chain(outlived(state, cluster, now, **keep_s), (record.erase() for record in expired))
         named = ((_record_of(offer), offer) for offer in due)
         return Result(parts=dict(islice((it for it in named if it[0] not in context.held), SWEPT_MAX)))
 
@@ -81,49 +72,31 @@ def outlived(
     state: ClusterState, cluster: str, now: float, *, token_keep_s: float, stopped_keep_s: float
 ) -> Iterator[Offer]:
     """Yield an offer for each token and task that is to end. ``now``: seconds since the epoch."""
-    yield from _tokens(state, cluster, now - token_keep_s)
-    yield from _tasks(state, cluster, now - stopped_keep_s)
+    for date, record in _dated(state, cluster, token_keep_s, stopped_keep_s):
+        if date < now - (record.keep_s or 0.0):
+            yield record.erase()
     yield from _lost(state, cluster, now)
 
 
-def _tokens(state: ClusterState, cluster: str, before: float) -> Iterator[Offer]:
+def _dated(
+    state: ClusterState, cluster: str, token_keep_s: float, stopped_keep_s: float
+) -> Iterator[tuple[float, deleted.Unused]]:
+    """Yield the tokens, and the STOPPED tasks that no agent will delete, each with its date."""
     for key, at in state.tokens(cluster).items():
-        if at.record.created_at < before:
-            yield offers.forget_token(key, at.revision)
-
-
-def _tasks(state: ClusterState, cluster: str, before: float) -> Iterator[Offer]:
-    return (_forget(view) for view, stopped_at in _stopped(state, cluster) if stopped_at < before)
-
-
-def _stopped(state: ClusterState, cluster: str) -> Iterator[tuple[TaskView, float]]:
-    """Yield the STOPPED tasks that no agent will delete, and when they stopped."""
+        erase = partial(offers.forget_token, key, at.revision)
+        yield at.record.created_at, deleted.Unused(key, at.revision, erase, token_keep_s)
     for view in state.tasks(cluster, last=LastStatus.STOPPED):
         instance = state.instance(cluster, view.instance)
         if instance is not None and instance.record.host and instance.status is not InstanceStatus.INACTIVE:
             continue
-        if view.status is not None and view.desired is not None and view.observed is not None:
-            yield view, view.status.stopped_at or 0.0
-
-
-def _forget(view: TaskView) -> Offer:
-    assert view.status is not None and view.desired is not None and view.observed is not None
-    return offers.forget(
-        view.cluster, view.instance, view.id, view.desired.revision, view.status, view.observed.revision
-    )
-
-
-def _dated_in_the_future(
-    state: ClusterState, cluster: str, now: float, settings: ApiSettings
-) -> Iterator[deleted.Unused]:
-    for key, at in state.tokens(cluster).items():
-        if is_future(at.record.created_at, now):
-            erase = partial(offers.forget_token, key, at.revision)
-            yield deleted.Unused(key, at.revision, erase, settings.token_keep_s)
-    for view, stopped_at in _stopped(state, cluster):
-        if view.observed is not None and is_future(stopped_at, now):
-            key = keys.status(cluster, view.instance, view.id)
-            yield deleted.Unused(key, view.observed.revision, partial(_forget, view), settings.stopped_keep_s)
+        if view.desired is not None and view.observed is not None:
+            where = cluster, view.instance, view.id
+            status, revision = view.observed.record, view.observed.revision
+            erase = partial(offers.forget, *where, view.desired.revision, status, revision)
+            yield (
+                status.stopped_at or 0.0,
+                deleted.Unused(keys.status(*where), revision, erase, stopped_keep_s),
+            )
 
 
 def _lost(state: ClusterState, cluster: str, now: float) -> Iterator[Offer]:

@@ -11,17 +11,21 @@ from api.aws.parameters import acts_on
 from api.aws.tags import is_reserved
 from api.ecs import present
 from api.ecs.arns import Named
+from api.ecs.attributes import changing_settings, settings_of
 from api.ecs.calls import Call
-from api.ecs.errors import ApiError, invalid
-from api.ecs.find import tags_of, valid_revision
+from api.ecs.errors import ApiError, cluster_not_found, invalid
+from api.ecs.find import INSTANCES, SERVICES, TASKS, Finder, tags_of
+from api.ecs.tasks import changing
 from cluster import offers
-from cluster.records import InstanceSettings, InstanceStatus, ServiceStatus, Tag
+from cluster.records import InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
 from journal.offers import Offer
-from journal.types import Revision
 
-Tags = tuple[Tag, ...]
-Changed = Callable[[Tags], Tags]
+_IN_CLUSTERS: Mapping[str, Finder[Any]] = {
+    "container-instance": INSTANCES,
+    "task": TASKS,
+    "service": SERVICES,
+}
 
 
 @acts_on("resourceArn tags(key value) tagKeys", serves="TagResource UntagResource")
@@ -29,113 +33,55 @@ async def change_tags(call: Call) -> Mapping[str, Any]:
     named = named_by(call)
     if reserved := sorted(filter(is_reserved, call.get("tagKeys", []))):
         raise invalid(f"tagKeys: {reserved[0]} begins with aws:, which is reserved.")
-    await call.change(lambda state: (_change(state, named, partial(tags_of, call)), None))
+
+    def decide(state: ClusterState) -> Offer | None:
+        record, offer_for = _find(state, named)
+        tags = tags_of(call, record.tags)
+        return None if tags == record.tags else offer_for(replace(record, tags=tags))
+
+    await call.commit(decide)
     return {}
 
 
 @acts_on("resourceArn")
 async def list_tags_for_resource(call: Call) -> Mapping[str, Any]:
-    found: list[Tags] = []
-
-    def look(before: Tags) -> Tags:
-        found.append(before)
-        return before
-
-    _change(call.state, named_by(call), look)
-    return {"tags": present.tags(found[0])}
+    record, _ = _find(call.state, named_by(call))
+    return {"tags": present.tags(record.tags)}
 
 
 def named_by(call: Call) -> Named:
     """Return the resource; of one whose short ARN names no cluster, the cluster too."""
     named = call.arns.read_any(call.get("resourceArn", ""))
-    if named.cluster or named.kind in ("cluster", "task-definition"):
-        return named
-    for cluster in call.state.clusters:
-        if _is_there(call.state, Named(named.kind, cluster, named.id)):
-            return Named(named.kind, cluster, named.id)
+    if not named.cluster and (finder := _IN_CLUSTERS.get(named.kind)):
+        for cluster in call.state.clusters:
+            if finder.view(call.state, cluster, named.id):
+                return named._replace(cluster=cluster)
     return named
 
 
-def _is_there(state: ClusterState, named: Named) -> bool:
-    match named.kind:
-        case "container-instance":
-            return state.instance(named.cluster, named.id) is not None
-        case "task":
-            return state.task(named.cluster, named.id) is not None
-        case "service":
-            return state.service(named.cluster, named.id) is not None
-    return False
-
-
-def _change(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    """Return what changes the tags of a resource; None where nothing changes. Raises ``ApiError``."""
-    match named.kind:
+def _find(state: ClusterState, named: Named) -> tuple[Any, Callable[[Any], Offer | None]]:
+    """Return the record that has a resource's tags, and how to replace it. Raises ``ApiError``."""
+    kind, cluster, name = named
+    match kind:
         case "cluster":
-            return _of_cluster(state, named, changed)
+            if (at := state.cluster(name)) is None:
+                raise cluster_not_found()
+            return at.record, lambda new: offers.change_cluster(at.record, new, at.revision)
         case "container-instance":
-            return _of_instance(state, named, changed)
+            if (instance := state.instance(cluster, name)) and instance.status is not InstanceStatus.INACTIVE:
+                return settings_of(instance), partial(changing_settings, instance)
         case "task":
-            return _of_task(state, named, changed)
+            if task := state.task(cluster, name):
+                return task.task, partial(changing, task)
         case "service":
-            return _of_service(state, named, changed)
+            view = state.service(cluster, name)
+            if view and (it := view.desired) and it.record.status is not ServiceStatus.INACTIVE:
+                return it.record, lambda new: offers.change_service(cluster, it.record, new, it.revision)
         case "task-definition":
-            return _of_definition(state, named, changed)
-    raise invalid(f"Tags of a {named.kind} are not supported here.")
-
-
-def _of_cluster(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    at = state.cluster(named.id)
-    if at is None:
-        raise _not_found(named)
-    new = replace(at.record, tags=changed(at.record.tags))
-    return None if new == at.record else offers.change_cluster(at.record, new, at.revision)
-
-
-def _of_instance(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    view = state.instance(named.cluster, named.id)
-    if view is None or view.registration is None or view.status is InstanceStatus.INACTIVE:
-        raise _not_found(named)
-    before = view.settings.record if view.settings else InstanceSettings()
-    new = replace(before, tags=changed(before.tags))
-    if new == before:
-        return None
-    revision = view.settings.revision if view.settings else Revision(0)
-    return offers.change_settings(
-        named.cluster, named.id, new, revision, registration=view.registration.revision
-    )
-
-
-def _of_task(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    view = state.task(named.cluster, named.id)
-    if view is None or view.desired is None:
-        raise _not_found(named)
-    new = replace(view.task, tags=changed(view.task.tags))
-    if new == view.task:
-        return None
-    return offers.change_task(named.cluster, view.instance, named.id, view.task, new, view.desired.revision)
-
-
-def _of_service(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    view = state.service(named.cluster, named.id)
-    if view is None or view.desired is None or view.service.status is ServiceStatus.INACTIVE:
-        raise _not_found(named)
-    new = replace(view.service, tags=changed(view.service.tags))
-    if new == view.service:
-        return None
-    return offers.change_service(named.cluster, view.service, new, view.desired.revision)
-
-
-def _of_definition(state: ClusterState, named: Named, changed: Changed) -> Offer | None:
-    if ":" not in named.id:
-        raise invalid("The ARN of a task definition needs its revision.")
-    at = state.definition(named.id) if valid_revision(named.id) else None
-    if at is None:
-        raise _not_found(named)
-    new = replace(at.record, tags=changed(at.record.tags))
-    return None if new == at.record else offers.change_task_definition(at.record, new, at.revision)
-
-
-def _not_found(named: Named) -> ApiError:
-    if named.kind == "cluster":
-        return ApiError("ClusterNotFoundException", "Cluster not found.")
-    return ApiError("ResourceNotFoundException", f"The specified {named.kind} does not exist.")
+            if ":" not in name:
+                raise invalid("The ARN of a task definition needs its revision.")
+            if one := state.definition(name):
+                return one.record, lambda new: offers.change_task_definition(one.record, new, one.revision)
+        case _:
+            raise invalid(f"Tags of a {kind} are not supported here.")
+    raise ApiError("ResourceNotFoundException", f"The specified {kind} does not exist.")

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
-from api.ecs.errors import client, invalid
-from api.ecs.find import cluster_of, instance_of, missing, require_service, require_task, task_of
+from api.ecs.errors import invalid
+from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of
 from cluster import offers
-from cluster.records import DesiredStatus, StopCode
+from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer
+from journal.types import Revision
 
 DESCRIBED_MAX = 100
 PROTECTED_MAX = 10
@@ -25,15 +27,9 @@ PROTECTION_MINUTES_MAX = 2_880
 
 @acts_on("cluster tasks include")
 async def describe_tasks(call: Call) -> Mapping[str, Any]:
-    cluster = cluster_of(call)
-    found, failures = [], []
-    for given in call.limited("tasks", DESCRIBED_MAX):
-        view = task_of(call, cluster, given)
-        if view is None:
-            failures.append(missing(call.arns.task(cluster, given.rpartition("/")[2])))
-        else:
-            found.append(present.task(call, view, with_tags=call.includes("TAGS")))
-    return {"tasks": found, "failures": failures}
+    views, failures = TASKS.each(call, cluster_of(call), call.limited("tasks", DESCRIBED_MAX))
+    tasks = [present.task(call, view, with_tags=call.includes("TAGS")) for view in views]
+    return {"tasks": tasks, "failures": failures}
 
 
 @acts_on(
@@ -46,12 +42,12 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
     wanted = call.page()
     instance = service = None
     if call.get("containerInstance") is not None:
-        view = instance_of(call, cluster, call.get("containerInstance"))
+        view = INSTANCES.get(call, cluster, call.get("containerInstance"))
         if view is None:
             raise invalid("The specified container instance could not be found.")
         instance = view.id
     if call.get("serviceName") is not None:
-        service = require_service(call, cluster, call.get("serviceName")).name
+        service = SERVICES.require(call, cluster, call.get("serviceName")).name
     desired = call.get("desiredStatus", "RUNNING")
     if desired == "PENDING" or call.get("daemonName") is not None:
         return {"taskArns": []}  # no task is ever desired to be PENDING, in ECS neither
@@ -76,31 +72,53 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
 async def stop_task(call: Call) -> Mapping[str, Any]:
     """Ask for a task to stop. One that was asked already, or has stopped, is returned as it is."""
     cluster = cluster_of(call)
-    view = require_task(call, cluster, call.get("task", ""))
+    view = TASKS.require(call, cluster, call.get("task", ""))
     reason = call.get("reason") or "Task stopped by user"
     if len(reason) > REASON_CHARACTERS_MAX:
         raise invalid(f"reason can have at most {REASON_CHARACTERS_MAX} characters.")
-
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        now = state.task(cluster, view.id)
-        if now is None or now.desired is None:
-            raise invalid("The referenced task was not found.")
-        if now.stopped or now.task.desired_status is DesiredStatus.STOPPED:
-            return None, None
-        offer = offers.stop(
-            cluster,
-            now.instance,
-            now.id,
-            now.task,
-            now.desired.revision,
-            code=StopCode.USER_INITIATED,
-            reason=reason,
-            now=call.now(),
-        )
-        return offer, None
-
-    await call.change(decide)
+    await call.commit(
+        lambda _: stopping(TASKS.require(call, cluster, view.id), StopCode.USER_INITIATED, reason, call.now())
+    )
     return {"task": present.task(call, call.state.task(cluster, view.id) or view, with_tags=True)}
+
+
+def stopping(view: TaskView, code: StopCode, reason: str, now: float) -> Offer | None:
+    """Return the offer that asks a task to stop; None if it was asked already, or has stopped."""
+    if view.desired is None or view.stopped or view.task.desired_status is DesiredStatus.STOPPED:
+        return None
+    where = view.cluster, view.instance, view.id
+    return offers.stop(*where, view.task, view.desired.revision, code=code, reason=reason, now=now)
+
+
+def changing(view: TaskView, new: Task) -> Offer | None:
+    """Return the offer that replaces a task's record; None if it is the same."""
+    if view.desired is None or new == view.task:
+        return None
+    return offers.change_task(view.cluster, view.instance, view.id, view.task, new, view.desired.revision)
+
+
+def reporting(view: TaskView, status: TaskStatus) -> Offer:
+    """Return the offer that reports a task's status in place of an agent."""
+    assert view.desired is not None, f"task {view.id} has no record"
+    where = view.cluster, view.instance, view.id
+    revision = view.observed.revision if view.observed else Revision(0)
+    return offers.report(
+        *where, view.task, view.desired.revision, status, before=view.status, before_revision=revision
+    )
+
+
+def give_up(view: TaskView, now: float) -> Offer:
+    """Report a task as STOPPED whose instance was given up: it is accounted for no longer."""
+    before = view.status or TaskStatus(last_status=LastStatus.PENDING)
+    status = replace(
+        before,
+        last_status=LastStatus.STOPPED,
+        stop_code=view.task.stop_code,
+        stopped_reason=view.task.stopped_reason,
+        stopped_at=now,
+        containers=tuple(replace(c, last_status=LastStatus.STOPPED) for c in before.containers),
+    )
+    return reporting(view, status)
 
 
 # -- protection -----------------------------------------------------------------------
@@ -108,15 +126,8 @@ async def stop_task(call: Call) -> Mapping[str, Any]:
 
 @acts_on("cluster tasks")
 async def get_task_protection(call: Call) -> Mapping[str, Any]:
-    cluster = cluster_of(call)
-    protected, failures = [], []
-    for given in call.limited("tasks", DESCRIBED_MAX, least=0):
-        view = task_of(call, cluster, given)
-        if view is None:
-            failures.append(missing(call.arns.task(cluster, given.rpartition("/")[2])))
-        else:
-            protected.append(_protection(call, view))
-    return {"protectedTasks": protected, "failures": failures}
+    views, failures = TASKS.each(call, cluster_of(call), call.limited("tasks", DESCRIBED_MAX, least=0))
+    return {"protectedTasks": [_protection(call, view) for view in views], "failures": failures}
 
 
 @acts_on("cluster tasks protectionEnabled expiresInMinutes")
@@ -127,35 +138,21 @@ async def update_task_protection(call: Call) -> Mapping[str, Any]:
     if not 1 <= minutes <= PROTECTION_MINUTES_MAX:
         raise invalid(f"expiresInMinutes must be between 1 and {PROTECTION_MINUTES_MAX}.")
     until = call.now() + minutes * 60 if call.get("protectionEnabled") else None
-    protected, failures = [], []
-    for given in call.limited("tasks", PROTECTED_MAX):
-        view = task_of(call, cluster, given)
-        arn = call.arns.task(cluster, given.rpartition("/")[2])
-        if view is None:
-            failures.append(missing(arn))
-        elif not view.task.service:
-            failures.append(
-                {"arn": arn, "reason": "TASK_NOT_VALID", "detail": "The task does not belong to a service."}
-            )
-        else:
-            await _protect(call, cluster, view.id, until)
+
+    def protect(task_id: str, _: ClusterState) -> Offer | None:
+        view = TASKS.require(call, cluster, task_id)
+        return changing(view, replace(view.task, protected_until=until))
+
+    views, failures = TASKS.each(call, cluster, call.limited("tasks", PROTECTED_MAX))
+    protected = []
+    for view in views:
+        if view.task.service:
+            await call.commit(partial(protect, view.id))
             protected.append(_protection(call, call.state.task(cluster, view.id) or view))
+        else:
+            arn, why = call.arns.task(cluster, view.id), "The task does not belong to a service."
+            failures.append({"arn": arn, "reason": "TASK_NOT_VALID", "detail": why})
     return {"protectedTasks": protected, "failures": failures}
-
-
-async def _protect(call: Call, cluster: str, task_id: str, until: float | None) -> None:
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
-        view = state.task(cluster, task_id)
-        if view is None or view.desired is None:
-            raise client("The task is gone.")
-        new = replace(view.task, protected_until=until)
-        if new == view.task:
-            return None, None
-        return offers.change_task(
-            cluster, view.instance, task_id, view.task, new, view.desired.revision
-        ), None
-
-    await call.change(decide)
 
 
 def _protection(call: Call, view: TaskView) -> dict[str, Any]:
