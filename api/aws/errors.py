@@ -28,6 +28,7 @@ BAD_TAG = "bad tag"
 BAD_TOKEN = "bad token"
 DUPLICATE_TAG = "duplicate tag"
 TOO_MANY_TAGS = "too many tags"
+VAULT_CLOSED = "vault closed"
 # And a kind of SERVER.
 CONTENDED = "contended"
 

@@ -102,9 +102,9 @@ def page(
     elif not 1 <= size <= most:
         raise invalid(f"{names.size} must be between 1 and {most}.")
     filters = {name: value for name, value in params.items() if name not in (names.size, names.token)}
-    mark = hashlib.sha256(json.dumps([operation, filters], sort_keys=True).encode()).digest()[:MARK_BYTES]
-    marked = mark.hex()
-    return Page(size, _after(params.get(names.token), marked), marked)
+    digest = hashlib.sha256(json.dumps([operation, filters], sort_keys=True).encode()).digest()
+    mark = digest[:MARK_BYTES].hex()
+    return Page(size, _after(params.get(names.token), mark), mark)
 
 
 def foreign_token() -> ApiError:

@@ -21,7 +21,7 @@ from cluster.query import automaton
 from cluster.query.automaton import ANYTHING, Budget, Part, PatternInvalid, Program, Test, Where
 
 PROGRAM_STEPS_MAX = 50_000
-_TOO_DEEP = "it is nested too deep"
+_TOO_DEEP = "it is nested too deeply"
 
 _parser = import_module("re._parser")  # it has no public name, and no type stubs
 _SIGNS = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from urllib.parse import parse_qsl
 
@@ -17,10 +17,10 @@ from api.aws.errors import ApiError, malformed, shortened, unknown_operation
 from api.aws.model import Model, Operation
 from api.aws.protocols import EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol
 from api.aws.protocols.rest import find
+from api.aws.signature import ALGORITHM
 from api.aws.sqs import with_queue
 from journal.http.messages import Request
 
-ALGORITHM = "AWS4-HMAC-SHA256"
 FORM = "application/x-www-form-urlencoded"
 PARAMETERS_MAX = 10_000
 SIGNATURE = "X-Amz-"
@@ -91,7 +91,7 @@ def read(request: Request, models: Collection[Model], signed: Credential | None)
         return _by_action(request, [each.former or each for each in models], scope)
     if scope:
         return _by_path(request, models, scope)
-    why = "Nothing says which operation is meant: X-Amz-Target, Action and Version, or a signature is wanted."
+    why = "The request names no operation: expected X-Amz-Target, Action and Version, or a signature."
     return Asked(JSON, problem=unknown_operation(why))
 
 
@@ -114,7 +114,7 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
     own = [pair for pair in pairs if not pair[0].startswith(SIGNATURE)]
     form = dict(own)
     if len(form) < len(own):
-        return Asked(protocol, problem=malformed("A parameter is there twice."))
+        return Asked(protocol, problem=malformed("A parameter is given twice."))
     action, version = form.pop("Action", ""), form.pop("Version", "")
     if not action:
         return Asked(protocol, problem=ApiError("MissingAction", "The parameter Action is missing."))
@@ -132,26 +132,18 @@ def _by_action(request: Request, models: Collection[Model], scope: str) -> Asked
     found = _found(EC2 if "ec2" in model.protocols else QUERY, model, action)
     if model.name == "sqs" and found.operation is not None:
         form = with_queue(form, request.path, found.operation.input)
-    return Asked(found.protocol, found.model, found.operation, form, found.problem)
+    return replace(found, form=form)
 
 
 def _by_path(request: Request, models: Collection[Model], scope: str) -> Asked:
-    model = next(
-        (
-            each
-            for each in models
-            if each.signing_name == scope and each.protocols & {"rest-json", "rest-xml"}
-        ),
-        None,
-    )
-    if model is None:
-        other = next((each for each in models if each.signing_name == scope), None)
-        if other is not None:
-            spoken = JSON if other.target_prefix else QUERY
-            why = "The request names no operation: X-Amz-Target, or Action and Version, is missing."
-            return Asked(spoken, other, problem=unknown_operation(why))
+    named = [each for each in models if each.signing_name == scope]
+    if not named:
         guessed = REST_XML if scope in XML_SERVICES else REST_JSON
         return Asked(guessed, problem=unknown_operation(f"The service {scope} is not served here."))
+    model = next((each for each in named if each.protocols & {"rest-json", "rest-xml"}), None)
+    if model is None:
+        why = "The request names no operation: X-Amz-Target, or Action and Version, is missing."
+        return Asked(JSON if named[0].target_prefix else QUERY, named[0], problem=unknown_operation(why))
     protocol = REST_XML if "rest-xml" in model.protocols else REST_JSON
     operation = find(model, request)
     if operation is None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import sys
 import unicodedata
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
 
-from api.aws.errors import ApiError, invalid, shortened
+from api.aws.errors import invalid, shortened
 from api.aws.regex import of_model
 from cluster.query.automaton import Budget, BudgetSpent
 
@@ -26,87 +26,79 @@ INTEGERS = {"integer": 31, "long": 63}
 
 
 def check(shape: Any, value: object, where: str = "") -> None:
-    """Raise ``ApiError`` that names the place where ``value`` is wrong."""
-    problem = next(problems(shape, value, where, Budget()), None)
-    if problem is not None:
-        raise problem
+    """Raise ``ApiError`` that names the first place where ``value`` is wrong."""
+    _check(shape, value, where, Budget(), 0)
 
 
-def problems(shape: Any, value: object, where: str, budget: Budget, depth: int = 0) -> Iterator[ApiError]:
-    """Yield what is wrong with ``value``, the first place first."""
+def _check(shape: Any, value: object, where: str, budget: Budget, depth: int) -> None:
     if depth > DEPTH_MAX:
-        yield invalid(f"{where}: nested too deep")
+        raise invalid(f"{where}: nested too deeply.")
+    if shape.metadata.get("document"):
         return
-    kind = shape.type_name
-    if kind == "structure" and shape.metadata.get("document"):
-        return
-    wanted, fits = _KINDS[kind]
+    expected, fits = _KINDS[shape.type_name]
     if not fits(value):
-        yield invalid(f"{where or 'The request'}: expected {wanted}, got {_said(value)}.")
-    elif isinstance(value, dict) and kind == "structure":
-        yield from _structure(shape, value, where, budget, depth)
+        raise invalid(f"{where or 'The request'}: expected {expected}, got {_said(value)}.")
+    if isinstance(value, dict) and shape.type_name == "structure":
+        _structure(shape, value, where, budget, depth)
     elif isinstance(value, dict):
         for key, item in value.items():
-            yield from problems(shape.key, key, f"a key of {where}", budget, depth + 1)
-            yield from problems(shape.value, item, f"{where}.{shortened(key)}", budget, depth + 1)
+            _check(shape.key, key, f"a key of {where}", budget, depth + 1)
+            _check(shape.value, item, f"{where}.{shortened(key)}", budget, depth + 1)
     elif isinstance(value, list):
-        yield from _bounds(shape, len(value), where, "item")
+        _bounds(shape, len(value), where, "item")
         for index, item in enumerate(value):
-            yield from problems(shape.member, item, f"{where}[{index}]", budget, depth + 1)
+            _check(shape.member, item, f"{where}[{index}]", budget, depth + 1)
     elif isinstance(value, str):
-        yield from _text(shape, value, where, budget)
+        _text(shape, value, where, budget)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        yield from _number(shape, value, where)
+        _number(shape, value, where)
 
 
-def _structure(
-    shape: Any, value: dict[str, object], where: str, budget: Budget, depth: int
-) -> Iterator[ApiError]:
+def _structure(shape: Any, value: dict[str, object], where: str, budget: Budget, depth: int) -> None:
     members: Mapping[str, Any] = shape.members
     for name in shape.required_members:
         if value.get(name) is None:
-            yield invalid(f"{_path(where, name)} is required.")
+            raise invalid(f"{_path(where, name)} is required.")
     for name, item in value.items():
         if name not in members:
-            yield invalid(f"{_path(where, shortened(name))}: no such parameter; there are {_list(members)}.")
-        elif item is not None:  # null says no more than leaving it out
-            yield from problems(members[name], item, _path(where, name), budget, depth + 1)
+            known = ", ".join(members) or "(none)"
+            raise invalid(f"{_path(where, shortened(name))}: no such parameter; expected one of: {known}.")
+        if item is not None:  # null says no more than leaving it out
+            _check(members[name], item, _path(where, name), budget, depth + 1)
 
 
-def _text(shape: Any, value: str, where: str, budget: Budget) -> Iterator[ApiError]:
+def _text(shape: Any, value: str, where: str, budget: Budget) -> None:
     try:
         value.encode()
     except UnicodeEncodeError:
-        yield invalid(f"{where}: it is not valid Unicode.")
-        return
-    yield from _bounds(shape, len(value), where, "character")
+        raise invalid(f"{where}: not valid Unicode.") from None
+    _bounds(shape, len(value), where, "character")
     allowed = shape.metadata.get("enum")
     if allowed and value not in allowed:
-        yield invalid(f"{where}: {shortened(value)!r} is not one of {', '.join(allowed)}.")
+        raise invalid(f"{where}: {shortened(value)!r} is not one of {', '.join(allowed)}.")
     pattern = shape.metadata.get("pattern")
     try:
         if pattern and not _matches(pattern, value, budget):
-            yield invalid(f"{where}: {shortened(value)!r} has characters that are not allowed there.")
+            raise invalid(f"{where}: {shortened(value)!r} contains characters that are not allowed.")
     except BudgetSpent:
-        yield invalid(f"{where}: the request has too much text to check against the model's patterns.")
+        raise invalid(f"{where}: the request has too much text to check against its patterns.") from None
 
 
-def _number(shape: Any, value: float, where: str) -> Iterator[ApiError]:
+def _number(shape: Any, value: float, where: str) -> None:
     bits = INTEGERS.get(shape.type_name)
     if bits and not -(2**bits) <= value < 2**bits:
-        yield invalid(f"{where}: {shortened(str(value))} does not fit in {bits + 1} bits.")
-        return
+        raise invalid(f"{where}: {shortened(str(value))} does not fit in {bits + 1} bits.")
     least, most = shape.metadata.get("min"), shape.metadata.get("max")
     if (least is not None and value < least) or (most is not None and value > most):
-        yield invalid(f"{where}: {value} is not within {least} to {most}.")
+        raise invalid(f"{where}: {value} is not between {least} and {most}.")
 
 
-def _bounds(shape: Any, count: int, where: str, what: str) -> Iterator[ApiError]:
+def _bounds(shape: Any, count: int, where: str, what: str) -> None:
     least, most = shape.metadata.get("min", 0), shape.metadata.get("max")
     if count < least:
-        yield invalid(f"{where}: expected at least {least} {what}s, got {count}.")
+        raise invalid(f"{where}: expected at least {least} {what}s, got {count}.")
     if most is not None and count > most:
-        yield invalid(f"{where}: at most {most} {what}s are allowed, not {count}.")
+        raise invalid(f"{where}: at most {most} {what}s are allowed, not {count}.")
 
 
 # -- answers ------------------------------------------------------------------------
@@ -228,10 +220,6 @@ def _matches(pattern: str, value: str, budget: Budget) -> bool:
 
 def _path(where: str, name: str) -> str:
     return f"{where}.{name}" if where else name
-
-
-def _list(names: Mapping[str, Any]) -> str:
-    return ", ".join(names) or "none"
 
 
 def _said(value: object) -> str:

@@ -102,7 +102,7 @@ def _signature(given: Mapping[str, str], where: str, at: str, token: str, lasts_
         raise _incomplete(f"{where} requires existence of either a 'X-Amz-Date' or a 'Date' header.")
     scope = _CREDENTIAL.fullmatch(given["Credential"])
     if scope is None:
-        raise _incomplete(f"Credential must be KEY/YYYYMMDD/REGION/SERVICE/{END}, as AWS has it.")
+        raise _incomplete(f"Credential must be KEY/YYYYMMDD/REGION/SERVICE/{END}.")
     if not _AT.fullmatch(at) or _moment(at) is None:
         raise _incomplete(f"Date must be in ISO-8601 'basic format'. Got '{shortened(at)}'.")
     signed = tuple(given["SignedHeaders"].lower().split(";"))

@@ -75,9 +75,8 @@ async def create_environment(visit: Visit) -> Reply:
     if not re.fullmatch(_NAME, body.name):
         raise _not_valid(f"name in body should match '{_NAME}'")
     if not (body.instance_group.cluster and body.task_definition):
-        raise _not_valid(
-            f"{'instanceGroup.cluster' if body.task_definition else 'taskDefinition'} in body is required"
-        )
+        missing = "instanceGroup.cluster" if body.task_definition else "taskDefinition"
+        raise _not_valid(f"{missing} in body is required")
     new = Environment(
         name=body.name,
         id=_new_id(visit),
@@ -99,14 +98,9 @@ async def create_environment(visit: Visit) -> Reply:
 async def list_environments(visit: Visit) -> Reply:
     given = filters(visit, ("cluster",), "not supported").get("cluster")
     cluster = cluster_named(given) if given else None
-    found = [it for it in await _all(visit) if cluster in (None, it.cluster)]
-    return answer(
-        {
-            "items": [
-                _environment(visit, it) for it in found if visit.may(_need(visit, "DescribeServices", it))
-            ]
-        }
-    )
+    found = (it for it in await _all(visit) if cluster in (None, it.cluster))
+    visible = (it for it in found if visit.may(_need(visit, "DescribeServices", it)))
+    return answer({"items": [_environment(visit, it) for it in visible]})
 
 
 async def get_environment(visit: Visit, name: str) -> Reply:
@@ -119,14 +113,11 @@ async def update_environment(visit: Visit, name: str) -> Reply:
     body = _body(visit)
 
     def decide(old: Environment) -> Change:
-        if (
-            body.name not in ("", name)
-            or cluster_named(body.instance_group.cluster or old.cluster) != old.cluster
-        ):
+        cluster = cluster_named(body.instance_group.cluster or old.cluster)
+        if body.name not in ("", name) or cluster != old.cluster:
             raise invalid("The name and the cluster of an environment cannot be changed")
-        return Change(
-            _runnable(visit, replace(old, token=_new_id(visit), release=_release(body, old.release)))
-        )
+        new = replace(old, token=_new_id(visit), release=_release(body, old.release))
+        return Change(_runnable(visit, new))
 
     return answer(_environment(visit, await _change(visit, name, decide)))
 

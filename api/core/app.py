@@ -28,12 +28,14 @@ from api.aws import requests
 from api.aws.errors import (
     REFUSALS,
     THROTTLED,
+    VAULT_CLOSED,
     ApiError,
     contended,
     invalid,
     malformed,
     server,
     throttled,
+    translate,
     unknown_operation,
     unsupported,
 )
@@ -47,7 +49,7 @@ from api.core.labelled import JournalOf
 from api.core.reset import reset
 from api.core.routes import Route, Visit, while_allowed
 from cluster.update import Contended, SetAside
-from journal.errors import JournalError, SpaceFull
+from journal.errors import JournalError, SpaceFull, VaultClosed
 from journal.http import Reply, Request, text
 from journal.program.clock import Clock
 from journal.status import LATENCY_BOUNDS_S, Histogram
@@ -217,10 +219,8 @@ class App:
         if asked.problem is not None:
             raise asked.problem
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"
-        try:
+        with translate(RecursionError, malformed, "The request is nested too deeply."):
             params = asked.protocol.parameters(asked.operation, request, asked.form)
-        except RecursionError:
-            raise malformed("The request is nested too deeply.") from None
         shown = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
         return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
@@ -265,7 +265,10 @@ class App:
             self.audit.allowed(request.caller, who, f"{model.name}:{operation.name}", needs)
             if spend:
                 await self.gate.spend(request, who, operation)
-        said = await handler(call)
+        try:
+            said = await handler(call)
+        except VaultClosed as error:  # no retry can help
+            raise invalid(f"The cluster cannot encrypt or decrypt values: {error}", VAULT_CLOSED) from None
         return answer(operation.output, said) if operation.output is not None else {}
 
     def _api_of(self, who: Principal) -> Api:

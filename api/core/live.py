@@ -43,7 +43,7 @@ class LiveState:
             return await self._feed.reached(revision)
         raise server(
             f"This process has not caught up with the journal's revision {revision} "
-            f"within {WAIT_TIMEOUT_S:g} s; it stands at {self.state.revision}."
+            f"within {WAIT_TIMEOUT_S:g} s; it is at {self.state.revision}."
         )
 
     async def latest(self) -> ClusterState:

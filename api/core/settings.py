@@ -73,15 +73,15 @@ class ApiSettings:
         if self.verify_signatures and self.auth not in (None, "require"):
             raise ValueError(f"verify_signatures contradicts auth {self.auth!r}")
         if not re.fullmatch(r"\d{12}", self.account):
-            raise ValueError(f"account {self.account!r} is not 12 digits")
+            raise ValueError(f"account {self.account!r} must be 12 digits")
         if not _REGION.fullmatch(self.region):
-            raise ValueError(f"region {self.region!r} is not a name such as {REGION_DEFAULT}")
+            raise ValueError(f"region {self.region!r} is invalid; example: {REGION_DEFAULT}")
         for item in fields(self):
             value = getattr(self, item.name)
             if isinstance(value, (int, float)) and not isinstance(value, bool) and not value > 0:
                 raise ValueError(f"{item.name} must be positive, not {value!r}")
         if not 0.5 <= self.heartbeat_s <= 24 * 3_600:
-            raise ValueError(f"heartbeat_s {self.heartbeat_s:g} is not within 0.5 and 86400")
+            raise ValueError(f"heartbeat_s {self.heartbeat_s:g} must be between 0.5 and 86400")
         try:
             host_port(self.listen)
         except ValueError as error:

@@ -37,7 +37,7 @@ def check_constraint(given: Mapping[str, Any], error: Callable[[str], ApiError])
     expression = given.get("expression") or ""
     match given.get("type"):
         case None:
-            raise error("placementConstraints: a type is required.")
+            raise error("placementConstraints: type is required.")
         case "distinctInstance":
             if expression:
                 raise error("placementConstraints: distinctInstance takes no expression.")

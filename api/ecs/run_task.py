@@ -279,7 +279,7 @@ def strategy_of(call: Call) -> tuple[PlacementStrategy, ...]:
     for given in call.limited("placementStrategy", STRATEGIES_MAX, least=0):
         kind, field = given.get("type"), given.get("field") or ""
         if kind is None:
-            raise invalid("placementStrategy: a type is required.")
+            raise invalid("placementStrategy: type is required.")
         if kind == "random" and field:
             raise invalid("placementStrategy: random takes no field.")
         if kind == "binpack":

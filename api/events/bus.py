@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import trio
 
-from api.aws.errors import ApiError, invalid, unsupported
+from api.aws.errors import ApiError, invalid, translate, unsupported
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.events import documents, store
@@ -73,10 +74,8 @@ def _check_size(text: str) -> str:
 
 
 def _object(text: str, name: str, code: str) -> dict[str, Any]:
-    try:
+    with translate(ValueError, partial(ApiError, code), name + " is malformed: {}"):
         document = documents.load(text, DETAIL_DEPTH_MAX, DETAIL_VALUES_MAX)
-    except ValueError as error:
-        raise ApiError(code, f"{name} is malformed: {error}") from None
     if not isinstance(document, dict):
         raise ApiError(code, f"{name} is malformed: expected a JSON object.")
     return document

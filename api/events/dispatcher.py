@@ -22,16 +22,7 @@ from api.events.outbox import Outbox
 from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
 from api.stream.reading import earliest, read_after
-from cluster.records.events import (
-    DISPATCHER,
-    ROUTED,
-    RULES,
-    Delivery,
-    Routed,
-    Rule,
-    readable,
-    routed,
-)
+from cluster.records.events import DISPATCHER, ROUTED, RULES, Delivery, Routed, Rule, readable, routed
 from journal.client.reach import delayed
 from journal.commits import Commit
 from journal.errors import JournalError
@@ -60,6 +51,13 @@ class Dispatcher:
     @property
     def backlog(self) -> int:
         return sum(map(len, self._outbox.lanes.values())) if self._outbox else 0
+
+    def metrics(self) -> Iterable[Metric]:
+        from journal.program.families import counter_by, gauge  # only a process that is scraped pays for it
+
+        yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", self.backlog)
+        about = "Attempts to deliver an event to a target, by result (delivered, retried, dead)."
+        yield counter_by("synod_api_event_attempts", about, "result", self.attempts)
 
     async def run(self) -> None:
         """Work, or stand by, until cancelled."""
@@ -104,7 +102,7 @@ class Dispatcher:
         needed = max(cursor.revision, min((rule.create for _, rule in rules.items), default=rules.revision))
         start = await earliest(journal, needed)
         if start > needed:
-            why = "these revisions are compacted; if they had events that were not routed, those are lost"
+            why = "these revisions were compacted; any events in them that were not routed are lost"
             self._api.log.warning("events.skipped", after=needed, through=start, reason=why)
             missed = (
                 gaps.compacted(rule, max(needed, one.create), start, self._api.wall())
@@ -160,11 +158,5 @@ class Dispatcher:
 
 def background(api: Api) -> Background:
     dispatcher = Dispatcher(api)
-
-    def metrics() -> Iterable[Metric]:
-        from api.events.metrics import metrics_of  # only a process that is scraped pays for it
-
-        return metrics_of(dispatcher.backlog, dispatcher.attempts)
-
     timers = RuleTimers(api.arns(EcsArns), dispatcher.attempts)
-    return Background([timers], [dispatcher.run], metrics)
+    return Background([timers], [dispatcher.run], dispatcher.metrics)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 from api.aws import tags
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.events import patterns, store
@@ -21,12 +22,9 @@ from schedulers.schedule.fields import ExpressionInvalid
 
 
 def pattern_of(call: Call) -> patterns.Pattern:
-    try:
+    error = partial(ApiError, "InvalidEventPatternException")
+    with translate(patterns.PatternInvalid, error, "Event pattern is not valid. Reason: {}"):
         return patterns.read(call.get("EventPattern"))
-    except patterns.PatternInvalid as error:
-        raise ApiError(
-            "InvalidEventPatternException", f"Event pattern is not valid. Reason: {error}"
-        ) from None
 
 
 @acts_on(
@@ -40,15 +38,13 @@ async def put_rule(call: Call) -> Mapping[str, Any]:
     if pattern:
         pattern_of(call)
     if schedule:
-        try:
+        with translate(ExpressionInvalid, invalid, "Parameter ScheduleExpression is not valid: {}"):
             if not times(schedule).after(datetime.fromtimestamp(call.now(), UTC)) and is_enabled:
                 raise ExpressionInvalid(f"{schedule!r} is never due from now on")
-        except ExpressionInvalid as error:
-            raise invalid(f"Parameter ScheduleExpression is not valid: {error}") from None
 
     def put(old: Rule | None) -> Rule:
         new = replace(
-            old or _tagged(call, Rule(name=name, created_at=call.now())),
+            old or tags.tagged(Rule(name=name, created_at=call.now()), call.params, allow_reserved=True),
             pattern=pattern,
             schedule=schedule,
             enabled=is_enabled,
@@ -112,13 +108,10 @@ def _shown(call: Call, rule: Rule) -> dict[str, Any]:
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call) -> Mapping[str, Any]:
-    await store.change(call, lambda old: _tagged(call, store.existing(call, old)))
+    await store.change(
+        call, lambda old: tags.tagged(store.existing(call, old), call.params, allow_reserved=True)
+    )
     return {}
-
-
-def _tagged(call: Call, rule: Rule) -> Rule:
-    merged = tags.merge(rule.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_reserved=True)
-    return replace(rule, tags=merged)
 
 
 @acts_on("ResourceARN")

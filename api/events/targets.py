@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -14,7 +13,7 @@ from api.aws.shapes import answer
 from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
 from api.ecs.calls import Call
 from api.events import inputs, store
-from api.events.arns import NAME, Sink, sink_of
+from api.events.arns import Sink, sink_of
 from cluster.messages.records import queue_key
 from cluster.records.events import Rule, webhook_key
 
@@ -22,7 +21,7 @@ TARGETS_MAX = 5
 TARGETS_A_CALL_MAX = 10
 
 _COMMON = {"Id", "Arn", "RoleArn", "RetryPolicy", "DeadLetterConfig", *inputs.INPUTS}
-_OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
+_OWN: Mapping[Sink | None, str] = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
 
 
 @acts_on(
@@ -70,16 +69,19 @@ def dead_letter_arn(target: Mapping[str, Any]) -> str:
     return (target.get("DeadLetterConfig") or {}).get("Arn") or ""
 
 
+def foreign_member(target: Mapping[str, Any]) -> str:
+    """Return the name of a member that is for another kind of target; "" if there is none."""
+    own = _OWN.get(sink_of(target["Arn"])[0])
+    return min((name for name in target if name not in _COMMON and name != own), default="")
+
+
 def _check(call: Call, target: Mapping[str, Any]) -> None:
     """Raises ``ValueError`` or ``ApiError``."""
     sink, _ = sink_of(target["Arn"])
-    if not re.fullmatch(NAME, target["Id"]):
-        raise ValueError("Id must consist of letters, digits, dots, hyphens and underscores.")
     if sink is None:
         raise ValueError("Arn must name an ECS cluster, an SQS queue or a webhook (`synod webhook list`).")
-    for name in target:
-        if name not in _COMMON and name != _OWN.get(sink):
-            raise ValueError(f"{name} is not supported for this target.")
+    if name := foreign_member(target):
+        raise ValueError(f"{name} is not supported for this target.")
     if dead_letter_arn(target) and sink_of(dead_letter_arn(target))[0] is not Sink.QUEUE:
         raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
     inputs.check(target)

@@ -68,11 +68,11 @@ async def post(
                     return await _post_to(address, url, headers, body)
             return await _post_to(last, url, headers, body)
     except (trio.TooSlowError, httpx.TimeoutException):
-        raise Undelivered("the webhook did not answer in time") from None
+        raise Undelivered("the webhook timed out") from None
     except (httpx.ConnectError, OSError) as error:
         raise Undelivered(f"cannot connect: {_cause(error)}") from None
     except (httpx.HTTPError, httpx.InvalidURL) as error:
-        raise Undelivered(f"no HTTP answer ({type(error).__name__})") from None
+        raise Undelivered(f"no HTTP response ({type(error).__name__})") from None
 
 
 def _cause(error: BaseException) -> str:
@@ -111,4 +111,4 @@ async def _post_to(address: str, url: httpx.URL, headers: Mapping[str, str], bod
     if not response.is_success:
         wait_s = min(int(asked), WAIT_S_MAX) if re.fullmatch(r"[0-9]{1,9}", asked) else 0
         is_final = status < 500 and status not in RETRIED
-        raise Undelivered(f"the webhook answered {status}", is_final=is_final, wait_s=wait_s)
+        raise Undelivered(f"the webhook returned {status}", is_final=is_final, wait_s=wait_s)

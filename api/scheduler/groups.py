@@ -86,7 +86,9 @@ def _existing(name: str, record: ScheduleGroup | None) -> ScheduleGroup:
 @acts_on("Name Tags(Key Value) ClientToken")
 async def create_schedule_group(call: Call[Arns]) -> Mapping[str, Any]:
     name, token = name_of(call), call.get("ClientToken") or call.new_id()
-    new = _tagged(call, ScheduleGroup(name=name, token=token, created_at=call.now()))
+    new = tags.tagged(
+        ScheduleGroup(name=name, token=token, created_at=call.now()), call.params, allow_reserved=True
+    )
     if name not in (known := await _all(call)):
         owner = call.api.teams.owner
         if why := share_refusal(owner(name), map(owner, known), GROUPS_MAX, "schedule groups"):
@@ -134,15 +136,11 @@ async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("ResourceArn Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    name = name_of(call)
-    label = f"{call.operation} {name}"
-    await GROUPS.update(call.api.journal, name, lambda old: _tagged(call, _existing(name, old)), label=label)
+    def tagged(old: ScheduleGroup | None) -> ScheduleGroup:
+        return tags.tagged(_existing(name_of(call), old), call.params, allow_reserved=True)
+
+    await GROUPS.update(call.api.journal, name_of(call), tagged, label=f"{call.operation} {name_of(call)}")
     return {}
-
-
-def _tagged(call: Call[Arns], group: ScheduleGroup) -> ScheduleGroup:
-    merged = tags.merge(group.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_reserved=True)
-    return replace(group, tags=merged)
 
 
 async def _all(call: Call[Arns]) -> dict[str, ScheduleGroup]:

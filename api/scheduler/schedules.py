@@ -8,11 +8,12 @@ from dataclasses import replace
 from typing import Any
 
 from api.aws.arns import Arns
-from api.aws.errors import invalid
+from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
 from api.events.arns import Sink, sink_of
+from api.events.targets import foreign_member
 from api.scheduler import groups, queues, tokens
 from api.scheduler.groups import DEFAULT, Group, conflict, not_found, too_many
 from cluster import keys, offers
@@ -26,8 +27,6 @@ from schedulers.schedule.zones import zone_of
 
 INPUT_CHARACTERS_MAX = 8_192
 """As ECS limits overrides."""
-_OF_TARGET = {"Arn", "RoleArn", "Input", "RetryPolicy", "DeadLetterConfig"}
-_OWN = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsParameters"}
 _RATE = re.compile(r"\s*rate\( *([0-9]+) +(minute|hour|day)s? *\)\s*")
 
 _writes_schedule = acts_on(
@@ -165,9 +164,9 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
     message = queues.message_of(filled)
     cluster, run = (keys.DEFAULT_CLUSTER, None) if message else run_of(call, filled, started_by)
     expression = call.get("ScheduleExpression")
-    dates = {key: call.get(key) for key in ("StartDate", "EndDate") if call.get(key) is not None}
+    dates = call.given("StartDate", "EndDate")
     heeded = {} if expression.startswith("at(") else dates
-    asked = {key: call.get(key) for key in ("Target", "FlexibleTimeWindow", "ScheduleExpression", *dates)}
+    asked = call.given("Target", "FlexibleTimeWindow", "ScheduleExpression", *dates)
     token = before.origin.token if before and before.origin else call.get("ClientToken", "")
     schedule = Schedule(
         expression=_normalized(expression),
@@ -186,10 +185,8 @@ def _wanted(call: Call[Arns], before: Schedule | None) -> tuple[str, Schedule]:
         changed_at=now,
         origin=Origin(group=group, name=name, token=token, asked=asked, modified_at=now),
     ).following(before)
-    try:
+    with translate(ExpressionInvalid, invalid, "Invalid schedule: {}."):
         check_due(schedule, zone_of)
-    except ExpressionInvalid as error:
-        raise invalid(f"Invalid schedule: {error}.") from None
     return cluster, schedule
 
 
@@ -201,15 +198,14 @@ def _normalized(expression: str) -> str:
 
 def _refuse_unsupported(call: Call[Arns]) -> None:
     target, window = call.get("Target"), call.get("FlexibleTimeWindow")
-    sink, _ = sink_of(target["Arn"])
-    if sink is None or sink not in _OWN:
+    if sink_of(target["Arn"])[0] not in (Sink.TASK, Sink.QUEUE):
         raise invalid("Target.Arn must name a cluster or a queue. For a webhook, use a scheduled rule.")
-    if others := sorted({name for name, value in target.items() if value} - {*_OF_TARGET, _OWN[sink]}):
-        raise invalid(f"Target.{others[0]} is not supported for this target.")
+    if name := foreign_member({name: value for name, value in target.items() if value}):
+        raise invalid(f"Target.{name} is not supported for this target.")
     if call.get("KmsKeyArn"):
         raise invalid("KmsKeyArn is not supported.")
     if (window["Mode"] == "FLEXIBLE") is (window.get("MaximumWindowInMinutes") is None):
-        raise invalid("FlexibleTimeWindow needs MaximumWindowInMinutes in Mode FLEXIBLE, and only then.")
+        raise invalid("MaximumWindowInMinutes is required in Mode FLEXIBLE, and not allowed in Mode OFF.")
 
 
 def _state(view: ScheduleView) -> str:

@@ -20,14 +20,13 @@ from api.aws.parameters import handlers_in
 from api.core.calls import Background, Service
 from api.secretsmanager import listing, rights, secrets, values
 from api.secretsmanager.erasure import Erasure
-from api.secretsmanager.lookup import exactly, sealing
+from api.secretsmanager.lookup import exactly
 
-HANDLERS = {
-    name: sealing(it, "EncryptionFailure") for name, it in handlers_in(secrets, values, listing).items()
-}
+HANDLERS = handlers_in(secrets, values, listing)
 
 NAMES = {
     errors.SERVER: "InternalServiceError",
+    errors.VAULT_CLOSED: "EncryptionFailure",
     errors.BAD_TOKEN: "InvalidNextTokenException",
     errors.BAD_TAG: "InvalidParameterException",
     errors.TOO_MANY_TAGS: "InvalidParameterException",

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import wraps
 from typing import Any
 
 from api.auth.policy.needs import ANY_SUFFIX, Need
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from cluster import keys
 from cluster.arn import name_in
 from cluster.records.secrets import StoredSecret
@@ -20,7 +19,6 @@ from cluster.secrets import store
 from cluster.secrets.references import SUFFIX
 from cluster.secrets.store import Change
 from cluster.update import SetAside, Table, resolved
-from journal.errors import VaultClosed
 
 SECRETS = Table(StoredSecret, keys.secret, keys.NAMED_SECRETS)
 
@@ -35,19 +33,6 @@ def wrong(message: str) -> ApiError:
 
 def not_found(what: str = ".") -> ApiError:
     return ApiError("ResourceNotFoundException", f"Secrets Manager can't find the specified secret{what}")
-
-
-def sealing(handler: Handler[Arns], code: str) -> Handler[Arns]:
-    """Return a handler that fails with ``code`` if the cluster has no sealing key: a retry cannot help."""
-
-    @wraps(handler)
-    async def call(call: Call[Arns]) -> Mapping[str, Any]:
-        try:
-            return await handler(call)
-        except VaultClosed as error:
-            raise ApiError(code, f"The cluster cannot encrypt or decrypt values: {error}") from None
-
-    return call
 
 
 def name_in_arn(text: str) -> str | None:

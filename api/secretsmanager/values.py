@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from api.aws.arns import Arns
@@ -72,11 +73,7 @@ async def with_value(
     there = secret.version(id=value.id)
     if there is not None:
         before = await store.read(call.api.journal, keys.secret(secret.name), value.id)
-        if (
-            before is not None
-            and there.is_binary == value.is_binary
-            and hmac.compare_digest(before, value.data)
-        ):
+        if there.is_binary == value.is_binary and hmac.compare_digest(before or b"", value.data):
             return None
         raise ApiError(
             "ResourceExistsException",
@@ -84,11 +81,8 @@ async def with_value(
             f" of secret {arn_of(call, secret)}.",
         )
     version = SecretVersion(id=value.id, stages=stages, created_at=call.now(), is_binary=value.is_binary)
-    try:
-        changed = with_version(secret, version)
-    except StageRefused as error:
-        raise ApiError("LimitExceededException", str(error)) from None
-    return store.exchanged(secret, changed, value.id, value.data)
+    with translate(StageRefused, partial(ApiError, "LimitExceededException")):
+        return store.exchanged(secret, with_version(secret, version), value.id, value.data)
 
 
 @acts_on(

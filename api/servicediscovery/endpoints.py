@@ -16,13 +16,7 @@ from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.names import usable
 from cluster.records import HealthStatus
-from cluster.records.names import (
-    PORT_MAX,
-    Endpoint,
-    Registry,
-    endpoint_label,
-    registry_id,
-)
+from cluster.records.names import PORT_MAX, Endpoint, Registry, endpoint_label, registry_id
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
 
@@ -78,7 +72,7 @@ async def _change(
         registry = registry_of(state, call.get("ServiceId")).record
         at = state.names.endpoints(registry.id).get(label)
         if at and at.record.cluster:
-            raise invalid(f"The instance {at.record.id} is a task: it comes and goes with its ECS service.")
+            raise invalid(f"The instance {at.record.id} is a task, which its ECS service registers.")
         key, made = keys.endpoints_of(registry.id) + label.encode(), make(registry, at.record if at else None)
         change = Put(key, made.pack()) if made else Delete(key)
         offer = Offer((change,), (key, keys.registry(registry.id)), at=state.revision, label=call.operation)
@@ -89,15 +83,15 @@ async def _change(
 
 def _wanted(name: str, attributes: Mapping[str, str], registry: Registry) -> Endpoint:
     if sum(len(key) + len(value) for key, value in attributes.items()) > ATTRIBUTES_CHARS_MAX:
-        raise invalid(f"Attributes: at most {ATTRIBUTES_CHARS_MAX} characters in all.")
+        raise invalid(f"Attributes: at most {ATTRIBUTES_CHARS_MAX} characters in total.")
     for attribute, is_needed in ((ADDRESS, bool(registry.ttls)), (PORT, "SRV" in registry.ttls)):
         if is_needed and not attributes.get(attribute):
             raise invalid(f"Attributes: the DNS records of {registry.name} need {attribute}.")
     port, health = attributes.get(PORT, ""), attributes.get(FIRST_HEALTH, "HEALTHY")
     if port and not (port.isascii() and port.isdecimal() and 0 < int(port) <= PORT_MAX):
-        raise invalid(f"Attributes: {PORT} is not between 1 and {PORT_MAX}.")
+        raise invalid(f"Attributes: {PORT} must be between 1 and {PORT_MAX}.")
     if health not in ("HEALTHY", "UNHEALTHY"):
-        raise invalid(f"Attributes: {FIRST_HEALTH} is HEALTHY or UNHEALTHY.")
+        raise invalid(f"Attributes: {FIRST_HEALTH} must be HEALTHY or UNHEALTHY.")
     wanted = Endpoint(
         id=name,
         address=attributes.get(ADDRESS, ""),

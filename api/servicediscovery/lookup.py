@@ -12,12 +12,7 @@ from api.core.calls import Call
 from api.ecs.names import arn_of
 from cluster import keys
 from cluster.arn import Arn
-from cluster.records.names import (
-    Named,
-    Namespace,
-    Registry,
-    namespace_id,
-)
+from cluster.records.names import Named, Namespace, Registry, namespace_id
 from cluster.state import At, ClusterState
 from journal.offers import Offer, Put
 

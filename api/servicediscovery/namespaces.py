@@ -14,9 +14,7 @@ from api.core.quotas import share_refusal
 from api.servicediscovery.lookup import creation, filtered, namespace_of, repeats, shown_named, write
 from api.servicediscovery.operations import done
 from cluster import keys
-from cluster.records.names import (
-    Namespace,
-)
+from cluster.records.names import Namespace
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, prefix_range
 
@@ -33,21 +31,19 @@ async def create_namespace(call: Call[Arns]) -> Mapping[str, Any]:
         Namespace(**creation(call), in_dns=call.operation != "CreateHttpNamespace"), call.params
     )
 
-    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+    def decide(state: ClusterState) -> Offer | None:
         if at := state.names.namespaces.get(wanted.id):
             if repeats(wanted, at.record):
-                return None, None
-            why = f"The namespace {at.record.name} exists."
+                return None
+            why = f"The namespace {at.record.name} already exists."
             raise ApiError("NamespaceAlreadyExists", why, fields={"NamespaceId": wanted.id})
-        if len(state.names.namespaces) >= NAMESPACES_MAX:
-            raise ApiError("ResourceLimitExceeded", f"There can be at most {NAMESPACES_MAX} namespaces.")
         owner = call.api.teams.namespace_owner
         owners = (owner(at.record.name) for at in state.names.namespaces.values())
         if why := share_refusal(owner(wanted.name), owners, NAMESPACES_MAX, "namespaces"):
             raise ApiError("ResourceLimitExceeded", why)
-        return write(state, wanted), None
+        return write(state, wanted)
 
-    await call.change(decide)
+    await call.commit(decide)
     return done(call, "CREATE_NAMESPACE", wanted.id)
 
 

@@ -23,11 +23,7 @@ from api.servicediscovery.lookup import (
 )
 from api.servicediscovery.operations import done
 from cluster import keys
-from cluster.records.names import (
-    Namespace,
-    Registry,
-    name_problem,
-)
+from cluster.records.names import Namespace, Registry, name_problem
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, prefix_range
 
@@ -58,10 +54,8 @@ async def create_service(call: Call[Arns]) -> Mapping[str, Any]:
         if at := state.names.registries.get(wanted.id):
             if repeats(wanted, at.record):
                 return None, at.record
-            why = f"The service {at.record.name} exists."
+            why = f"The service {at.record.name} already exists."
             raise ApiError("ServiceAlreadyExists", why, fields={"ServiceId": wanted.id})
-        if len(state.names.registries) >= REGISTRIES_MAX:
-            raise ApiError("ResourceLimitExceeded", f"There can be at most {REGISTRIES_MAX} services.")
         teams = {
             key: call.api.teams.namespace_owner(at.record.name) for key, at in state.names.namespaces.items()
         }
@@ -91,14 +85,14 @@ async def update_service(call: Call[Arns]) -> Mapping[str, Any]:
 
 @acts_on("Id")
 async def delete_service(call: Call[Arns]) -> Mapping[str, Any]:
-    def decide(state: ClusterState) -> tuple[Offer, None]:
+    def decide(state: ClusterState) -> Offer:
         record = registry_of(state, call.get("Id")).record
         if count := len(state.names.endpoints(record.id)):
             raise ApiError("ResourceInUse", f"The service {record.name} has {count} registered instances.")
         key, inside = keys.registry(record.id), prefix_range(keys.endpoints_of(record.id))
-        return Offer((Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}"), None
+        return Offer((Delete(key),), (key,), (inside,), at=state.revision, label=f"delete {record.id}")
 
-    await call.change(decide)
+    await call.commit(decide)
     return {}
 
 
@@ -118,15 +112,15 @@ async def list_services(call: Call[Arns]) -> Mapping[str, Any]:
 def _ttls(given: Mapping[str, Any]) -> dict[str, int]:
     """Return the TTLs of a service's records. Raises ``ApiError`` for what is not served."""
     if given.get("HealthCheckConfig"):
-        raise invalid("HealthCheckConfig is Route 53's, and not supported here: use HealthCheckCustomConfig.")
+        raise invalid("HealthCheckConfig needs Route 53 and is not supported: use HealthCheckCustomConfig.")
     dns = given.get("DnsConfig")
     if not dns:
         return {}
     if given.get("Type") == "HTTP":
-        raise invalid("A service of the Type HTTP has no DnsConfig.")
+        raise invalid("DnsConfig is not allowed for a service of Type HTTP.")
     ttls = {each["Type"]: each["TTL"] for each in dns["DnsRecords"]}
     if not ttls or len(ttls) < len(dns["DnsRecords"]) or ttls.keys() - {"A", "SRV"}:
-        raise invalid("DnsConfig.DnsRecords: A, SRV or one of each is supported here.")
+        raise invalid("DnsConfig.DnsRecords: expected one A record, one SRV record, or one of each.")
     return ttls
 
 

@@ -10,9 +10,7 @@ from api.aws.arns import Arns
 from api.core.calls import Call
 from api.ecs.names import need_on
 from api.servicediscovery.lookup import id_of, namespace_named
-from cluster.records.names import (
-    namespace_id,
-)
+from cluster.records.names import namespace_id
 
 
 def needs(call: Call[Arns]) -> Iterator[Need]:

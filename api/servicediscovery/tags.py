@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 from api.aws import tags
@@ -12,35 +11,23 @@ from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.servicediscovery.lookup import id_of, write
-from cluster.records.names import (
-    Namespace,
-    Registry,
-)
-from cluster.state import ClusterState
-from journal.offers import Offer
+from cluster.records.names import Namespace, Registry
 
 
 @acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    """Add the call's ``Tags``, or take away its ``TagKeys``."""
-
-    def decide(state: ClusterState) -> tuple[Offer, None]:
-        record = _tagged(call)
-        merged = tags.merge(
-            record.tags, call.get("Tags", ()), call.get("TagKeys", ()), allow_duplicates=False
-        )
-        return write(state, replace(record, tags=merged)), None
-
-    await call.change(decide)
+    await call.commit(
+        lambda state: write(state, tags.tagged(_find(call), call.params, allow_duplicates=False))
+    )
     return {}
 
 
 @acts_on("ResourceARN")
 async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"Tags": tags.as_list(_tagged(call).tags)}
+    return {"Tags": tags.as_list(_find(call).tags)}
 
 
-def _tagged(call: Call[Arns]) -> Namespace | Registry:
+def _find(call: Call[Arns]) -> Namespace | Registry:
     names, arn = call.state.names, call.get("ResourceARN")
     if at := names.namespaces.get(id_of(arn)) or names.registries.get(id_of(arn)):
         return at.record

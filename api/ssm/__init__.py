@@ -17,13 +17,13 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Service
-from api.secretsmanager.lookup import sealing
 from api.ssm import reading, rights, writing
 
-HANDLERS = {name: sealing(it, "InvalidKeyId") for name, it in handlers_in(reading, writing).items()}
+HANDLERS = handlers_in(reading, writing)
 
 NAMES = {
     errors.SERVER: "InternalServerError",
+    errors.VAULT_CLOSED: "InvalidKeyId",
     errors.BAD_TOKEN: "InvalidNextToken",
     errors.TOO_MANY_TAGS: "TooManyTagsError",
 }

@@ -11,7 +11,6 @@ import json
 import signal
 import subprocess
 import sys
-from contextlib import suppress
 
 import trio
 
@@ -37,7 +36,7 @@ json.dump(result, sys.stdout)
 """
 """Prints whether the value matches, or why the pattern is invalid. SIGPROF ends it when its time is up."""
 
-_children = trio.lowlevel.RunVar[trio.CapacityLimiter]("allowed_pattern_children")
+_children = trio.CapacityLimiter(CHILDREN_MAX)
 
 
 async def check(pattern: str, value: str) -> None:
@@ -56,7 +55,7 @@ async def check(pattern: str, value: str) -> None:
 async def _backtrack(pattern: str, value: str) -> bool:
     """The value may be a secret, so it goes through a pipe and not into the arguments."""
     try:
-        async with _limiter():
+        async with _children:
             child = await trio.run_process(
                 [sys.executable, "-I", "-S", "-c", _CHILD],
                 stdin=json.dumps([pattern, value]).encode(),
@@ -75,10 +74,3 @@ async def _backtrack(pattern: str, value: str) -> bool:
     if isinstance(result, str):
         raise ApiError(INVALID, f"The syntax of the allowedPattern parameter is invalid: {result}.")
     return result
-
-
-def _limiter() -> trio.CapacityLimiter:
-    with suppress(LookupError):
-        return _children.get()
-    _children.set(trio.CapacityLimiter(CHILDREN_MAX))
-    return _children.get()

@@ -31,10 +31,6 @@ class Asked(NamedTuple):
     selector: str = ""
     """A version's number, or a label."""
 
-    @property
-    def key(self) -> bytes:
-        return keys.parameter(self.name)
-
 
 class Found(NamedTuple):
     """A parameter in one of its versions."""
@@ -85,24 +81,16 @@ async def find(call: Call[Arns], asked: Asked) -> Found:
 
 
 def select(asked: Asked, parameter: StoredParameter | None) -> Found:
-    """Raises ``ApiError``."""
+    """Return a parameter in the version that the selector means. Raises ``ApiError``."""
     if parameter is None:
         raise not_found(asked.name)
-    return Found(asked, parameter, version_of(asked, parameter))
-
-
-def version_of(asked: Asked, parameter: StoredParameter) -> ParameterVersion:
-    """Return the version that a selector means. Raises ``ApiError``."""
-    version = parameter.version(asked.selector)
-    if version is not None:
-        return version
-    if asked.selector.isdigit():
-        why = f"version {asked.selector} of {asked.name}. Verify the version"
+    if version := parameter.version(asked.selector):
+        return Found(asked, parameter, version)
+    name, selector = asked
+    if selector.isdigit():
+        why = f"version {selector} of {name}. Verify the version"
     else:
-        why = (
-            f"a version of {asked.name} that has the specified label, {asked.selector}."
-            " Verify the parameter label"
-        )
+        why = f"a version of {name} that has the specified label, {selector}. Verify the parameter label"
     raise ApiError("ParameterVersionNotFound", f"Systems Manager could not find {why} and try again.")
 
 

@@ -14,13 +14,12 @@ from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.secretsmanager import lookup
 from api.secretsmanager.values import read_value
-from api.ssm.names import PARAMETERS, SECRETS, Asked, Found, arn_of, find, read_name
+from api.ssm.names import PARAMETERS, SECRETS, Asked, Found, arn_of, find, not_found, read_name
 from api.ssm.writing import SECURE
 from cluster import keys
 from cluster.records.secrets import ParameterVersion, StoredParameter
 from cluster.secrets import store
 
-NAMES_MAX: Final = 10
 BY_PATH_MAX: Final = 10
 DESCRIBED_MAX: Final = 50
 FIELDS: Final = {
@@ -41,7 +40,7 @@ async def get_parameter(call: Call[Arns]) -> Mapping[str, Any]:
 @acts_on("Names WithDecryption")
 async def get_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     found, wrong = [], []
-    for name in sorted(set(call.limited("Names", NAMES_MAX))):
+    for name in sorted(set(call.get("Names"))):
         try:
             found.append(await _get(call, name))
         except ApiError:
@@ -83,7 +82,7 @@ async def _secret(call: Call[Arns], asked: Asked) -> dict[str, Any]:
 
 async def _value(call: Call[Arns], found: Found) -> dict[str, Any]:
     """Return a parameter with its value; of a secure one that is not to be opened, what seals it."""
-    version, key = found.version, found.asked.key
+    version, key = found.version, keys.parameter(found.asked.name)
     if version.type == SECURE and not call.get("WithDecryption"):
         at = await call.api.journal.get(keys.sealed(key, str(version.version)))
         value = base64.b64encode(at.value or b"").decode() if at is not None else None
@@ -91,7 +90,7 @@ async def _value(call: Call[Arns], found: Found) -> dict[str, Any]:
         data = await store.read(call.api.journal, key, str(version.version))
         value = None if data is None else data.decode()
     if value is None:
-        raise ApiError("ParameterNotFound", f"Parameter {found.asked.name} not found.")
+        raise not_found(found.asked.name)
     return {
         "Name": found.asked.name,
         "Type": version.type,
@@ -117,11 +116,9 @@ async def get_parameters_by_path(call: Call[Arns]) -> Mapping[str, Any]:
             ' forward slash "/".'
         )
     filters = call.get("ParameterFilters", [])
-    labels: list[str] = []
     for one in filters:
         _check_key(one, BY_PATH)
-        if one["Key"] == "Label":
-            labels = one.get("Values") or []
+    labels = {one["Key"]: one.get("Values") for one in filters}.get("Label") or []
     others = [one for one in filters if one["Key"] != "Label"]
 
     def is_listed(found: Found) -> bool:
@@ -162,8 +159,8 @@ async def get_parameter_history(call: Call[Arns]) -> Mapping[str, Any]:
     entries = []
     for version in shown:
         value = await _value(call, Found(asked, found.parameter, version))
-        entries.append({**_described(call, found.parameter, version), "Value": value["Value"]})
-        entries[-1]["Labels"] = list(version.labels)
+        described = _described(call, found.parameter, version)
+        entries.append({**described, "Value": value["Value"], "Labels": version.labels})
     return {"Parameters": entries, **more}
 
 

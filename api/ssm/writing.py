@@ -25,8 +25,9 @@ DEFAULT_KEY: Final = "alias/aws/ssm"
 CHARACTERS_MAX: Final = {STANDARD: 4_096, ADVANCED: 8_192}
 VERSIONS_MAX: Final = 100
 LABELS_MAX: Final = 10
-DELETED_MAX: Final = 10
 _LABEL: Final = re.compile(r"(?!aws|ssm)[A-Za-z_.-][A-Za-z0-9_.-]{0,99}", re.IGNORECASE)
+_BEFORE_FIRST: Final = ParameterVersion(version=0, type="", modified_at=0.0, data_type="text", tier=STANDARD)
+"""What a first version inherits."""
 
 
 @acts_on(
@@ -62,9 +63,9 @@ async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
                 "The parameter already exists. To overwrite this value, set the overwrite option in the"
                 " request to true.",
             )
-        made = await _version(call, value, None if old is None else old.latest)
+        made = await _version(call, value, _BEFORE_FIRST if old is None else old.latest)
         if old is None:
-            new = _tagged(call, StoredParameter(name=name, versions=(made,)))
+            new = tags.tagged(StoredParameter(name=name, versions=(made,)), call.params)
             return Change(new, str(made.version), value.encode())
         gone = old.versions[: max(0, len(old.versions) + 1 - VERSIONS_MAX)]
         if any(version.labels for version in gone):
@@ -83,39 +84,30 @@ async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Version": made.version, "Tier": made.tier}
 
 
-async def _version(call: Call[Arns], value: str, last: ParameterVersion | None) -> ParameterVersion:
+async def _version(call: Call[Arns], value: str, last: ParameterVersion) -> ParameterVersion:
     """Return the version that a call makes after ``last``. Raises ``ApiError``."""
-    kind = call.get("Type") or (last.type if last is not None else "")
+    kind, key = call.get("Type", last.type), call.get("KeyId", "")
     if not kind:
         raise invalid("A parameter type is required when you create a parameter.")
-    key = call.get("KeyId", "")
     if key and kind != SECURE:
         raise invalid("KeyId is required for SecureString type parameter only.")
-
-    def kept(name: str, before: str, default: str = "") -> str:
-        return str(call.get(name, default if last is None else before))
-
-    pattern = kept("AllowedPattern", last.allowed_pattern if last else "")
-    if pattern:
+    if pattern := call.get("AllowedPattern", last.allowed_pattern):
         await allowed_pattern.check(pattern, value)
-    data_type = kept("DataType", last.data_type if last else "", "text")
-    if data_type != "text":
+    if (data_type := call.get("DataType", last.data_type)) != "text":
         raise invalid(f"The following data type is not supported: {data_type}. Only text is supported.")
     return ParameterVersion(
-        version=1 if last is None else last.version + 1,
+        version=last.version + 1,
         type=kind,
         modified_at=call.now(),
-        description=kept("Description", last.description if last else ""),
+        description=call.get("Description", last.description),
         allowed_pattern=pattern,
-        key_id=(key or (last.key_id if last is not None else "") or DEFAULT_KEY) if kind == SECURE else "",
+        key_id=(key or last.key_id or DEFAULT_KEY) if kind == SECURE else "",
         data_type=data_type,
-        tier=_tier(call.get("Tier", ""), value, last),
+        tier=_tier(call.get("Tier", last.tier), value, last.tier),
     )
 
 
-def _tier(asked: str, value: str, last: ParameterVersion | None) -> str:
-    before = STANDARD if last is None else last.tier
-    tier = asked or before
+def _tier(tier: str, value: str, before: str) -> str:
     if tier == BY_SIZE:
         tier = ADVANCED if len(value) > CHARACTERS_MAX[STANDARD] else before
     if tier == STANDARD and before == ADVANCED:
@@ -148,7 +140,7 @@ async def delete_parameter(call: Call[Arns]) -> Mapping[str, Any]:
 @acts_on("Names")
 async def delete_parameters(call: Call[Arns]) -> Mapping[str, Any]:
     deleted, wrong = [], []
-    for name in sorted(set(call.limited("Names", DELETED_MAX))):
+    for name in sorted(set(call.get("Names"))):
         try:
             await _delete(call, name)
             deleted.append(name)
@@ -229,7 +221,7 @@ async def _change(
 
 @acts_on("ResourceType ResourceId Tags(Key Value) TagKeys", serves="AddTagsToResource RemoveTagsFromResource")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    await _change(call, (await _resource(call)).name, "", lambda parameter, _: _tagged(call, parameter))
+    await _change(call, (await _resource(call)).name, "", lambda it, _: tags.tagged(it, call.params))
     return {}
 
 
@@ -246,7 +238,3 @@ async def _resource(call: Call[Arns]) -> StoredParameter:
     if parameter is None:
         raise ApiError("InvalidResourceId", f"Parameter {name} not found.")
     return parameter
-
-
-def _tagged(call: Call[Arns], parameter: StoredParameter) -> StoredParameter:
-    return replace(parameter, tags=tags.merge(parameter.tags, call.get("Tags", ()), call.get("TagKeys", ())))

@@ -12,6 +12,7 @@ from api.aws.errors import ApiError, malformed
 from api.aws.model import Model, Operation
 from api.aws.protocols import scalars
 from api.aws.protocols.base import Protocol
+from api.aws.protocols.xml import name_of
 from journal.http.messages import Reply, Request
 
 
@@ -43,8 +44,8 @@ def load(body: bytes) -> dict[str, Any]:
     try:
         value = json.loads(body, parse_constant=_refuse_constant)
     except (ValueError, RecursionError) as error:
-        why = "it is nested too deep" if isinstance(error, RecursionError) else str(error)[:200]
-        raise malformed(f"The body is not JSON: {why}") from None
+        why = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
+        raise malformed(f"The body is not valid JSON: {why}") from None
     if not isinstance(value, dict):
         raise malformed("The body is not a JSON object.")
     return value
@@ -79,7 +80,7 @@ def is_plain(shape: Any) -> bool:
             case "structure":
                 if one.metadata.get("document"):
                     continue
-                if any(_name(member, name) != name for name, member in one.members.items()):
+                if any(name_of(member, name) != name for name, member in one.members.items()):
                     return False
                 if any(not _is_in_seconds(member) for member in one.members.values()):
                     return False
@@ -100,17 +101,13 @@ def _form(shape: Any) -> str:
     return str(shape.serialization.get("timestampFormat", scalars.UNIX))
 
 
-def _name(shape: Any, name: str) -> str:
-    return str(shape.serialization.get("name", name))
-
-
 def values(shape: Any, said: Any) -> Any:
     """Return what a handler gets for a JSON value."""
     if shape is None or said is None or is_plain(shape):
         return said
     match shape.type_name:
         case "structure" if isinstance(said, dict):
-            members = {_name(member, name): (name, member) for name, member in shape.members.items()}
+            members = {name_of(member, name): (name, member) for name, member in shape.members.items()}
             found = {}
             for key, item in said.items():
                 name, member = members.get(key, (key, None))
@@ -134,7 +131,7 @@ def plain(shape: Any, value: Any) -> Any:
     match shape.type_name:
         case "structure" if not shape.metadata.get("document"):
             members = shape.members
-            return {_name(members[key], key): plain(members[key], item) for key, item in value.items()}
+            return {name_of(members[key], key): plain(members[key], item) for key, item in value.items()}
         case "list":
             return [plain(shape.member, item) for item in value]
         case "map":

@@ -92,7 +92,7 @@ class Query(Protocol):
         found = {}
         for entry in _in_order(node):
             if set(entry.below) != {key_name, value_name}:
-                raise malformed(f"An entry of a map has {key_name} and {value_name}.")
+                raise malformed(f"A map entry must have {key_name} and {value_name}.")
             found[entry.below[key_name].text or ""] = self._read(shape.value, entry.below[value_name])
         return found
 
@@ -154,7 +154,7 @@ class Ec2(Query):
 def _only(node: _Node, name: str) -> _Node:
     """Return the one thing that may be below a node. Raises ``ApiError``."""
     if set(node.below) - {name}:
-        raise malformed(f"A list or map has {name}.1, {name}.2 and so on, not {min(node.below)[:60]!r}.")
+        raise malformed(f"Expected {name}.1, {name}.2 and so on, got {min(node.below)[:60]!r}.")
     return node.below.get(name) or _Node()
 
 
@@ -162,5 +162,5 @@ def _in_order(node: _Node) -> list[_Node]:
     """Return the items of a list. Raises ``ApiError``."""
     for key in node.below:
         if not (key.isascii() and key.isdigit() and len(key) <= INDEX_DIGITS_MAX):
-            raise malformed(f"The items of a list are numbered 1, 2 and so on, not {key[:60]!r}.")
+            raise malformed(f"Expected the list indexes 1, 2 and so on, got {key[:60]!r}.")
     return [node.below[key] for key in sorted(node.below, key=int)]

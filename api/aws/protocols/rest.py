@@ -165,7 +165,7 @@ def _outside(operation: Operation, shape: Any, request: Request) -> dict[str, An
                 elif len(texts) == 1:
                     found[name] = scalars.read(member, texts[0])
                 else:
-                    raise malformed(f"The parameter {key} is there {len(texts)} times.")
+                    raise malformed(f"The parameter {key} is given {len(texts)} times.")
             case "header" if key.lower() in request.headers:
                 found[name] = _from_header(member, request.headers[key.lower()])
             case "headers":

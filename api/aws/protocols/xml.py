@@ -113,7 +113,7 @@ def failure(error: ApiError, shape: Any) -> str:
 
 class _Builder(ElementTree.TreeBuilder):
     def doctype(self, name: str, pubid: str | None, system: str | None) -> None:
-        raise malformed("The body has a document type, which no request needs.")
+        raise malformed("The body must not have a document type declaration.")
 
 
 def parse(body: bytes) -> ElementTree.Element:
@@ -121,7 +121,7 @@ def parse(body: bytes) -> ElementTree.Element:
     try:
         return ElementTree.fromstring(body, ElementTree.XMLParser(target=_Builder()))
     except (ElementTree.ParseError, ValueError, LookupError) as error:
-        raise malformed(f"The body is not XML: {str(error)[:200]}") from None
+        raise malformed(f"The body is not valid XML: {str(error)[:200]}") from None
 
 
 def read(shape: Any, node: ElementTree.Element) -> Any:
@@ -152,7 +152,7 @@ def _structure(shape: Any, node: ElementTree.Element) -> dict[str, Any]:
                 [read(member.member, item) for item in items] if is_list else _entries(member, items)
             )
         elif len(items) > 1:
-            raise malformed(f"The element {tag} is there twice.")
+            raise malformed(f"The element {tag} occurs twice.")
         else:
             found[name] = read(member, items[0])
     attributes = {key.rpartition("}")[2]: value for key, value in node.attrib.items()}
@@ -169,7 +169,7 @@ def _entries(shape: Any, entries: list[ElementTree.Element]) -> dict[str, Any]:
     for entry in entries:
         parts = {_tag(part): part for part in entry}
         if set(parts) != {key_name, value_name}:
-            raise malformed(f"An entry of a map has {key_name} and {value_name}.")
+            raise malformed(f"A map entry must have {key_name} and {value_name}.")
         found[parts[key_name].text or ""] = read(shape.value, parts[value_name])
     return found
 
