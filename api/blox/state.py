@@ -88,14 +88,11 @@ async def list_tasks(visit: Visit) -> Reply:
         for cluster in _clusters(visit, asked)
         for view in visit.api.live.state.tasks(cluster, last=last, started_by=started_by)
     ]
-    return _listed(
-        visit,
-        (
-            _task(visit, view, version)
-            for view, version in found
-            if visit.may(need(visit, _TASKS, view.cluster, arns.task(view.cluster, view.id)))
-        ),
-    )
+
+    def is_visible(view: TaskView) -> bool:
+        return visit.may(need(visit, _TASKS, view.cluster, arns.task(view.cluster, view.id)))
+
+    return _listed(visit, (_task(visit, view, version) for view, version in found if is_visible(view)))
 
 
 async def list_instances(visit: Visit) -> Reply:

@@ -73,7 +73,7 @@ class ApiSettings:
         if self.verify_signatures and self.auth not in (None, "require"):
             raise ValueError(f"verify_signatures contradicts auth {self.auth!r}")
         if not re.fullmatch(r"\d{12}", self.account):
-            raise ValueError(f"account {self.account!r} must be 12 digits")
+            raise ValueError(f"account {self.account!r} is not 12 digits")
         if not _REGION.fullmatch(self.region):
             raise ValueError(f"region {self.region!r} is invalid; example: {REGION_DEFAULT}")
         for item in fields(self):

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from api.auth.policy.needs import Need
-from api.core.calls import Needs
-from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from cluster.records import LoadBalancer, NetworkMode, TargetType, TaskDefinition
@@ -51,15 +49,10 @@ def check_groups(
             )
 
 
-def registering(needs: Needs[EcsArns]) -> Needs[EcsArns]:
-    """Need also to be allowed to register targets: a service in somebody's group gets their requests."""
-
-    def with_groups(call: Call) -> Iterator[Need]:
-        yield from needs(call)
-        for entry in call.get("loadBalancers", []):
-            arn = entry.get("targetGroupArn") or ""
-            if group_of_arn(arn):
-                resource = call.arns.arn("elasticloadbalancing", arn.rpartition(":")[2])
-                yield Need("elasticloadbalancing:RegisterTargets", resource)
-
-    return with_groups
+def to_register(call: Call) -> Iterator[Need]:
+    """Need to be allowed to register targets: a service in somebody's group gets their requests."""
+    for entry in call.get("loadBalancers", []):
+        arn = entry.get("targetGroupArn") or ""
+        if group_of_arn(arn):
+            resource = call.arns.arn("elasticloadbalancing", arn.rpartition(":")[2])
+            yield Need("elasticloadbalancing:RegisterTargets", resource)

@@ -13,11 +13,11 @@ from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.asked import difference
-from api.ecs.awslogs import check_log_options
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, client
 from api.ecs.expressions import DEFINITION_CHARACTERS_MAX, check_constraint
 from api.ecs.find import definition_at, tags_of
+from api.ecs.log_groups import check_log_options
 from api.ecs.network import check_definition
 from cluster import offers
 from cluster.codec import RecordInvalid

@@ -6,7 +6,7 @@ tasks. A deployment and the revision that it brings share a number.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from api.aws.parameters import acts_on
@@ -38,23 +38,17 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     """List a service's deployments, the newest first."""
     cluster = cluster_of(call)
     view = SERVICES.require(call, cluster, call.get("service", ""))
-    wanted = call.page(usual=LISTED)
     statuses, when = call.get("status", []), call.get("createdAt", {})
     before, after = when.get("before"), when.get("after")
-
-    def fitting() -> Iterator[dict[str, Any]]:
-        behind = not wanted.after
-        for one in (Found(view, record) for record in view.service.deployments):
-            created, shown = one.record.created_at, _deployment(call, one)
-            fits = not statuses or shown["status"] in statuses
-            fits = fits and (before is None or created < before) and (after is None or created > after)
-            if behind and fits:
-                target = shown.pop("targetServiceRevision")["arn"]
-                yield {**shown, "targetServiceRevisionArn": target}
-            behind = behind or shown["serviceDeploymentArn"] == wanted.after
-
-    found, token = wanted.cut(fitting(), lambda shown: str(shown["serviceDeploymentArn"]))
-    return {"serviceDeployments": found, "nextToken": token}
+    fitting = {}
+    for number, record in enumerate(reversed(view.service.deployments)):
+        created, shown = record.created_at, _deployment(call, Found(view, record))
+        in_time = (before is None or created < before) and (after is None or created > after)
+        if in_time and (not statuses or shown["status"] in statuses):
+            shown["targetServiceRevisionArn"] = shown["targetServiceRevision"]["arn"]
+            fitting[f"{created:020.6f} {number:05}"] = shown
+    page, more = call.paginate(fitting, descending=True, usual=LISTED)
+    return {"serviceDeployments": [fitting[key] for key in page], **more}
 
 
 @acts_on("serviceDeploymentArns")
@@ -77,11 +71,8 @@ def _find(call: Call, arn: str, kind: str) -> Found | None:
     if len(parts) != 4 or parts[0] != kind:
         raise invalid(f"Invalid identifier: expected the ARN of a {kind}.")
     view = call.state.service(parts[1], parts[2])
-    if view is None:
-        return None
-    return next(
-        (one for record in view.service.deployments if (one := Found(view, record)).number == parts[3]), None
-    )
+    every = [Found(view, record) for record in view.service.deployments] if view else []
+    return next((one for one in every if one.number == parts[3]), None)
 
 
 def _arn(call: Call, kind: str, one: Found) -> str:

@@ -43,7 +43,6 @@ from journal.types import Revision
 
 DESCRIBED_MAX = 100
 CHANGED_MAX = 10
-STATUSES = {"ACTIVE", "DRAINING"}
 FORCED = "Container instance deregistration forced by user."
 NO_AGENT = "api"
 """The incarnation of an instance that was registered through the API."""
@@ -143,11 +142,11 @@ def _registration(call: Call) -> ContainerInstance:
                 string_set_value=None if texts is None else tuple(texts),
             )
         )
-    attributes = []
-    for given in call.get("attributes", []):
-        if not given["name"]:
-            raise invalid("attributes: an attribute needs a name.")
-        attributes.append(Attribute(name=given["name"], value=given.get("value") or None))
+    attributes = [
+        Attribute(name=it["name"], value=it.get("value") or None) for it in call.get("attributes", [])
+    ]
+    if not all(attribute.name for attribute in attributes):
+        raise invalid("attributes: an attribute needs a name.")
     version = call.get("versionInfo") or {}
     record = ContainerInstance(
         registered_resources=tuple(resources),
@@ -260,7 +259,7 @@ async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
     """Drain instances, or make them ACTIVE again."""
     cluster = cluster_of(call)
     status = call.get("status")
-    if status not in STATUSES:
+    if status not in ("ACTIVE", "DRAINING"):
         raise invalid("status must be ACTIVE or DRAINING.")
     views, failures = INSTANCES.each(call, cluster, call.limited("containerInstances", CHANGED_MAX))
     found = []

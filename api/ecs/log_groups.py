@@ -1,4 +1,4 @@
-"""Which tasks may write to a log group that is named after a team. PURE.
+"""The log driver ``awslogs``: its options, and which tasks may write to a team's log group. PURE.
 
 A task belongs to the team of its cluster, whoever placed it: that team controls the machine it runs on. So
 the API refuses to start such a task, and never shows a group's readers what another team's agents hold.
@@ -6,8 +6,17 @@ the API refuses to start such a task, and never shows a group's readers what ano
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
+
+from agent.logs.multiline import pattern_of
+from api.auth.policy.needs import Need
+from api.aws.arns import Arns
+from api.aws.errors import DENIED, ApiError
+from api.ecs.errors import client
+from cluster.query.pattern import PatternInvalid, PatternMalformed
+from cluster.records import TaskDefinition
+from cluster.records.logs import AWSLOGS, group_of
 
 PREFIXES = ("", "/ecs/", "/aws/ecs/")
 """What may come before a team's name in the names of its log groups."""
@@ -35,3 +44,48 @@ def other_owner(teams: Collection[str], group: str, cluster: str) -> str:
 def is_foreign(teams: Collection[str], group: str, cluster: str) -> bool:
     """Say whether a group belongs to one team and a cluster to another. Other clusters are the operator's."""
     return bool(other_owner(teams, group, cluster)) and any(fnmatchcase(cluster, team) for team in teams)
+
+
+def check_log_options(record: TaskDefinition) -> None:
+    """Raise ``ApiError`` for a multiline pattern or datetime format that is malformed.
+
+    One that only needs more than the matcher has is accepted: its tasks run, and their lines stay separate.
+    """
+    for container in record.container_definitions:
+        logs = container.log_configuration
+        if logs is not None and logs.log_driver == AWSLOGS:
+            try:
+                pattern_of(logs.options)
+            except PatternMalformed as error:
+                raise client(f"Container {container.name}: {error}.") from None
+            except PatternInvalid:
+                continue
+
+
+def check_log_groups(teams: Collection[str], record: TaskDefinition, cluster: str) -> None:
+    """Raise ``ApiError`` if a definition would write to another team's group in a cluster, whoever asks."""
+    for group in map(group_of, record.container_definitions):
+        if group and is_foreign(teams, group, cluster):
+            owner = other_owner(teams, group, cluster)
+            why = f"Log group {group} belongs to team {owner}: tasks in cluster {cluster} cannot write to it."
+            raise ApiError(DENIED, f"{why} Use an awslogs-group such as /ecs/{cluster}.", status=403)
+
+
+def to_log(teams: Collection[str], arns: Arns, record: TaskDefinition, cluster: str) -> Iterator[Need]:
+    """Yield what it takes to run a definition in a cluster. Raises ``ApiError`` where nobody may."""
+    check_log_groups(teams, record, cluster)
+    for group in sorted({group_of(container) for container in record.container_definitions} - {""}):
+        if other_owner(teams, group, cluster):
+            yield _to_write(arns, group)
+
+
+def to_define(teams: Collection[str], arns: Arns, family: str, groups: Iterable[str]) -> Iterator[Need]:
+    """Yield what it takes to name groups in a definition, which a schedule may run unasked."""
+    own = [team for team in teams if is_named_after(team, family)]
+    for group in sorted(set(groups) - {""}):
+        if all(other_owner(teams, group, team) for team in own or [""]):
+            yield _to_write(arns, group)
+
+
+def _to_write(arns: Arns, group: str) -> Need:
+    return Need("logs:PutLogEvents", arns.arn("logs", f"log-group:{group}:log-stream:"))

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
 
 from api.auth.policy.needs import Need
 from api.aws.arns import Arns
-from api.core.calls import Needs
-from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.errors import invalid, unsupported
 from api.ecs.network import has_port
@@ -109,12 +106,7 @@ def _check_aliases(state: ClusterState, cluster: str, service: str, connect: Ser
 # -- rights ---------------------------------------------------------------------------
 
 
-def naming(needs: Needs[EcsArns]) -> Needs[EcsArns]:
-    """Need also what ``_to_be_named`` yields."""
-    return lambda call: chain(needs(call), _to_be_named(call))
-
-
-def _to_be_named(call: Call) -> Iterator[Need]:
+def to_be_named(call: Call) -> Iterator[Need]:
     """Yield what it takes to answer to the names that a call gives a service: others send traffic there."""
     for entry in call.get("serviceRegistries", []):
         yield need_on(call.state, call.arns, "RegisterInstance", ServiceRegistry.from_map(entry).registry)

@@ -18,11 +18,11 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.core import calls
 from api.ecs.arns import EcsArns
-from api.ecs.awslogs import check_log_groups, to_define, to_log
-from api.ecs.balancing import registering
+from api.ecs.balancing import to_register
 from api.ecs.calls import Call
 from api.ecs.find import definition_at
-from api.ecs.names import naming
+from api.ecs.log_groups import check_log_groups, to_define, to_log
+from api.ecs.names import to_be_named
 from api.ecs.tags import named_by
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS
@@ -95,19 +95,17 @@ def to_start(call: Call) -> Iterator[Need]:
     return to_run(call.state, call.arns, *run, operation=call.operation)
 
 
-def passing(needs: Needs) -> Needs:
-    """Need also what the call would give to tasks."""
+def to_pass(call: Call) -> Iterator[Need]:
+    """Need what the call would give to tasks."""
+    at = definition_at(call, call.get("taskDefinition")) if call.get("taskDefinition") else None
+    yield from _given(call.arns, at, call.params)
+    if at is not None:
+        cluster = call.arns.read_cluster(call.get("cluster"))
+        yield from to_log(call.api.teams.names(), call.arns, at.record, cluster)
 
-    def with_given(call: Call) -> Iterator[Need]:
-        yield from needs(call)
-        at = definition_at(call, call.get("taskDefinition")) if call.get("taskDefinition") else None
-        yield from _given(call.arns, at, call.params)
-        if at is not None:
-            yield from to_log(
-                call.api.teams.names(), call.arns, at.record, call.arns.read_cluster(call.get("cluster"))
-            )
 
-    return with_given
+def all_of(*parts: Needs) -> Needs:
+    return lambda call: (need for part in parts for need in part(call))
 
 
 def checking_logs(handler: calls.Handler[EcsArns]) -> calls.Handler[EcsArns]:
@@ -211,12 +209,12 @@ def _all(call: Call, name: str) -> list[str]:
 
 
 RIGHTS: Mapping[str, Needs] = {
-    "CreateCluster": naming(on_clusters("clusterName")),
+    "CreateCluster": all_of(on_clusters("clusterName"), to_be_named),
     "DeleteCluster": on_clusters("cluster"),
     "DescribeClusters": on_clusters("clusters"),
     "ListClusters": _by_action,
     "PutClusterCapacityProviders": on_clusters("cluster"),
-    "UpdateCluster": naming(on_clusters("cluster")),
+    "UpdateCluster": all_of(on_clusters("cluster"), to_be_named),
     "UpdateClusterSettings": on_clusters("cluster"),
     "DeregisterContainerInstance": on_clusters("cluster"),
     "DescribeContainerInstances": on("container-instance", "containerInstances"),
@@ -232,7 +230,7 @@ RIGHTS: Mapping[str, Needs] = {
     "DescribeTaskDefinition": on_definition,
     "ListTaskDefinitionFamilies": _by_action,
     "ListTaskDefinitions": _by_action,
-    "RegisterTaskDefinition": passing(on_family),
+    "RegisterTaskDefinition": all_of(on_family, to_pass),
     "RunTask": to_start,
     "StartTask": to_start,
     "DescribeTasks": on("task", "tasks"),
@@ -240,11 +238,11 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTasks": in_its_cluster,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
-    "CreateService": registering(naming(passing(on("service", "serviceName")))),
+    "CreateService": all_of(on("service", "serviceName"), to_pass, to_be_named, to_register),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
     "ListServices": in_its_cluster,
-    "UpdateService": registering(naming(passing(on("service", "service")))),
+    "UpdateService": all_of(on("service", "service"), to_pass, to_be_named, to_register),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

@@ -8,7 +8,6 @@
 ``routing``     from events to deliveries in the outbox. PURE
 ``timing``      rules with a schedule; ``timers``: their controller. PURE
 ``retries``     what becomes of a delivery that failed. PURE
-``gaps``        dead letters for what an outage has lost. PURE
 ``dispatcher``  routes events, and runs the outbox
 ``outbox``      a worker for each target; ``deliver``: one attempt
 ``webhooks``    the signed request; ``addresses``: where it may go. PURE

@@ -15,7 +15,6 @@ from api.events import documents, store
 from api.events.arns import bus_arn, webhook_arn
 from api.events.patterns import Fields
 from api.events.rules import pattern_of
-from api.events.tables import WEBHOOK_TABLE
 from cluster.keys import uuid_of
 from cluster.records.events import PUBLISHED, Entry, Published, Webhook
 
@@ -118,14 +117,14 @@ def _destination(call: Call, name: str, webhook: Webhook) -> dict[str, Any]:
 
 @acts_on("NamePrefix ConnectionArn Limit NextToken")
 async def list_api_destinations(call: Call) -> Mapping[str, Any]:
-    webhooks = await call.api.list(WEBHOOK_TABLE, call.get("NamePrefix", ""))
+    webhooks = await call.api.list(store.WEBHOOK_TABLE, call.get("NamePrefix", ""))
     names, more = call.paginate(() if call.get("ConnectionArn") else webhooks)  # none has a connection
     return {"ApiDestinations": [_destination(call, name, webhooks[name]) for name in names], **more}
 
 
 @acts_on("Name")
 async def describe_api_destination(call: Call) -> Mapping[str, Any]:
-    webhook = await WEBHOOK_TABLE.get(call.api.journal, call.get("Name"))
+    webhook = await store.WEBHOOK_TABLE.get(call.api.journal, call.get("Name"))
     if webhook is None:
         raise store.not_found(f"An api-destination '{call.get('Name')}' does not exist.")
     return _destination(call, call.get("Name"), webhook)

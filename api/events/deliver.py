@@ -15,13 +15,13 @@ from api.ecs.calls import Call
 from api.events import documents, inputs, retries, webhooks
 from api.events.arns import Sink, rule_arn, sink_of
 from api.events.retries import Undelivered
-from api.events.tables import QUEUE_TABLE, WEBHOOK_TABLE
+from api.events.store import WEBHOOK_TABLE
 from api.events.targets import dead_letter_arn
 from api.events.timing import started_by
 from api.sqs.replica import queues_of
 from cluster import keys, offers
 from cluster.messages.offers import is_full, send
-from cluster.messages.records import MESSAGE_BYTES_MAX, Attribute, Message, Queue
+from cluster.messages.records import MESSAGE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
 from cluster.records.events import Delivery, Endpoint, Webhook, webhook_key
 from cluster.state import At
 from cluster.targets import address_of
@@ -31,6 +31,7 @@ from journal.endpoints import host_port
 from journal.errors import InvalidRequest, VaultClosed
 from journal.offers import Offer
 
+QUEUE_TABLE = Table(Queue, queue_key, QUEUES)
 RUNS_WAITING_MAX = 100
 """Of one rule in a cluster's queue: a rule that matches its own tasks' events must not fill it."""
 FROM_EVENTS = frozenset({"containerOverrides", "cpu", "memory"})
@@ -126,10 +127,8 @@ class Courier:
             raise Undelivered(error.message, is_final=error.status < 500) from None
         if inputs.depends_on_event(self.target) and (others := documents.load(payload).keys() - FROM_EVENTS):
             raise Undelivered(f"{min(others)} can only be overridden by a constant Input", is_final=True)
-        if (
-            sum(it.record.started_by == run.started_by for it in state.queue(cluster).values())
-            >= RUNS_WAITING_MAX
-        ):
+        waiting = sum(it.record.started_by == run.started_by for it in state.queue(cluster).values())
+        if waiting >= RUNS_WAITING_MAX:
             raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")
         definition = state.definition(run.task_definition)
         assert definition is not None, "run_of has found it"

@@ -17,7 +17,7 @@ import trio
 
 from api.core.calls import Api, Background
 from api.ecs.arns import EcsArns
-from api.events import gaps, routing
+from api.events import routing
 from api.events.outbox import Outbox
 from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
@@ -105,7 +105,7 @@ class Dispatcher:
             why = "these revisions were compacted; any events in them that were not routed are lost"
             self._api.log.warning("events.skipped", after=needed, through=start, reason=why)
             missed = (
-                gaps.compacted(rule, max(needed, one.create), start, self._api.wall())
+                routing.compacted(rule, max(needed, one.create), start, self._api.wall())
                 for _, one in rules.items
                 if (rule := readable(Rule, one.value))
             )

@@ -19,7 +19,7 @@ from api.events import retries
 from api.events.backlog import Backlog
 from api.events.deliver import Courier
 from api.events.retries import Undelivered
-from api.events.tables import RULE_TABLE
+from api.events.store import RULE_TABLE
 from api.events.webhooks import WAIT_S_MAX
 from cluster.records.events import DEAD, OUTBOX, Delivery, readable, rule_key
 from cluster.state import At

@@ -97,3 +97,23 @@ def _put(delivery: Delivery, refusal: str) -> Put:
 def move(cursor: Routed, revision: int) -> Offer:
     """Return the offer that replaces the cursor which was written at ``revision``."""
     return Offer((Put(ROUTED, cursor.pack()),), expect=((ROUTED, revision),), label="events are routed")
+
+
+def compacted(rule: Rule, after: int, through: int, now: float) -> Offer | None:
+    """Return the offer that lists revisions which a rule never saw; None if it had nothing to miss."""
+    if after >= through or not (rule.enabled and rule.pattern and rule.targets):
+        return None
+    why = f"events may be lost: revisions {after + 1} to {through} were compacted before they were routed"
+    return Offer(
+        gap_letters(rule, rule.targets, through, why, now), label=f"rule {rule.name} missed revisions"
+    )
+
+
+def gap_letters(rule: Rule, targets: Iterable[str], revision: int, why: str, now: float) -> tuple[Put, ...]:
+    """Return dead letters that say which events an outage has lost. They hold none, so cannot be retried."""
+    order = order_of(Position(revision, 0))  # no event has this number
+    letters = (
+        Delivery(rule=rule.name, target=target, order=order, event="", queued_at=now, error=why)
+        for target in targets
+    )
+    return tuple(Put(letter.dead_key, letter.pack()) for letter in letters)

@@ -14,7 +14,6 @@ from api.aws.parameters import acts_on
 from api.ecs.calls import Call
 from api.events import patterns, store
 from api.events.arns import rule_arn
-from api.events.tables import RULE_TABLE
 from cluster.records.events import Rule
 from cluster.update import SetAside
 from schedulers.schedule.expression import times
@@ -66,7 +65,7 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
 
     store.check_bus(call.get("EventBusName"))
     try:
-        await RULE_TABLE.get(call.api.journal, store.rule_name(call))
+        await store.RULE_TABLE.get(call.api.journal, store.rule_name(call))
     except SetAside:
         await store.discard(call)
     else:

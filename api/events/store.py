@@ -11,17 +11,19 @@ from api.core.quotas import share_refusal
 from api.ecs.as_target import run_of
 from api.ecs.calls import Call
 from api.events.arns import NAME
-from api.events.tables import RULE_TABLE
 from api.events.timing import fires, schedules_of, started_by
 from api.stream.route import to_read
 from cluster import offers
 from cluster.arn import name_in
 from cluster.records import Schedule
-from cluster.records.events import RULES, Rule, fired_key, rule_key
+from cluster.records.events import RULES, WEBHOOKS, Rule, Webhook, fired_key, rule_key, webhook_key
 from cluster.state import ClusterState
+from cluster.update import Table
 from journal.offers import Delete, Offer, prefix_range
 from journal.types import Revision
 
+RULE_TABLE = Table(Rule, rule_key, RULES)
+WEBHOOK_TABLE = Table(Webhook, webhook_key, WEBHOOKS)
 RULES_MAX = 300
 BUS = "default"
 

@@ -6,10 +6,13 @@ from collections import Counter
 from collections.abc import Iterable
 
 from api.aws.arns import Arns
-from api.events import gaps, timing
+from api.events import timing
+from api.events.routing import gap_letters
+from api.stream.event import iso
 from cluster.codec import RecordInvalid
 from cluster.controller import Context, Controller, Key, Result
 from cluster.records.events import DEAD, FIRED, RULES, Fired, Rule, fired_key, readable, rule_key
+from cluster.records.schedules import STARTING_DEADLINE_S
 from cluster.state import At
 from journal.clocks import Repairs
 from journal.offers import Offer, Put
@@ -52,11 +55,26 @@ class RuleTimers(Controller):
         due_at = timing.next_due(rule, fired)
         if due_at is None or due_at > now:
             return Result(wake_at=due_at)
-        if late := gaps.overdue(at, due_at, now, fired_revision=revision, revision=context.state.revision):
+        if late := _overdue(at, due_at, now, fired_revision=revision, revision=context.state.revision):
             return Result([late], on_accepted=lambda _: self._attempts.update(dead=dead_letters(late)))
         return Result(
             [timing.fire(rule, due_at, self._arns, rule_revision=at.revision, fired_revision=revision)]
         )
+
+
+def _overdue(at: At[Rule], due_at: float, now: float, *, fired_revision: int, revision: int) -> Offer | None:
+    """Return the offer that skips and lists all that is past the starting deadline, if ``due_at`` is."""
+    rule, limit = at.record, now - STARTING_DEADLINE_S
+    if due_at > limit:
+        return None
+    why = f"too late: the events due from {iso(due_at, 'seconds')} to {iso(limit, 'seconds')} were skipped"
+    targets = [name for name, target in rule.targets.items() if not timing.has_schedule(target)]
+    key = fired_key(rule.name)
+    return Offer(
+        (Put(key, Fired(due_at=limit).pack()), *gap_letters(rule, targets, revision, why, now)),
+        expect=((rule_key(rule.name), at.revision), (key, fired_revision)),
+        label=f"rule {rule.name} is overdue",
+    )
 
 
 def dead_letters(offer: Offer) -> int:

@@ -19,8 +19,8 @@ from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Background, Service
 from api.secretsmanager import listing, rights, secrets, values
-from api.secretsmanager.erasure import Erasure
 from api.secretsmanager.lookup import exactly
+from api.secretsmanager.secrets import Erasure
 
 HANDLERS = handlers_in(secrets, values, listing)
 

@@ -14,11 +14,13 @@ from api.core.calls import Call
 from api.secretsmanager.lookup import SECRETS, change, described, find, living, named, refused, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
+from cluster.controller.scan import Page, Scan
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.store import Change
-from cluster.secrets.versions import NameRefused, new_secret
+from cluster.secrets.versions import NameRefused, is_expired, new_secret
 from cluster.update import SetAside
+from journal.offers import Offer
 
 WINDOW_DAYS: Final = 30
 
@@ -137,3 +139,15 @@ async def restore_secret(call: Call[Arns]) -> Mapping[str, Any]:
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     await change(call, lambda secret: Change(tags.tagged(secret, call.params)))
     return {}
+
+
+class Erasure(Scan):
+    """Erases deleted secrets, with their values, when their recovery window is over."""
+
+    name = "erasure"
+
+    def __init__(self, interval_s: float) -> None:
+        super().__init__(keys.NAMED_SECRETS, interval_s)
+
+    def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
+        return {key: store.erasure(key, at.mod) for key, at in page if is_expired(at.value, now)}

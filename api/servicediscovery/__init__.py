@@ -1,12 +1,10 @@
 """Cloud Map: namespaces, the services in them, and their instances. Agents serve them by DNS.
 
 ==============  ==========================================================
-``lookup``      finds what a call names; filters and writes
-``operations``  ids of operations, which are over when they are given out
+``common``      lookups, filters, operations and tags
 ``namespaces``  private DNS and HTTP namespaces
 ``registries``  Cloud Map's services
 ``endpoints``   its instances: registered by hand, or tasks of ECS services
-``tags``        of namespaces and registries
 ``rights``      what each operation needs
 ==============  ==========================================================
 """
@@ -17,9 +15,9 @@ from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
 from api.core.calls import Service
-from api.servicediscovery import endpoints, namespaces, operations, registries, rights, tags
+from api.servicediscovery import common, endpoints, namespaces, registries, rights
 
-HANDLERS = handlers_in(namespaces, registries, endpoints, tags, operations)
+HANDLERS = handlers_in(namespaces, registries, endpoints, common)
 
 SERVICE = Service(
     name="servicediscovery",

@@ -11,8 +11,7 @@ from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ecs.present import ZONE
-from api.servicediscovery.lookup import is_ours, namespace_named, registry_of
-from api.servicediscovery.operations import done
+from api.servicediscovery.common import done, is_ours, namespace_named, registry_of
 from cluster import keys
 from cluster.names import usable
 from cluster.records import HealthStatus

@@ -11,8 +11,7 @@ from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.core.quotas import share_refusal
-from api.servicediscovery.lookup import creation, filtered, namespace_of, repeats, shown_named, write
-from api.servicediscovery.operations import done
+from api.servicediscovery.common import creation, done, filtered, namespace_of, repeats, shown_named, write
 from cluster import keys
 from cluster.records.names import Namespace
 from cluster.state import ClusterState

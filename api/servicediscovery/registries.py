@@ -11,8 +11,9 @@ from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.core.quotas import share_refusal
-from api.servicediscovery.lookup import (
+from api.servicediscovery.common import (
     creation,
+    done,
     filtered,
     id_of,
     namespace_of,
@@ -21,7 +22,6 @@ from api.servicediscovery.lookup import (
     shown_named,
     write,
 )
-from api.servicediscovery.operations import done
 from cluster import keys
 from cluster.records.names import Namespace, Registry, name_problem
 from cluster.state import ClusterState

@@ -9,7 +9,7 @@ from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.core.calls import Call
 from api.ecs.names import need_on
-from api.servicediscovery.lookup import id_of, namespace_named
+from api.servicediscovery.common import id_of, namespace_named
 from cluster.records.names import namespace_id
 
 

@@ -22,7 +22,7 @@ from api.aws.arns import Arns
 from api.core.settings import ApiSettings
 from api.ecs.sweep import Sweep
 from api.events.timers import RuleTimers
-from api.secretsmanager.erasure import Erasure
+from api.secretsmanager.secrets import Erasure
 from api.sqs.upkeep import Deduplication
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside

@@ -152,7 +152,7 @@ def test_a_fault_in_a_form_is_refused_at_its_place(body: str, said: str) -> None
         (b"<a", "not XML"),
         (b'<!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>', "document type"),
         (b'<?xml version="1.0" encoding="none"?><a/>', "not XML"),
-        (b"<a><Name>1</Name><Name>2</Name></a>", "Name is there twice"),
+        (b"<a><Name>1</Name><Name>2</Name></a>", "Name occurs twice"),
         (b"<a><CallerReference>1</CallerReference><Name><b/></Name></a>", "Name: expected a string"),
         (
             b"<a><CallerReference>1</CallerReference><Name>a</Name><Nonsense/></a>",

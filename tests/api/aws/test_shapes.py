@@ -44,7 +44,7 @@ def refusal(operation: str, params: Any) -> str:
         ("RunTask", {"taskDefinition": "a", "tags": [{"key": "k" * 129}]}, "tags[0].key: at most 128"),
         ("RunTask", {"taskDefinition": "a", "tags": [{"key": "k?"}]}, "tags[0].key: 'k?' has characters"),
         ("RunTask", {"taskDefinition": "a", "tags": [{"key": "a"}] * 51}, "tags: at most 50 items"),
-        ("RunTask", {"taskDefinition": "\ud800"}, "taskDefinition: it is not valid Unicode"),
+        ("RunTask", {"taskDefinition": "\ud800"}, "taskDefinition: not valid Unicode"),
         (
             "RunTask",
             {"taskDefinition": "a", "overrides": {"containerOverrides": [{"cpu": "x"}]}},

@@ -12,7 +12,7 @@ import trio
 
 from api.ecs import deleted
 from api.ecs.sweep import SWEPT_MAX, Sweep
-from api.secretsmanager.erasure import Erasure
+from api.secretsmanager.secrets import Erasure
 from cluster import keys, offers
 from cluster.records import (
     LastStatus,

@@ -1,13 +1,16 @@
-"""What the handlers of Cloud Map share."""
+"""What namespaces and services have in common: lookups, filters, operations and tags."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
+from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.ecs.names import arn_of
 from cluster import keys
@@ -90,3 +93,58 @@ def filtered(call: Call[Arns], **facts: str) -> bool:
         if not (fact.startswith(values) if condition == "BEGINS_WITH" else fact in values):
             return False
     return True
+
+
+# -- operations: each is over when its id is given out. The id says all of it, and nothing is kept ---
+
+_ID = re.compile(
+    r"(?P<type>(?:create|update|delete)_namespace|update_service|(?:de)?register_instance)"
+    r"\.(?P<ms>[0-9]{1,13})\.(?P<NAMESPACE>ns-\w+)(?:\.(?P<SERVICE>srv-\w+)(?:\.(?P<INSTANCE>.+))?)?"
+)
+
+
+def done(call: Call[Arns], kind: str, *targets: str) -> Mapping[str, Any]:
+    """Return the answer of a call that has done its work. ``targets``: namespace, service, instance."""
+    return {"OperationId": ".".join((kind.lower(), str(int(call.now() * 1000)), *targets))}
+
+
+@acts_on("OperationId OwnerAccount")
+async def get_operation(call: Call[Arns]) -> Mapping[str, Any]:
+    found = _ID.fullmatch(call.get("OperationId"))
+    if not found or not is_ours(call):
+        raise ApiError("OperationNotFound", f"There is no operation {call.get('OperationId')!r}.")
+    at = int(found["ms"]) / 1000
+    return {
+        "Operation": {
+            "Id": found[0],
+            "OwnerAccount": call.arns.account,
+            "Type": found["type"].upper(),
+            "Status": "SUCCESS",
+            "CreateDate": at,
+            "UpdateDate": at,
+            "Targets": {name: found[name] for name in ("NAMESPACE", "SERVICE", "INSTANCE") if found[name]},
+        }
+    }
+
+
+# -- tags -----------------------------------------------------------------------------
+
+
+@acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    await call.commit(
+        lambda state: write(state, tags.tagged(_find(call), call.params, allow_duplicates=False))
+    )
+    return {}
+
+
+@acts_on("ResourceARN")
+async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"Tags": tags.as_list(_find(call).tags)}
+
+
+def _find(call: Call[Arns]) -> Namespace | Registry:
+    names, arn = call.state.names, call.get("ResourceARN")
+    if at := names.namespaces.get(id_of(arn)) or names.registries.get(id_of(arn)):
+        return at.record
+    raise ApiError("ResourceNotFoundException", f"There is no namespace or service {arn!r}.")
