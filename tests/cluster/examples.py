@@ -182,6 +182,7 @@ RECORDS: dict[bytes, Any] = {
     },
     keys.parameter("p"): {"name": "p", "versions": [{"version": 1, "type": "String", "modifiedAt": 1.0}]},
     Kind.MESSAGE_QUEUE.key("q"): {"name": "q", "store": "s", "delaySeconds": 1, "maximumMessageSize": 1024},
+    Kind.ENVELOPE.key("s", "m"): {"group": "g", "size": 1, "sentAt": THEN, "visibleAt": THEN, "receives": 1},
     Kind.SENT.key("s", "d"): {"id": "m", "position": 0, "sentAt": THEN},
     Kind.RULE.key("r"): {
         "name": "r",

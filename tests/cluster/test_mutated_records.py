@@ -10,20 +10,22 @@ from __future__ import annotations
 import random
 import re
 from collections import Counter
-from collections.abc import Iterator
-from typing import Any
+from contextlib import nullcontext, suppress
 
 import msgpack
 import pytest
+from structlog import ReturnLogger
 
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.reconcile import Report, View, WriteDown, reconcile
+from api.auth import replays
 from api.aws.arns import Arns
 from api.core.settings import ApiSettings
 from api.ecs.sweep import Sweep
 from api.events.timers import RuleTimers
 from api.secretsmanager.secrets import Erasure
-from api.sqs.upkeep import Deduplication
+from api.sqs.replica import Queues
+from api.sqs.upkeep import Deduplication, Upkeep
 from balancer.aliases import with_aliases
 from balancer.aside import with_set_aside
 from balancer.config import config_of
@@ -31,8 +33,10 @@ from balancer.holds import Holds
 from balancer.seen import see
 from balancer.wanted import Wanted, reachable, wanted_of
 from cluster import keys, offers
+from cluster.codec import RecordInvalid
 from cluster.controller import Context
 from cluster.kinds import PLACEHOLDER, REPLICATED, Kind
+from cluster.messages.records import ENVELOPES, QUEUES
 from cluster.metrics import metrics_of
 from cluster.ops import list_tasks
 from cluster.state import ClusterState
@@ -41,20 +45,22 @@ from journal.types import Revision
 from journal.versions import Record
 from schedulers.main import controllers
 from tests.cluster.examples import BALANCER, INSTANCE, NOW, RECORDS, REGISTRY, RUN, SERVING, C
+from tests.support.cluster.mutations import mutations
 from tests.support.controllers import concerned, offers_of
 
 MUTATIONS_MAX = 50
 """Of one record; a seeded sample of them if there are more."""
-STRANGE: dict[type, list[Any]] = {
-    int: [-1, 0, 2 * 10**9, 2**63 - 1],
-    float: [-1.0, -62_135_596_800.0, 253_402_300_799.0, NOW * 1000, float("inf"), float("nan")],
-    str: ["", "LATER", "service:my app", "a/b:latest", "\0é" * 300],
-    bool: [True, False],
-    list: [[], ["x"], [{}]],
-    dict: [{}, "x"],
-}
-READ_BY_CONTROLLERS = (Kind.SECRET, Kind.PARAMETER, Kind.MESSAGE_QUEUE, Kind.SENT, Kind.RULE, Kind.FIRED)
+READ_BY_CONTROLLERS = (
+    Kind.SECRET,
+    Kind.PARAMETER,
+    Kind.MESSAGE_QUEUE,
+    Kind.ENVELOPE,
+    Kind.SENT,
+    Kind.RULE,
+    Kind.FIRED,
+)
 PACKED = {key: msgpack.packb(value) for key, value in RECORDS.items()}
+PACKED[replays.SIGNATURES + b"20200101T000000Z/d"] = b"\xffnot a time"
 
 
 def keys_of(kind: Kind) -> list[bytes]:
@@ -62,19 +68,6 @@ def keys_of(kind: Kind) -> list[bytes]:
     found = [key for key in RECORDS if re.fullmatch(pattern, key)]
     assert found, f"tests/cluster/examples.py has no {kind}"
     return found
-
-
-def mutations(value: Any) -> Iterator[Any]:
-    """Yield the value with one part of it replaced, left out (None), repeated or added."""
-    yield from (None, b"\xff", *STRANGE[type(value)])
-    if isinstance(value, dict):
-        yield {**value, "later": [msgpack.Timestamp(1), {"a": None}]}
-        for name, item in value.items():
-            yield from ({**value, name: other} for other in mutations(item))
-    elif isinstance(value, list):
-        yield value * 2
-        for index, item in enumerate(value):
-            yield from ([*value[:index], other, *value[index + 1 :]] for other in mutations(item))
 
 
 def state_of(changed: dict[bytes, bytes]) -> ClusterState:
@@ -86,14 +79,22 @@ def state_of(changed: dict[bytes, bytes]) -> ClusterState:
 def run_controllers(state: ClusterState, changed: dict[bytes, bytes]) -> list[Offer]:
     made, records = [], {key: (value, Revision(1)) for key, value in (PACKED | changed).items()}
     context = Context(state, NOW, random.Random(0), records=records)
+    queues = Queues()
+    for key, (value, at) in records.items():
+        if key.startswith((QUEUES, ENVELOPES)):
+            queues._hear(ReturnLogger(), key, Record(value, at, at, 1, 0))
     for controller in (
+        Upkeep(queues),
         *controllers(grace_s=0.0),
         Sweep(ApiSettings()),
         RuleTimers(Arns("r", "0"), Counter()),
     ):
-        made += offers_of(controller, context, concerned(controller, context, changed))
-        made += offers_of(controller, context)
-    for scan in (Erasure(1.0), Deduplication()):
+        with (
+            suppress(RecordInvalid) if isinstance(controller, RuleTimers) else nullcontext()
+        ):  # it lists them
+            made += offers_of(controller, context, concerned(controller, context, changed))
+            made += offers_of(controller, context)
+    for scan in (Erasure(1.0), Deduplication(), replays.Sweep()):
         ((prefix,),) = scan.keys(context)
         stored = (it for it in records.items() if it[0].startswith(prefix.encode()))
         made += scan.expire([(key, Record(value, at, at, 1, 0)) for key, (value, at) in stored], NOW).values()
@@ -166,7 +167,8 @@ def test_the_examples_are_valid_and_of_every_kind() -> None:
     assert all(kind.record.from_map(RECORDS[key]) for kind in READ_BY_CONTROLLERS for key in keys_of(kind))
     labels = " ".join(offer.label for offer in run_controllers(state, {}))
     assert all(
-        word in labels for word in ("queue: place", "schedule", "service", "names", "rule r", "old:1")
+        word in labels
+        for word in ("queue: place", "schedule", "service", "names", "rule r", "old:1", "signatures")
     ), labels
 
 

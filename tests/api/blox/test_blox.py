@@ -158,6 +158,18 @@ async def test_a_rollback_returns_to_the_digest_that_ran(tmp_path, autojump_cloc
         assert (primary.task_definition, primary.image_digests) == ("f:1", {"main": "sha256:old"})
 
 
+async def test_an_invalid_environment_is_named_unlisted_and_deletable(tmp_path, autojump_clock):
+    async with serving(tmp_path, "a") as blox:
+        await blox.here.journal.put(b"blox/environment/e", b"\xc1")
+        assert await blox.items("environments") == []
+        with pytest.raises(Failed, match="400 The record blox/environment/e is invalid"):
+            await blox("GET", E)
+        with pytest.raises(Failed, match="already exists"):
+            await blox("POST", "environments", NEW)
+        await blox("DELETE", E)
+        await blox("POST", "environments", NEW)
+
+
 async def test_a_team_creates_half_of_the_environments(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("api.blox.daemon.ENVIRONMENTS_MAX", 2)
     monkeypatch.setattr("api.auth.policy.teams.Teams.owner", lambda _, name: name)
@@ -282,6 +294,7 @@ async def test_errors_have_bloxs_texts(tmp_path, autojump_clock):
             ("404 Task not found", "GET", f"tasks/default/{ARNS.of('task/t')}"),
             ("404 Instance not found", "GET", f"instances/default/{ARNS.instance('other', 'i-a')}"),
             ("404 404 page not found", "GET", f"tasks//{ARNS.of('task/t')}"),
+            ("404 404 page not found", "GET", f"tasks/default/{ARNS.instance('default', 'i-a')}"),
             ("404 404 page not found", "POST", "tasks"),
             ("404 404 page not found", "POST", f"{E}/deployments?deploymentToken=x"),
             ("404 Environment x%1B does not exist", "GET", "environments/x%1b"),
