@@ -12,13 +12,7 @@ from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
-from api.ecs.find import (
-    SERVICES,
-    cluster_of,
-    definition_of,
-    require_cluster,
-    tags_of,
-)
+from api.ecs.find import SERVICES, cluster_of, definition_of, require_cluster, tags_of
 from api.ecs.names import check_names
 from api.ecs.network import check_launch, has_port, launch_of
 from api.ecs.present import ZONE

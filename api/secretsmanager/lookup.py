@@ -92,7 +92,7 @@ async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = F
         if not may_be_deleted:
             check_kept(secret)
         last = secret
-        wanted = await resolved(changed(secret))
+        wanted: Change | None = await resolved(changed(secret))
         if wanted is not None and isinstance(wanted.record, StoredSecret):
             last = replace(wanted.record, changed_at=call.now())
             return wanted._replace(record=last)

@@ -118,9 +118,10 @@ async def _erase(call: Call[Arns]) -> StoredSecret:
     """Delete a secret at once, even an invalid one. As in AWS, it succeeds for a missing secret too."""
     try:
         return await change(call, lambda _: Change(None), may_be_deleted=True)
-    except SetAside as error:
-        if at := await call.api.journal.get(key := error.key.encode()):
-            await call.api.journal.offer(store.erasure(key, at.mod)._replace(label=call.operation))
+    except SetAside:  # only by its name: nobody can tell whether an ARN is its own
+        if (at := await call.api.journal.get(key := keys.secret(call.get("SecretId")))) is None:
+            raise
+        await call.api.journal.offer(store.erasure(key, at.mod)._replace(label=call.operation))
     except ApiError as error:
         if error.code != "ResourceNotFoundException":
             raise
