@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Generic, TypeVar
@@ -15,7 +15,9 @@ from cluster.records import ClusterStatus, DefinitionStatus, Tag, TaskDefinition
 from cluster.state import At, ClusterState
 
 V = TypeVar("V")
-Failures = list[dict[str, str]]
+Failure = dict[str, str]
+FailureOf = Callable[[V], Failure | None]
+"""Says why something that exists is one of a batch call's ``failures`` all the same."""
 
 
 def cluster_of(call: Call) -> str:
@@ -52,11 +54,11 @@ class Finder(Generic[V]):
             raise self.not_found()
         return view
 
-    def each(self, call: Call, cluster: str, named: Iterable[str]) -> tuple[list[V], Failures]:
-        return found_and_missing(
-            (self.arn(call.arns, cluster, given.rpartition("/")[2]), self.get(call, cluster, given))
-            for given in named
-        )
+    def each(
+        self, call: Call, cluster: str, named: Sequence[str], failure_of: FailureOf[V] | None = None
+    ) -> tuple[list[V], list[Failure]]:
+        arns = {given: self.arn(call.arns, cluster, given.rpartition("/")[2]) for given in named}
+        return found_and_missing(((arns[it], self.get(call, cluster, it)) for it in named), failure_of)
 
 
 INSTANCES = Finder(
@@ -71,11 +73,19 @@ TASKS = Finder(
 SERVICES = Finder(EcsArns.read_service, EcsArns.service, ClusterState.service, service_not_found)
 
 
-def found_and_missing(results: Iterable[tuple[str, V | None]]) -> tuple[list[V], Failures]:
-    """Split what a batch call looked up, by ARN, into what exists and ``failures``."""
-    pairs = list(results)
-    failures = [{"arn": arn, "reason": "MISSING"} for arn, found in pairs if found is None]
-    return [found for _, found in pairs if found is not None], failures
+def found_and_missing(
+    results: Iterable[tuple[str, V | None]], failure_of: FailureOf[V] | None = None
+) -> tuple[list[V], list[Failure]]:
+    """Split what a batch call looked up, by ARN, into what it can use and ``failures``."""
+    usable, failures = [], []
+    for arn, found in results:
+        if found is None:
+            failures.append({"arn": arn, "reason": "MISSING"})
+        elif failure := failure_of and failure_of(found):
+            failures.append({"arn": arn, **failure})
+        else:
+            usable.append(found)
+    return usable, failures
 
 
 def definition_at(call: Call, given: str) -> At[TaskDefinition] | None:

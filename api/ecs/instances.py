@@ -261,14 +261,15 @@ async def update_container_instances_state(call: Call) -> Mapping[str, Any]:
     status = call.get("status")
     if status not in ("ACTIVE", "DRAINING"):
         raise invalid("status must be ACTIVE or DRAINING.")
-    views, failures = INSTANCES.each(call, cluster, call.limited("containerInstances", CHANGED_MAX))
-    found = []
+    views, failures = INSTANCES.each(
+        call,
+        cluster,
+        call.limited("containerInstances", CHANGED_MAX),
+        lambda view: {"reason": "INACTIVE"} if view.status is InstanceStatus.INACTIVE else None,
+    )
     for view in views:
-        if view.status is InstanceStatus.INACTIVE:
-            failures.append({"arn": call.arns.instance(cluster, view.id), "reason": "INACTIVE"})
-        else:
-            await call.commit(partial(_set_status, cluster, view.id, InstanceStatus(status)))
-            found.append(present.instance(call, call.state.instance(cluster, view.id) or view))
+        await call.commit(partial(_set_status, cluster, view.id, InstanceStatus(status)))
+    found = [present.instance(call, call.state.instance(cluster, view.id) or view) for view in views]
     return {"containerInstances": found, "failures": failures}
 
 

@@ -23,6 +23,7 @@ PROTECTED_MAX = 10
 REASON_CHARACTERS_MAX = 1_024
 PROTECTION_MINUTES_DEFAULT = 120
 PROTECTION_MINUTES_MAX = 2_880
+_STANDALONE = {"reason": "TASK_NOT_VALID", "detail": "The task does not belong to a service."}
 
 
 @acts_on("cluster tasks include")
@@ -143,15 +144,13 @@ async def update_task_protection(call: Call) -> Mapping[str, Any]:
         view = TASKS.require(call, cluster, task_id)
         return changing(view, replace(view.task, protected_until=until))
 
-    views, failures = TASKS.each(call, cluster, call.limited("tasks", PROTECTED_MAX))
-    protected = []
+    named = call.limited("tasks", PROTECTED_MAX)
+    views, failures = TASKS.each(
+        call, cluster, named, lambda view: None if view.task.service else _STANDALONE
+    )
     for view in views:
-        if view.task.service:
-            await call.commit(partial(protect, view.id))
-            protected.append(_protection(call, call.state.task(cluster, view.id) or view))
-        else:
-            arn, why = call.arns.task(cluster, view.id), "The task does not belong to a service."
-            failures.append({"arn": arn, "reason": "TASK_NOT_VALID", "detail": why})
+        await call.commit(partial(protect, view.id))
+    protected = [_protection(call, call.state.task(cluster, view.id) or view) for view in views]
     return {"protectedTasks": protected, "failures": failures}
 
 

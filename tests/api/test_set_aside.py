@@ -67,16 +67,16 @@ async def test_it_is_named_left_alone_unlisted_and_deletable(
 ) -> None:
     async with world(tmp_path) as here, api_process(here) as app:
         client, revision = Client(app, service), await here.journal.put(key, b"\xc1")
-        for operation, params in refused.items():
-            with pytest.raises(Failed, match=f"Validation.*{re.escape(key.decode())} is invalid"):
-                await client(operation, **params)
-        assert (await here.journal.get(key)).mod == revision
-
         operation, member, names = listing
         with capture_logs() as logged:
             for _ in range(2):
                 assert [item["Name"] for item in (await client(operation))[member]] == names
         assert [line["key"] for line in logged if line["event"] == "record.invalid"] == [key.decode()]
+
+        for operation, params in refused.items():
+            with pytest.raises(Failed, match=f"Validation.*{re.escape(key.decode())} is invalid"):
+                await client(operation, **params)
+        assert (await here.journal.get(key)).mod == revision
 
         if deletion:
             await client(deletion[0], **deletion[1])

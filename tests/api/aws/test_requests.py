@@ -126,8 +126,8 @@ def test_the_region_is_that_of_the_credential_scope() -> None:
 @pytest.mark.parametrize(
     ("body", "said"),
     [
-        ("Filters.member.x.Name=a", "numbered 1, 2 and so on, not 'x'"),
-        ("Filters.1.Name=a", "member.1, member.2 and so on, not '1'"),
+        ("Filters.member.x.Name=a", "indexes 1, 2 and so on, got 'x'"),
+        ("Filters.1.Name=a", "member.1, member.2 and so on, got '1'"),
         ("MaxRecords=many", "MaxRecords: expected an integer, got 'many'"),
         ("MaxRecords.x=1", "MaxRecords: expected an integer, got an object"),
         ("IncludeInstances=perhaps", "IncludeInstances: expected true or false"),
@@ -149,9 +149,9 @@ def test_a_fault_in_a_form_is_refused_at_its_place(body: str, said: str) -> None
 @pytest.mark.parametrize(
     ("body", "said"),
     [
-        (b"<a", "not XML"),
+        (b"<a", "not valid XML"),
         (b'<!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>', "document type"),
-        (b'<?xml version="1.0" encoding="none"?><a/>', "not XML"),
+        (b'<?xml version="1.0" encoding="none"?><a/>', "not valid XML"),
         (b"<a><Name>1</Name><Name>2</Name></a>", "Name occurs twice"),
         (b"<a><CallerReference>1</CallerReference><Name><b/></Name></a>", "Name: expected a string"),
         (

@@ -42,7 +42,11 @@ def refusal(operation: str, params: Any) -> str:
             "tags[0].key: expected at least 1 character",
         ),
         ("RunTask", {"taskDefinition": "a", "tags": [{"key": "k" * 129}]}, "tags[0].key: at most 128"),
-        ("RunTask", {"taskDefinition": "a", "tags": [{"key": "k?"}]}, "tags[0].key: 'k?' has characters"),
+        (
+            "RunTask",
+            {"taskDefinition": "a", "tags": [{"key": "k?"}]},
+            "tags[0].key: 'k?' contains characters",
+        ),
         ("RunTask", {"taskDefinition": "a", "tags": [{"key": "a"}] * 51}, "tags: at most 50 items"),
         ("RunTask", {"taskDefinition": "\ud800"}, "taskDefinition: not valid Unicode"),
         (

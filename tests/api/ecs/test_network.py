@@ -48,7 +48,7 @@ def test_a_fargate_task_runs_on_the_clusters_own_machines(ecs: Ecs) -> None:
         details = {each["name"]: each["value"] for each in attachment["details"]}
         assert details["subnetId"] == "subnet-1" and details["networkInterfaceId"].startswith("eni-")
         # These agents make no networks, and nobody is told otherwise.
-        assert attachment["status"] == "FAILED" and "in its machine's network" in details["reason"]
+        assert attachment["status"] == "FAILED" and "uses the host's network" in details["reason"]
         assert "privateIPv4Address" not in details
         assert ecs.list_tasks(launchType="FARGATE", family="fargate")["taskArns"] == [task["taskArn"]]
     finally:

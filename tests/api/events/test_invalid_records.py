@@ -13,7 +13,7 @@ from api.events.routing import order_of
 from api.stream.event import Position
 from cluster.records.events import DEAD, Delivery, Rule, rule_key
 from journal.offers import Offer, Put
-from tests.api.events.world import ARNS, OURS, site
+from tests.api.events.world import OURS, site
 from tests.support.cluster.mutations import mutations
 from tests.support.controllers import run_controllers
 
@@ -32,7 +32,7 @@ async def test_strange_rules_and_deliveries_hold_up_no_other(autojump_clock, tmp
             **await here.queue("strange"),
             "InputPath": "$.detail",
             "RetryPolicy": {"MaximumRetryAttempts": 1, "MaximumEventAgeInSeconds": 60},
-            "DeadLetterConfig": {"Arn": ARNS.arn("sqs", "missing")},
+            "DeadLetterConfig": await here.queue("dead"),
         }
         await here.rule("plain", target, pattern={"source": ["none"]})
         rule = Rule(name="NAME", pattern=json.dumps(OURS), targets={"t": target}).to_map()
