@@ -18,7 +18,7 @@ import trio
 from api.core.calls import Api, Background
 from api.ecs.arns import EcsArns
 from api.events import routing
-from api.events.outbox import Outbox
+from api.events.outbox import BUG_RETRY_S, Outbox
 from api.events.timers import RuleTimers, dead_letters
 from api.stream.event import Event
 from api.stream.reading import earliest, read_after
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 LOCK_TTL_S = 10.0
 RETRY_S = 1.0
-BUG_RETRY_S = 30.0
 CURSOR_REVISIONS = 1_000
 """Where nothing matches, the cursor is still written after so many: a successor reads no more than that."""
 CURSOR_S = 60.0

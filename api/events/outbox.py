@@ -30,6 +30,7 @@ from journal.errors import JournalError, OfferInvalid
 from journal.offers import Delete, Offer
 
 BATCH_MAX = 32
+BUG_RETRY_S = 30.0
 CONFLICT_S = 0.1
 LOOK_AGAIN_S = 10.0
 """How soon a worker that waits for a retry notices that its target was removed."""
@@ -85,6 +86,13 @@ class Outbox:
                     settled = await self._step(batch)
                 except OfferRejected:  # another dispatcher was faster, or the queue was purged
                     await trio.sleep(CONFLICT_S)
+                except SetAside:  # its events wait until the rule is repaired or deleted
+                    await trio.sleep(LOOK_AGAIN_S)
+                except Exception as error:  # from an impossible value, which must hold up no other lane
+                    if isinstance(error, JournalError) and not isinstance(error, OfferInvalid):
+                        raise
+                    self._api.log.error("api.bug", lane=lane.decode(errors="replace"), exc_info=error)
+                    await trio.sleep(BUG_RETRY_S)
             waiting.update(at.record.key for at in batch[settled:])
             most = min(2 * settled, BATCH_MAX) or 1
         del self.lanes[lane]
@@ -106,11 +114,7 @@ class Outbox:
     async def _step(self, batch: Sequence[At[Delivery]]) -> int:
         """Do what is next for a lane; return how many of its first deliveries have left the outbox."""
         api, first = self._api, batch[0].record
-        try:
-            target = await self._target(first)
-        except SetAside:  # its events wait until the rule is repaired or deleted
-            await trio.sleep(LOOK_AGAIN_S)
-            return 0
+        target = await self._target(first)
         if target is None:
             await api.journal.offer(retries.done(batch[:1], "drop"))
             return 1

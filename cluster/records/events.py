@@ -64,6 +64,8 @@ class Rule(Record):
     """When its schedule was set, enabled, or given a first target: what was due before does not count."""
 
     def problem(self) -> str | None:
+        if not all(re.fullmatch(r"[A-Za-z0-9._-]{1,64}", name) for name in (self.name, *self.targets)):
+            return "its name or a target's id is invalid"  # they become part of its deliveries' keys
         is_whole = all(isinstance(target.get("Arn"), str) for target in self.targets.values())
         return None if is_whole else "a target has no Arn"
 

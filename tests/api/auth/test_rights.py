@@ -86,7 +86,8 @@ def test_who_gives_tasks_a_role_must_be_allowed_to() -> None:
     for name in ("RunTask", "StartTask", "CreateService", "UpdateService"):
         assert needs_of(ecs.SERVICE, name, state, given)[-1] == Need("iam:PassRole", role)
     given = {"taskRoleArn": "arn:aws:iam::1:role/a/boss"}
-    for name, params in (("RegisterTaskDefinition", given), ("RunTask", {"overrides": given})):
+    run = {"taskDefinition": "a", "overrides": given}
+    for name, params in (("RegisterTaskDefinition", given), ("RunTask", run)):
         needs = needs_of(ecs.SERVICE, name, state, params)
         assert needs[-1] == Need("iam:PassRole", f"arn:aws:iam::{ACCOUNT}:role/boss")
         assert not allowed(BUILTIN.team("web"), *needs)

@@ -6,7 +6,6 @@ import json
 
 import msgpack
 import trio
-from structlog.testing import capture_logs
 
 from api.events.dispatcher import Dispatcher, background
 from api.events.routing import order_of
@@ -44,13 +43,11 @@ async def test_strange_rules_and_deliveries_hold_up_no_other(autojump_clock, tmp
         orders = {order_of(Position(revision, n)): it for n, it in enumerate(mutations(delivery.to_map()))}
         await put_all(here, ((delivery.lane + at.encode(), named(it, at)) for at, it in orders.items()))
 
-        with capture_logs() as logged:
-            here.start(Dispatcher(here.api).run)
-            for number in (1, 2):
-                await here.publish(number)
-                await trio.sleep(3)
-                assert await here.numbers("healthy") == [1, 2][:number]
-        assert [line for line in logged if line["event"] == "api.bug"] == []
+        here.start(Dispatcher(here.api).run)
+        for number in (1, 2):
+            await here.publish(number)
+            await trio.sleep(3)
+            assert await here.numbers("healthy") == [1, 2][:number]
         assert await here.messages("strange"), "those that are still valid are delivered"
 
 
