@@ -55,8 +55,12 @@ class Dispatcher:
         from journal.program.families import counter_by, gauge  # only a process that is scraped pays for it
 
         yield gauge("synod_api_event_backlog", "Events that wait for a target of a rule.", self.backlog)
-        about = "Attempts to deliver an event to a target, by result (delivered, retried, dead)."
-        yield counter_by("synod_api_event_attempts", about, "result", self.attempts)
+        yield counter_by(
+            "synod_api_event_attempts",
+            "Attempts to deliver an event to a target, by result (delivered, retried, dead).",
+            "result",
+            self.attempts,
+        )
 
     async def run(self) -> None:
         """Work, or stand by, until cancelled."""

@@ -36,7 +36,7 @@ PROGRAMS = (
     ("scheduler, api", "cluster/controller/metrics.py"),
     ("scheduler", "schedulers/metrics.py"),
     ("api", "api/metrics.py"),
-    ("api", "api/events/metrics.py"),
+    ("api", "api/events/dispatcher.py"),
     ("balancer", "balancer/metrics.py"),
     ("agent", "agent/serve/metrics.py"),
 )
