@@ -7,7 +7,7 @@ Records:
 * ``transitions``: the legal changes of status. ``offers``: every change of the cluster as one offer.
 * ``roles``, ``policy``: what each role may do, and the check that nodes run.
 * ``messages``: message queues. ``secrets``: secrets and parameters. ``task_keys``: access keys of tasks.
-* ``arn``: parses ARNs.
+* ``arn``: parses ARNs. ``iam``: reads and evaluates policy documents.
 
 Reading and writing:
 

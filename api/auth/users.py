@@ -14,11 +14,11 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from api.auth.policy.builtin import Builtin
-from api.auth.policy.documents import DocumentInvalid
 from api.auth.policy.principals import Principal, User, secret_key
 from api.auth.policy.teams import Teams
 from api.aws.errors import server
 from cluster.codec import RecordInvalid
+from cluster.iam.documents import DocumentInvalid
 from cluster.state import ClusterState
 from cluster.task_keys import USERS, Session, role_secret_key, task_role
 from journal.client import Journal

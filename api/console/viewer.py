@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from api.auth.policy.documents import Statement, Verdict, judge
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
 from api.ecs.arns import EcsArns
+from cluster.iam.documents import Statement, Verdict, judge
 
 JOURNAL = Need("synod:DescribeJournal")
 """Nodes, and the labels and keys of all commits, whatever cluster they are of. Never their values."""

@@ -100,8 +100,8 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _read_policy(path: Path) -> Attached:
-    from api.auth.policy import documents
     from api.auth.policy.principals import Attached
+    from cluster.iam import documents
 
     with path.open("rb") as file:
         data = file.read(POLICY_BYTES_MAX + 1)

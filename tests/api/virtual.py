@@ -16,7 +16,6 @@ from botocore.model import ServiceModel
 
 from api import sqs
 from api.auth.gate import OPEN
-from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import NO_TEAMS, Teams
 from api.aws.model import load
@@ -28,6 +27,7 @@ from api.services import SERVICES
 from cluster import offers
 from cluster.controller.runtime import Runtime
 from cluster.feed import share
+from cluster.iam import documents
 from journal.program.logs import get_logger
 from tests.agent.world import World
 from tests.support.api.wire import received, sent

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from api import ecs, servicediscovery
-from api.auth.policy import documents
 from api.core.calls import Call
 from api.services import BUILTIN
 from cluster import keys
+from cluster.iam import documents
 from cluster.records.names import Namespace, Registry
 from tests.names.world import World
 

@@ -1,11 +1,11 @@
 """Who may do what at the API: the part of AWS IAM that teams use. PURE.
 
 ===============  ==============================================================================
-``documents``    policy documents: read, refused with the place, and asked
 ``builtin``      ``admin``, ``team`` and ``read-only``; ``teams``: who owns a name
 ``principals``   people and programs with access keys, as the journal has them
 ``needs``        what a call needs: actions on resources
 ===============  ==============================================================================
 
-Which needs each operation has is beside its service's handlers (``api.ecs.rights``).
+``cluster.iam`` evaluates policies. Which needs each operation has is beside its service's handlers
+(``api.ecs.rights``).
 """

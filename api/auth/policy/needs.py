@@ -2,24 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from types import MappingProxyType
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any
 
-NOTHING: Mapping[str, str] = MappingProxyType({})
+from cluster.iam.documents import Need as Need
+
 ANY_SUFFIX = "-??????"
 """Stands for the six characters that end a secret's ARN, where a call names the secret without them."""
-
-
-class Need(NamedTuple):
-    """One thing that a call would do."""
-
-    action: str
-    """Such as ``ecs:RunTask``."""
-    resource: str = "*"
-    """The ARN of what it would do it to; ``*`` where it is to nothing by name."""
-    context: Mapping[str, str] = NOTHING
-    """What conditions may ask for, by key in lower case, such as ``ecs:cluster``."""
 
 
 def by_action(service: str) -> Callable[[Any], Iterable[Need]]:

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple
 
-from api.auth.policy import documents
 from api.auth.policy.builtin import READY, TEAM, Builtin
-from api.auth.policy.documents import DocumentInvalid, Statement, Verdict, judge
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, ApiError, invalid
 from cluster.codec import Record, empty_map
+from cluster.iam import documents
+from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
 from cluster.task_keys import USERS, role_secret_key
 
 KEYS_MAX = 2

@@ -8,8 +8,6 @@ from typing import Any
 import pytest
 
 from api import ecs, elbv2
-from api.auth.policy import documents
-from api.auth.policy.documents import DocumentInvalid, Verdict, judge
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import Attached, User
 from api.auth.policy.teams import NO_TEAMS
@@ -17,6 +15,8 @@ from api.core.calls import Call, Service
 from api.ecs.log_groups import is_foreign
 from api.services import BUILTIN
 from cluster import keys
+from cluster.iam import documents
+from cluster.iam.documents import DocumentInvalid, Verdict, judge
 from cluster.records import ContainerDefinition, Secret, TaskDefinition
 from cluster.state import ClusterState
 from journal.types import Revision

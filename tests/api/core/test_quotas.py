@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from api.auth.gate import OPEN
 from api.auth.limits import Shares
-from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.auth.policy.teams import Teams
 from api.core.quotas import Tally, Usage
@@ -25,6 +24,7 @@ from api.sqs import queues as queue_calls
 from api.sqs import replica as queues
 from api.sqs.replica import queues_of
 from api.sqs.upkeep import SWEEP_S
+from cluster.iam import documents
 from cluster.messages.offers import put_queue
 from cluster.records.events import DEAD, Delivery
 from tests.agent.world import world

@@ -9,7 +9,6 @@ from itertools import pairwise
 import pytest
 import trio
 
-from api.auth.policy import documents
 from api.auth.policy.principals import Principal
 from api.aws.errors import ApiError
 from api.core.quotas import Usage
@@ -19,6 +18,7 @@ from api.events.dispatcher import Dispatcher, background
 from api.events.retries import Undelivered
 from api.services import BUILTIN
 from cluster import keys
+from cluster.iam import documents
 from cluster.messages.records import queue_key
 from cluster.records import Task
 from cluster.records.events import DEAD, Endpoint, Webhook, rule_key, webhook_key

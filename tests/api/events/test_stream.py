@@ -11,7 +11,6 @@ import trio
 import trio.testing
 
 from api import commands
-from api.auth.policy import documents
 from api.auth.policy.principals import ROOT, Principal
 from api.aws.errors import ApiError
 from api.commands.route import Commands
@@ -21,6 +20,7 @@ from api.stream import hub
 from api.stream.event import Position
 from api.stream.route import PATH, SSE, Stream
 from cluster import keys
+from cluster.iam import documents
 from cluster.records import Task
 from journal.http import HttpServer, Limits, Request, listeners
 from tests.api.events.world import ARNS, site

@@ -12,9 +12,9 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from api.auth.policy.needs import Need
 from cluster.arn import Arn
 
 VERSIONS = ("2012-10-17", "2008-10-17")
@@ -31,6 +31,17 @@ _ACTION = re.compile(r"\*|[a-z0-9*?-]+:[A-Za-z0-9*?]+")
 
 class DocumentInvalid(ValueError):
     """A document that is none; the text begins with the place."""
+
+
+class Need(NamedTuple):
+    """One thing that a call would do."""
+
+    action: str
+    """Such as ``ecs:RunTask``."""
+    resource: str = "*"
+    """The ARN of what it would do it to; ``*`` where it is to nothing by name."""
+    context: Mapping[str, str] = MappingProxyType({})
+    """What conditions may ask for, by key in lower case, such as ``ecs:cluster``."""
 
 
 class Verdict(Enum):
