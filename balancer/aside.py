@@ -2,7 +2,7 @@
 
 Such a record counts as absent, which would drain every target that depends on it. Instead, a target that this
 balancer holds stays a target, subject to its health checks; the hold has its address, also after a restart.
-A listener, target group or alias stays as this process last served it.
+A load balancer, listener, target group or alias stays as this process last served it.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ def with_set_aside(state: ClusterState, wanted: Wanted, before: Wanted, name: st
         listeners=tuple(sorted((*wanted.listeners, *listeners), key=lambda listener: listener.port)),
         groups=dict(sorted(groups.items())),
         targets=targets,
+        balancers={**before.balancers, **wanted.balancers},
         aliases=(*wanted.aliases, *aliases),
     )
 

@@ -15,8 +15,16 @@ from balancer.matching import quoted
 from balancer.routing import BACKEND, routes
 from balancer.slots import Slot
 from balancer.wanted import AliasPort, Wanted, is_tcp
-from cluster.records import Listener, TargetGroup
-from cluster.records.balancing import ALPN_POLICIES, CHECK_USER_AGENT, TCP_PROTOCOLS, TLS_PROTOCOLS, number_in
+from cluster.records import Balancer, Listener, TargetGroup
+from cluster.records.balancing import (
+    ALPN_POLICIES,
+    CHECK_USER_AGENT,
+    DENY_IPV6_ATTRIBUTE,
+    DROP_INVALID_ATTRIBUTE,
+    TCP_PROTOCOLS,
+    TLS_PROTOCOLS,
+    number_in,
+)
 
 FRONTEND = "port-"
 """Before the number of a listener's port."""
@@ -24,6 +32,9 @@ ALIAS_IDLE_S = 3600
 SILENCE_S_MIN = 5
 """The kernel gives up on an HTTP target that takes no data for a third of the idle timeout, or this long.
 TCP targets get only keepalives: they may stop reading for as long as they like."""
+
+PRIVATE_NETWORKS = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 127.0.0.0/8 169.254.0.0/16 fc00::/7 fe80::/10 ::1"
+"""Private, loopback and link-local: the clients of an internal load balancer."""
 
 FILES_MAX = 65_536
 HEADER_BYTES_MAX = 68 * 1024
@@ -106,20 +117,37 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
     yield f"bind {bind}:{listener.port}{options}"
     yield f"timeout client {wanted.idle_s(listener)}s"
     yield f"mode {'tcp' if is_tcp(listener) else 'http'}"
+    balancer = wanted.balancer_of(listener)
+    yield from _admission(balancer)
     rules, backends = routes(listener, wanted.groups)
     if not is_tcp(listener):
         yield f"bind unix@{listener.port}.sock mode 600 accept-proxy"
         yield f"timeout http-keep-alive {wanted.idle_s(listener)}s"
         yield "option idle-close-on-response"
+        if balancer.attributes.get(DROP_INVALID_ATTRIBUTE) == "true":
+            yield "option http-restrict-req-hdr-names delete"
         yield "http-request allow if { stopping }"
         yield from forwarded_to(listener)
         yield from rules
-        yield from forwarded_for(wanted.attributes.get(listener.balancer, {}))
+        yield from forwarded_for(balancer.attributes)
         yield from response_headers(listener)
         yield "acl is_grpc req.hdr(content-type) -m beg application/grpc"
         yield f"use_backend next-grpc-{listener.port} if {{ stopping }} {{ fc_http_major 2 }} is_grpc"
         yield f"use_backend next-{listener.port} if {{ stopping }}"
     yield from backends
+
+
+def _admission(balancer: Balancer) -> Iterator[str]:
+    """Close connections from public addresses, before any TLS handshake.
+
+    Requests that an old worker hands over come by a Unix socket, which no address matches.
+    """
+    is_internal = balancer.scheme != "internet-facing"
+    if is_internal:
+        yield f"tcp-request connection reject if {{ src 0.0.0.0/0 ::/0 }} !{{ src {PRIVATE_NETWORKS} }}"
+    # Also if it is internal: HAProxy takes the 6to4 address 2002:a00:1:: for 10.0.0.1.
+    if is_internal or balancer.attributes.get(DENY_IPV6_ATTRIBUTE) == "true":
+        yield "tcp-request connection reject if { src 2000::/3 }"
 
 
 def _alias(alias: AliasPort) -> Iterator[str]:

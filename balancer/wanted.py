@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from types import MappingProxyType
 from typing import NamedTuple
 
-from cluster.records import Listener, TargetGroup
+from cluster.records import Balancer, Listener, TargetGroup
 from cluster.records.balancing import IDLE_ATTRIBUTE, TCP_IDLE_ATTRIBUTE, TCP_PROTOCOLS, number_in
 from cluster.state import ClusterState
 from cluster.targets import Target, balanced_services, targets_of, used_groups
@@ -35,15 +35,20 @@ class Wanted(NamedTuple):
     """By group."""
     troubles: tuple[str, ...]
     """What cannot be served, and why, for people."""
-    attributes: Mapping[str, Mapping[str, str]] = MappingProxyType({})
-    """Of the load balancers, by name."""
+    balancers: Mapping[str, Balancer] = MappingProxyType({})
     aliases: tuple[AliasPort, ...] = ()
+
+    def balancer_of(self, listener: Listener) -> Balancer:
+        """One whose record cannot be read counts as internal: it may well be."""
+        return self.balancers.get(listener.balancer) or Balancer(
+            name=listener.balancer, id="", scheme="internal"
+        )
 
     def idle_s(self, listener: Listener) -> int:
         """Return how long a connection to a listener may be silent."""
         if is_tcp(listener):
             return number_in(listener.attributes, TCP_IDLE_ATTRIBUTE, TCP_IDLE_S)
-        return number_in(self.attributes.get(listener.balancer, {}), IDLE_ATTRIBUTE, IDLE_S)
+        return number_in(self.balancer_of(listener).attributes, IDLE_ATTRIBUTE, IDLE_S)
 
 
 def wanted_of(state: ClusterState) -> Wanted:
@@ -67,7 +72,7 @@ def wanted_of(state: ClusterState) -> Wanted:
         groups,
         {name: targets_of(state, name, services) for name in groups},
         tuple(troubles),
-        {name: at.record.attributes for name, at in state.balancers.items()},
+        {name: at.record for name, at in state.balancers.items()},
     )
 
 

@@ -10,7 +10,12 @@ from urllib.parse import unquote
 
 import pytest
 
-from cluster.records.balancing import CLIENT_PORT_ATTRIBUTE, FORWARDED_FOR_ATTRIBUTE, RESPONSE_HEADERS
+from cluster.records.balancing import (
+    CLIENT_PORT_ATTRIBUTE,
+    DROP_INVALID_ATTRIBUTE,
+    FORWARDED_FOR_ATTRIBUTE,
+    RESPONSE_HEADERS,
+)
 from tests.balancer.world import WITHIN_S, ask, fixed, forward, until
 
 
@@ -204,3 +209,14 @@ def test_health_checks_name_the_target_and_themselves(world):
         until(lambda to=server: {"host", "Host"} <= {name for _, headers in to.requests for name in headers})
         sent = {(headers["Host"], headers["User-Agent"]) for _, headers in server.requests}
         assert sent == {(f"{host}:{server.target['Port']}", "ELB-HealthChecker/2.0")}
+
+
+def test_headers_with_invalid_names_are_dropped_on_request(world):
+    listener, port = world.listener(forward(group := world.group(world.server("a"))))
+    world.wait("target_in_service", TargetGroupArn=group)
+    assert until(lambda: received(port, "X-Odd", "X_Odd: 1", "X-Odd: 2")) == ["1", "2"]
+    (described,) = world.elb.describe_listeners(ListenerArns=[listener])["Listeners"]
+    world.elb.modify_load_balancer_attributes(
+        LoadBalancerArn=described["LoadBalancerArn"], Attributes=attributes({DROP_INVALID_ATTRIBUTE: "true"})
+    )
+    until(lambda: received(port, "X-Odd", "X_Odd: 1", "X-Odd: 2") == ["2"])
