@@ -33,7 +33,7 @@ class Exemption(NamedTuple):
     """Why a parameter has no effect."""
 
     kind: str
-    """``stored``, ``ignored`` or ``refused``: see ``acts_on``."""
+    """``stored``, ``ignored``, ``unenforced`` or ``refused``: see ``acts_on``."""
     reason: str = ""
 
 
@@ -47,6 +47,7 @@ def acts_on(
     serves: str = "",
     stored: str = "",
     ignored: Mapping[str, str] | None = None,
+    unenforced: Mapping[str, str] | None = None,
     refused: str = "",
 ) -> Callable[[H], H]:
     """Declare a handler's parameters. A wrapper keeps the declaration with ``functools.wraps``.
@@ -54,6 +55,8 @@ def acts_on(
     ``names`` take effect. The exemptions are listed in the manual, and are never for a filter, an order or
     a protection: ``stored`` are kept and returned, and do nothing else; ``ignored`` have no meaning here,
     each for the reason given; ``refused`` are those that the handler rejects with a message of its own.
+    ``unenforced`` are protections that an earlier release accepted and that Synod cannot give, each with what
+    to do instead. A call that asks for one succeeds with a warning.
     """
     declared: Declared = {}
     groups: list[tuple[str, Exemption | None]] = [
@@ -61,6 +64,7 @@ def acts_on(
         (stored, Exemption("stored")),
         (refused, Exemption("refused")),
         *((text, Exemption("ignored", reason)) for text, reason in (ignored or {}).items()),
+        *((text, Exemption("unenforced", advice)) for text, advice in (unenforced or {}).items()),
     ]
     for text, exemption in groups:
         for *parents, name in _paths(text):
@@ -103,34 +107,40 @@ def members_of(shape: Any) -> Mapping[str, Any]:
     return shape.members if shape is not None and shape.type_name == "structure" else {}
 
 
-def undeclared(declared: Declared, shape: Any, value: Any, where: str = "") -> Iterator[str]:
-    """Yield the paths in ``value``, which fits ``shape``, that are not declared. Null and [] say nothing."""
+def _without_effect(
+    declared: Declared, shape: Any, value: Any, where: str = ""
+) -> Iterator[tuple[str, Exemption | None, Any]]:
+    """Yield the path, exemption (None: undeclared) and value of parts of ``value``, except null and []."""
     if shape.type_name == "list":
         if shape.member.type_name != "string":  # the common case, and the long lists
             for index, item in enumerate(value):
-                yield from undeclared(declared, shape.member, item, f"{where}[{index}]")
+                yield from _without_effect(declared, shape.member, item, f"{where}[{index}]")
     elif shape.type_name == "map":
         for key, item in value.items():
-            yield from undeclared(declared, shape.value, item, f"{where}.{key[:60]}")
+            yield from _without_effect(declared, shape.value, item, f"{where}.{key[:60]}")
     elif shape.type_name == "structure" and not shape.metadata.get("document"):
         for name, item in value.items():
             if item is None or item == []:
                 continue
             inner, path = declared.get(name), f"{where}.{name}" if where else name
-            if inner is None:
-                yield path
-            elif isinstance(inner, dict):
-                yield from undeclared(inner, shape.members[name], item, path)
+            if isinstance(inner, dict):
+                yield from _without_effect(inner, shape.members[name], item, path)
+            else:
+                yield path, inner, item
 
 
-def refuse_undeclared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> None:
-    """Raise ``ApiError`` for the first parameter that ``handler`` would ignore without saying so.
+def check_declared(handler: Callable[..., Any], shape: Any, params: Mapping[str, Any]) -> dict[str, str]:
+    """Return a warning by path for each protection that is not enforced. Raise for what is not declared.
 
     A test makes declarations mandatory in Synod. Handlers written against release 0.2.0 have none.
     """
-    declared = declared_by(handler)
-    if declared is not None and (path := next(undeclared(declared, shape, params), None)):
-        raise invalid(f"The parameter {path} is not supported by this version of Synod.")
+    declared, warnings = declared_by(handler), {}
+    for path, exemption, value in () if declared is None else _without_effect(declared, shape, params):
+        if exemption is None:
+            raise invalid(f"The parameter {path} is not supported by this version of Synod.")
+        if exemption.kind == "unenforced" and value and value != "DISABLED":
+            warnings[path] = f"is not enforced: {exemption.reason}"
+    return warnings
 
 
 def _paths(text: str) -> Iterator[list[str]]:

@@ -40,7 +40,7 @@ from api.aws.errors import (
     unsupported,
 )
 from api.aws.model import Model, Operation, load
-from api.aws.parameters import refuse_undeclared
+from api.aws.parameters import check_declared
 from api.aws.protocols import JSON
 from api.aws.requests import Asked
 from api.aws.shapes import answer, check
@@ -57,6 +57,8 @@ from journal.status import LATENCY_BOUNDS_S, Histogram
 OK = "OK"
 """The result of a request that was answered as asked."""
 RESET = "/_synod/reset"
+WARNINGS_MAX = 10
+"""Of one call: they travel in a header."""
 
 
 @dataclass(slots=True)
@@ -102,7 +104,10 @@ class App:
         """Run an operation by name, on behalf of a request that was already admitted. Raises ``ApiError``."""
         for model in self._models:
             if model.name == service and operation in model.operations:
-                return await self._run(request, who, model, model.operations[operation], params, spend=False)
+                shown, _ = await self._run(
+                    request, who, model, model.operations[operation], params, spend=False
+                )
+                return shown
         raise unknown_operation(f"There is no operation {service[:60]}:{operation[:60]}.")
 
     async def _page(self, path: str) -> Reply:
@@ -221,8 +226,10 @@ class App:
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"
         with translate(RecursionError, malformed, "The request is nested too deeply."):
             params = asked.protocol.parameters(asked.operation, request, asked.form)
-        shown = await self._run(request, who, asked.model, asked.operation, params)
+        shown, warnings = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
+        if warnings:
+            reply = _with(reply, {"x-synod-warnings": json.dumps(warnings)})
         return _with(reply, {"x-synod-revision": str(self.api.live.state.revision)})
 
     async def _run(
@@ -234,16 +241,15 @@ class App:
         params: Mapping[str, Any],
         *,
         spend: bool = True,
-    ) -> Mapping[str, Any]:
-        """Check an operation's parameters and the caller's rights, and run it."""
+    ) -> tuple[Mapping[str, Any], list[str]]:
+        """Check an operation's parameters and the caller's rights, and run it. Also returns its warnings."""
         service, settings, signed = self._by_name[model.name], self.api.settings, requests.credential(request)
         if operation.input is not None:
             check(operation.input, params)
         handler = service.handlers.get(operation.name)
         if handler is None:
             raise unsupported(f"{operation.name} is not supported here.")
-        if operation.input is not None:
-            refuse_undeclared(handler, operation.input, params)
+        warnings = check_declared(handler, operation.input, params) if operation.input is not None else {}
         if service.reads_state and not settings.local_reads:
             await self.api.live.latest()
         call = Call(
@@ -255,9 +261,10 @@ class App:
             scheme="https" if request.caller.is_secret else "http",
             who=who,
             service=service.name,
+            warnings=warnings,
         )
+        rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
         if who is not ROOT:
-            rights: Needs[Any] = service.rights.get(operation.name) or by_action(model.signing_name)
             needs = list(islice(rights(call), NEEDS_MAX + 1))
             for resolve in (each.resolve for each in self.services if each.resolve):
                 needs = [await resolve(call, need) for need in needs]
@@ -269,7 +276,7 @@ class App:
             said = await handler(call)
         except VaultClosed as error:  # no retry can help
             raise invalid(f"The cluster cannot encrypt or decrypt values: {error}", VAULT_CLOSED) from None
-        return answer(operation.output, said) if operation.output is not None else {}
+        return answer(operation.output, said) if operation.output is not None else {}, _warn(call, rights)
 
     def _api_of(self, who: Principal) -> Api:
         if who is ROOT or who is ANONYMOUS:
@@ -283,6 +290,15 @@ class App:
         await self.gate.spend(request, who)
         await reset(self._api_of(who))
         return Reply(b"{}", 200, "application/json")
+
+
+def _warn(call: Call[Any], rights: Needs[Any]) -> list[str]:
+    """Log a call's warnings, with the resource that it acts on, and return them."""
+    warnings = [f"{name} {text}" for name, text in islice(call.warnings.items(), WARNINGS_MAX)]
+    for warning in warnings:
+        resource = next((need.resource for need in rights(call)), "*")
+        call.api.log.warning("api.parameter_warning", call=call.operation, resource=resource, reason=warning)
+    return warnings
 
 
 def _with(reply: Reply, headers: Mapping[str, str]) -> Reply:

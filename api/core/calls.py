@@ -97,6 +97,8 @@ class Call(Generic[A]):
     who: Principal = ROOT
     service: str = ""
     """botocore's name of the service, whose paginators name the parameters of pages."""
+    warnings: dict[str, str] = field(default_factory=dict)
+    """By parameter, the rest of a sentence. If the call succeeds, they are logged and sent to the caller."""
 
     @property
     def state(self) -> ClusterState:

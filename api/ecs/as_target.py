@@ -25,8 +25,10 @@ ECS_PARAMETERS = """
 """
 """The members of ``EcsParameters`` that take effect, besides ``Tags``, whose form depends on the service."""
 ECS_PARAMETERS_STORED = """
-    NetworkConfiguration PlatformVersion CapacityProviderStrategy EnableExecuteCommand ReferenceId
+    NetworkConfiguration.awsvpcConfiguration(Subnets AssignPublicIp)
+    PlatformVersion CapacityProviderStrategy EnableExecuteCommand ReferenceId
 """
+ECS_SECURITY_GROUPS = "EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups"
 
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 

@@ -23,10 +23,13 @@ from journal.offers import Offer
 
 DESCRIBED_MAX = 100
 INSIGHTS = "containerInsights"
-_SETTINGS = "settings configuration capacityProviders defaultCapacityProviderStrategy"
+_SETTINGS = "settings capacityProviders defaultCapacityProviderStrategy"
+_NO_KMS = {
+    "configuration": "there is no KMS and no transcript of exec; use TLS, disk encryption and the audit log"
+}
 
 
-@acts_on("clusterName tags(key value) serviceConnectDefaults.namespace", stored=_SETTINGS)
+@acts_on("clusterName tags(key value) serviceConnectDefaults.namespace", stored=_SETTINGS, unenforced=_NO_KMS)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
     """Create a cluster; where there is an ACTIVE one of that name, return it as it is."""
     name = call.get("clusterName", "default")
@@ -53,6 +56,7 @@ def creation(wanted: Cluster, state: ClusterState) -> Offer | None:
 @acts_on(
     "cluster serviceConnectDefaults.namespace",
     stored=_SETTINGS,
+    unenforced=_NO_KMS,
     serves="UpdateCluster UpdateClusterSettings PutClusterCapacityProviders",
 )
 async def update_cluster(call: Call) -> Mapping[str, Any]:

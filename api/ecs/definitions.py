@@ -61,9 +61,11 @@ _VOLUME = """
     s3filesVolumeConfiguration(fileSystemArn rootDirectory accessPointArn)
     fsxWindowsFileServerVolumeConfiguration(fileSystemId rootDirectory)
 """
+_MOUNT_PORTS = """volumes(
+    efsVolumeConfiguration.transitEncryptionPort s3filesVolumeConfiguration.transitEncryptionPort
+)"""
 _MOUNT_OPTIONS = """volumes(
-    efsVolumeConfiguration(transitEncryption transitEncryptionPort authorizationConfig.iam)
-    s3filesVolumeConfiguration.transitEncryptionPort
+    efsVolumeConfiguration(transitEncryption authorizationConfig.iam)
     fsxWindowsFileServerVolumeConfiguration.authorizationConfig
 )"""
 
@@ -76,9 +78,10 @@ _MOUNT_OPTIONS = """volumes(
     stored="""proxyConfiguration ephemeralStorage enableFaultInjection
     containerDefinitions(credentialSpecs portMappings.appProtocol resourceRequirements.sharingStrategy)""",
     ignored={
-        _MOUNT_OPTIONS: "the operator mounts file systems on the machine, with the options they need",
+        _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
         "trustedExecutionConfiguration.attestationPolicy": "a task that asks for a sandbox is never placed",
     },
+    unenforced={_MOUNT_OPTIONS: "tasks use the machine's own mount; mount it with TLS and credentials"},
 )
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""

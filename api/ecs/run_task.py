@@ -67,7 +67,9 @@ _STORED = """
     referenceId enableExecuteCommand
     overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)
 """
-NO_VPC = {"networkConfiguration": "there is no VPC, so subnets and security groups restrict nothing"}
+NO_VPC = {"networkConfiguration.awsvpcConfiguration(subnets assignPublicIp)": "there is no VPC"}
+NO_FIREWALL = "security groups have no rules here; restrict traffic with the machines' firewall"
+SECURITY_GROUPS = {"networkConfiguration.awsvpcConfiguration.securityGroups": NO_FIREWALL}
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,7 @@ class Outcome:
     f"{_TASK} {PLACEMENT} count clientToken",
     stored=f"{_STORED} platformVersion",
     ignored=NO_VPC,
+    unenforced=SECURITY_GROUPS,
     refused="volumeConfigurations",
 )
 async def run_task(call: Call) -> Mapping[str, Any]:
@@ -161,7 +164,13 @@ def _ids(call: Call, cluster: str, count: int, token: str | None) -> list[str]:
 # -- StartTask ------------------------------------------------------------------------
 
 
-@acts_on(f"{_TASK} containerInstances", stored=_STORED, ignored=NO_VPC, refused="volumeConfigurations")
+@acts_on(
+    f"{_TASK} containerInstances",
+    stored=_STORED,
+    ignored=NO_VPC,
+    unenforced=SECURITY_GROUPS,
+    refused="volumeConfigurations",
+)
 async def start_task(call: Call) -> Mapping[str, Any]:
     """Place a task on each of the instances named, where it has room. Constraints are not asked for."""
     cluster = cluster_of(call)

@@ -16,7 +16,14 @@ from api.ecs.find import SERVICES, cluster_of, definition_of, require_cluster, t
 from api.ecs.names import check_names
 from api.ecs.network import check_launch, has_port, launch_of
 from api.ecs.present import ZONE
-from api.ecs.run_task import NO_VPC, PLACEMENT, constraints_of, refuse_unsupported, strategy_of
+from api.ecs.run_task import (
+    NO_VPC,
+    PLACEMENT,
+    SECURITY_GROUPS,
+    constraints_of,
+    refuse_unsupported,
+    strategy_of,
+)
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
@@ -76,6 +83,7 @@ _service_parameters = acts_on(
         "gatewayConnectors": "there are no gateways",
         "monitoring": "there are no CloudWatch metrics",
     },
+    unenforced=SECURITY_GROUPS,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
     serviceConnectConfiguration.services.tls
     deploymentConfiguration(alarms lifecycleHooks linearConfiguration canaryConfiguration

@@ -20,6 +20,8 @@ from cluster.records import (
 from cluster.records.balancing import (
     CLIENT_PORT_ATTRIBUTE,
     DELAY_ATTRIBUTE,
+    DENY_IPV6_ATTRIBUTE,
+    DROP_INVALID_ATTRIBUTE,
     FORWARDED_FOR_ATTRIBUTE,
     IDLE_ATTRIBUTE,
     RESPONSE_HEADERS,
@@ -34,6 +36,7 @@ Table = Mapping[str, tuple[str, str | range]]
 """By key: the default, and the form of a value or the numbers that it may be."""
 
 _OFF, _ON, _TEXT = ("false", "true|false"), ("true", "true|false"), ("", "[ -~]{0,1024}")
+_DESYNC = "routing.http.desync_mitigation_mode"
 _WEEK = range(1, 604_801)
 
 
@@ -44,7 +47,7 @@ def _logs(*kinds: str) -> Table:
 
 _BALANCER: Table = {
     "deletion_protection.enabled": _OFF,
-    "ipv6.deny_all_igw_traffic": _OFF,
+    DENY_IPV6_ATTRIBUTE: _OFF,
     "zonal_shift.config.enabled": _OFF,
 }
 _APPLICATION: Table = {
@@ -53,8 +56,8 @@ _APPLICATION: Table = {
     IDLE_ATTRIBUTE: ("60", range(1, 4_001)),
     "client_keep_alive.seconds": ("3600", range(60, 604_801)),
     "load_balancing.cross_zone.enabled": _ON,
-    "routing.http.desync_mitigation_mode": ("defensive", "monitor|defensive|strictest"),
-    "routing.http.drop_invalid_header_fields.enabled": _OFF,
+    _DESYNC: ("defensive", "monitor|defensive|strictest"),
+    DROP_INVALID_ATTRIBUTE: _OFF,
     "routing.http.preserve_host_header.enabled": _OFF,
     "routing.http.x_amzn_tls_version_and_cipher_suite.enabled": _OFF,
     CLIENT_PORT_ATTRIBUTE: _OFF,
@@ -131,6 +134,8 @@ async def describe_attributes(call: Call) -> Answer:
 @acts_on("LoadBalancerArn ListenerArn TargetGroupArn Attributes(Key Value)")
 async def modify_attributes(call: Call) -> Answer:
     given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
+    if given.get(_DESYNC) == "strictest":
+        call.warnings[_DESYNC] = "is not enforced: HAProxy applies its own checks of requests in every mode"
 
     def decide() -> tuple[list[Put], Answer]:
         record, table = _named(call)

@@ -1,4 +1,4 @@
-"""Load balancers. Subnets, security groups and the scheme are kept and shown, not acted on."""
+"""Load balancers."""
 
 from __future__ import annotations
 
@@ -36,14 +36,18 @@ from journal.offers import Delete, Put
 BALANCERS_MAX = 200
 HOSTED_ZONE_ID = "Z00000000SYNOD"
 """There is no Route 53 here, but Terraform and CloudFormation templates pass the id on."""
-_NO_VPC = "there is no VPC, so this restricts nothing; use `synod balancer --bind` or a firewall"
-_NETWORK = "Subnets SubnetMappings SecurityGroups EnablePrefixForIpv6SourceNat"
+_NO_VPC = "there is no VPC"
+_NETWORK = "Subnets SubnetMappings EnablePrefixForIpv6SourceNat"
+_NO_RULES = {
+    "SecurityGroups": "security groups have no rules here; use Scheme=internal, source-ip rules or a firewall"
+}
 
 
 @acts_on(
-    "Name Type Tags(Key Value)",
+    "Name Type Scheme Tags(Key Value)",
     stored="IpAddressType",
-    ignored={f"{_NETWORK} Scheme CustomerOwnedIpv4Pool IpamPools": _NO_VPC},
+    ignored={f"{_NETWORK} CustomerOwnedIpv4Pool IpamPools": _NO_VPC},
+    unenforced=_NO_RULES,
 )
 async def create_load_balancer(call: Call) -> Answer:
     if call.get("Type") == "gateway":
@@ -96,6 +100,7 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
     "LoadBalancerArn",
     stored="IpAddressType",
     ignored={f"{_NETWORK} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_VPC},
+    unenforced=_NO_RULES,
 )
 async def set_network(call: Call) -> Answer:
     def decide() -> tuple[list[Put], Answer]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
@@ -129,6 +130,10 @@ async def check_certificates(call: Call) -> None:
 def _changed(call: Call, old: Listener) -> Listener:
     if call.get("MutualAuthentication", {}).get("Mode", "off") != "off":
         raise not_served("MutualAuthentication")
+    if re.search("-(FS|FIPS|Res|PQ)-", call.get("SslPolicy", "")):
+        call.warnings["SslPolicy"] = (
+            "is not enforced beyond its TLS version; a TLS13-1-3 policy limits ciphers"
+        )
     protocol, actions = call.get("Protocol", old.protocol), call.get("DefaultActions")
     kept = old.certificates if protocol in TLS_PROTOCOLS else ()
     return replace(

@@ -20,6 +20,7 @@ from api.events.targets import dead_letter_arn
 from api.events.timing import started_by
 from api.sqs.replica import queues_of
 from cluster import keys, offers
+from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full, send
 from cluster.messages.records import MESSAGE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
 from cluster.records.events import Delivery, Endpoint, Webhook, webhook_key
@@ -67,7 +68,7 @@ class Courier:
             attributes = {key: Attribute(data_type="String", value=it.encode()) for key, it in said.items()}
             message = Message(id=_id(dead), body=dead.event, attributes=attributes)
             try:
-                queue = await self._require(QUEUE_TABLE, "queue", name)
+                queue = await self._queue(name, dead.rule)
                 await self._send(queue, [_fitting(message, queue)], retries.done([at], "give up"))
                 return
             except Undelivered as error:
@@ -83,7 +84,7 @@ class Courier:
             raise Undelivered(str(error), is_final=True) from None
 
     async def _to_queue(self, name: str, batch: Sequence[At[Delivery]]) -> int:
-        queue = await self._require(QUEUE_TABLE, "queue", name)
+        queue = await self._queue(name, batch[0].record.rule)
         messages = [self._message(batch[0].record, queue)]
         with suppress(Undelivered):  # it fails again when it is the first
             for at in batch[1:]:
@@ -105,6 +106,12 @@ class Courier:
         if record is None:
             raise Undelivered(f"{what} {name} does not exist", is_final=True)
         return record
+
+    async def _queue(self, name: str, rule: str) -> Queue:
+        queue = await self._require(QUEUE_TABLE, "queue", name)
+        if why := queue.denial("sqs:SendMessage", from_service("events", f"rule/{rule}")):
+            raise Undelivered(f"queue {name} refuses the rule {why}", is_final=True)
+        return queue
 
     async def _send(self, queue: Queue, messages: Sequence[Message], done: Offer) -> None:
         if refusal := queues_of(self.api).refusal(queue, messages):

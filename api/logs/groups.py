@@ -88,7 +88,11 @@ async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None
     return LogGroup(log_group_name=name)
 
 
-@acts_on("logGroupName tags deletionProtectionEnabled", stored="kmsKeyId logGroupClass")
+@acts_on(
+    "logGroupName tags deletionProtectionEnabled",
+    stored="logGroupClass",
+    unenforced={"kmsKeyId": "there is no KMS, and lines are stored in plaintext; encrypt the agents' disks"},
+)
 async def create_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = call.get("logGroupName", "")
     record = LogGroup(

@@ -11,7 +11,8 @@ from api.aws.arns import Arns
 from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, ECS_SECURITY_GROUPS, run_of
+from api.ecs.run_task import NO_FIREWALL
 from api.events.arns import Sink, sink_of
 from api.events.targets import foreign_member
 from api.scheduler import groups, queues, tokens
@@ -36,6 +37,7 @@ _writes_schedule = acts_on(
         EcsParameters({ECS_PARAMETERS} Tags)
     )""",
     stored=f"Target(RoleArn RetryPolicy.MaximumRetryAttempts EcsParameters({ECS_PARAMETERS_STORED}))",
+    unenforced={f"Target.{ECS_SECURITY_GROUPS}": NO_FIREWALL},
     refused="""KmsKeyArn Target(
         EventBridgeParameters EventBridgePutEventsV2Parameters EventBridgePutRawEventsParameters
         KinesisParameters SageMakerPipelineParameters

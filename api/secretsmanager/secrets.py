@@ -23,11 +23,13 @@ from cluster.update import SetAside
 from journal.offers import Offer
 
 WINDOW_DAYS: Final = 30
+_NO_KMS: Final = {"KmsKeyId": "there is no KMS, only the sealing key; limit readers with policies"}
 
 
 @acts_on(
     "Name ClientRequestToken Description SecretString SecretBinary Tags(Key Value)",
-    stored="KmsKeyId Type",
+    stored="Type",
+    unenforced=_NO_KMS,
     ignored={"ForceOverwriteReplicaSecret CrossAccountPrimaryARN": "secrets have no replicas"},
     refused="AddReplicaRegions",
 )
@@ -85,7 +87,9 @@ async def describe_secret(call: Call[Arns]) -> Mapping[str, Any]:
     return described(call, await find(call, call.get("SecretId")))
 
 
-@acts_on("SecretId ClientRequestToken Description SecretString SecretBinary", stored="KmsKeyId Type")
+@acts_on(
+    "SecretId ClientRequestToken Description SecretString SecretBinary", stored="Type", unenforced=_NO_KMS
+)
 async def update_secret(call: Call[Arns]) -> Mapping[str, Any]:
     """Change the description, the value, or both."""
     value: NewValue | None = new_value(call)

@@ -6,12 +6,14 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.aws.errors import INVALID, ApiError, invalid
 from api.aws.parameters import acts_on
 from api.core.calls import Call, Handler
 from api.sqs.replica import Queues, queues_of
 from cluster import update
+from cluster.iam.resource_policies import from_user
 from cluster.messages.records import (
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,
@@ -29,6 +31,8 @@ T = TypeVar("T")
 BATCH_MAX = 10
 FULL = "OverLimit"
 UNUSED = "AWS ignores it too"
+REPAIRS = ("GetQueueUrl", "GetQueueAttributes", "ListQueueTags", "SetQueueAttributes", "DeleteQueue")
+"""Terraform reads a queue's attributes and tags before it changes them."""
 
 Entry = Mapping[str, Any]
 Outcome = Mapping[str, Any] | ApiError
@@ -42,11 +46,31 @@ def name_of(call: Call[Arns]) -> str:
 
 
 def queue_of(call: Call[Arns]) -> tuple[Queue, int]:
-    """Return the call's queue, and the revision of its record. Raises ``ApiError``."""
+    """Return the call's queue and the revision of its record, if its policy lets the caller have it.
+
+    Each decision begins here, so a new policy also ends a long poll. Raises ``ApiError``.
+    """
     found = queues_of(call.api).by_name.get(name_of(call))
     if found is None:
         raise ApiError("QueueDoesNotExist", "The specified queue does not exist.")
+    if found[0].policy and not _is_exempt(call, found[0]):
+        caller = from_user(call.principal, is_tls=call.scheme == "https")
+        if why := found[0].denial(action_of(call), caller):
+            need = Need(action_of(call), call.arns.arn("sqs", found[0].name))
+            raise call.who.refusal(need, call.arns.account, why)
     return found
+
+
+def action_of(call: Call[Arns]) -> str:
+    """A batch needs the action of a single call."""
+    return f"sqs:{call.operation.removesuffix('Batch')}"
+
+
+def _is_exempt(call: Call[Arns], queue: Queue) -> bool:
+    """No policy locks administrators, or the queue's team, out of repairing or deleting it."""
+    if call.operation in REPAIRS:
+        return call.who.may(Need("*")) or call.api.teams.owner(queue.name) in call.who.teams
+    return call.operation == "CreateQueue"
 
 
 async def change(call: Call[Arns], decide: update.Decide[Queues, T]) -> T:

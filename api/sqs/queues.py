@@ -15,6 +15,7 @@ from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, change, name_of, queue_of
 from api.sqs.replica import Queues, queues_of
+from cluster.iam import resource_policies
 from cluster.keys import NameInvalid
 from cluster.messages import offers
 from cluster.messages.records import TOTAL, Queue, queue_key
@@ -120,6 +121,11 @@ async def _update(call: Call[Arns], changed: Callable[[Queue], Queue]) -> Mappin
 
 def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Queue:
     queue = attributes.changed(queue, given)
+    for denial in resource_policies.read(given.get("Policy", "")):
+        for doubt in denial.doubts:
+            call.warnings.setdefault(
+                "Policy", f"may deny more than you mean, since it cannot be evaluated: {doubt}"
+            )
     if given.get("RedrivePolicy"):
         dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:

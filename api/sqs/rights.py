@@ -1,4 +1,4 @@
-"""What each operation of SQS needs: its action on its queue. A batch needs the action of a single call."""
+"""What each operation of SQS needs: its action on its queue."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from api.auth.policy.needs import Need
 from api.aws.arns import Arns
 from api.core.calls import Call
 from api.sqs.attributes import read_redrive_policy
-from api.sqs.calls import name_of
+from api.sqs.calls import action_of, name_of
 
 
 def needs(call: Call[Arns]) -> Iterator[Need]:
     if call.operation == "ListQueues":
         yield Need("sqs:ListQueues")
         return
-    yield Need(f"sqs:{call.operation.removesuffix('Batch')}", call.arns.arn("sqs", name_of(call)))
+    yield Need(action_of(call), call.arns.arn("sqs", name_of(call)))
     if policy := call.get("Attributes", {}).get("RedrivePolicy"):  # it is a way to send to that queue
         yield Need("sqs:SendMessage", call.arns.arn("sqs", read_redrive_policy(policy)[0]))

@@ -32,7 +32,7 @@ _BEFORE_FIRST: Final = ParameterVersion(version=0, type="", modified_at=0.0, dat
 
 @acts_on(
     "Name Value Type Description Overwrite AllowedPattern Tags(Key Value) Tier DataType",
-    stored="KeyId",
+    unenforced={"KeyId": "there is no KMS, only the sealing key; limit readers with policies"},
     refused="Policies",
 )
 async def put_parameter(call: Call[Arns]) -> Mapping[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import lru_cache
 from types import MappingProxyType
@@ -25,12 +25,13 @@ STATEMENTS_MAX = 100
 ITEMS_MAX = 100
 """Of one list in a statement."""
 PATTERN_CHARACTERS_MAX = 2_048
+WHOLE = "the document"
 
-_ACTION = re.compile(r"\*|[a-z0-9*?-]+:[A-Za-z0-9*?]+")
+_ACTION = re.compile(r"\*|[a-z0-9*?-]+:[a-z0-9*?]+")
 
 
 class DocumentInvalid(ValueError):
-    """A document that is none; the text begins with the place."""
+    """A document cannot be read; the message begins with the place."""
 
 
 class Need(NamedTuple):
@@ -54,24 +55,36 @@ class Verdict(Enum):
     """None says yes."""
 
 
+class Condition(NamedTuple):
+    """Holds if the value of a key in the context matches one of the patterns; if negated, none."""
+
+    key: str
+    patterns: tuple[str, ...]
+    is_negated: bool = False
+    if_absent: bool = False
+    """Whether it holds if the context lacks the key."""
+
+
 class Statement(NamedTuple):
-    """One rule. The lists are of patterns, any of which may fit."""
+    """One rule. It applies if one action, one resource and all conditions match."""
 
     allows: bool
     actions: tuple[str, ...]
+    """In lower case."""
     resources: tuple[str, ...]
-    conditions: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """(key of the context, patterns); all of them must fit."""
+    conditions: tuple[Condition, ...] = ()
 
     def fits(self, need: Need) -> bool:
         return (
             _is_among(need.action, self.actions)
             and any(self._covers(resource, need.resource) for resource in self.resources)
-            and all(
-                key in need.context and any(self._covers(pattern, need.context[key]) for pattern in patterns)
-                for key, patterns in self.conditions
-            )
+            and all(self._holds(each, need.context.get(each.key)) for each in self.conditions)
         )
+
+    def _holds(self, condition: Condition, value: str | None) -> bool:
+        if value is None:
+            return condition.if_absent
+        return any(self._covers(pattern, value) for pattern in condition.patterns) != condition.is_negated
 
     def _covers(self, pattern: str, arn: str) -> bool:
         """A Deny holds in every partition, region and account: here all of them name the same things."""
@@ -93,16 +106,16 @@ def judge(statements: Iterable[Statement], need: Need) -> Verdict:
 
 @lru_cache(maxsize=10_000)
 def _is_among(action: str, patterns: tuple[str, ...]) -> bool:
-    return any(_matcher(pattern.lower()).fullmatch(action.lower()) for pattern in patterns)
+    return any(_matcher(pattern).fullmatch(action.lower()) for pattern in patterns)
 
 
 def _arn_fits(pattern: str, arn: str) -> bool:
-    """Whether an ARN fits a pattern: part by part, so that no ``*`` reaches into another account's."""
+    """Match ARNs part by part, so that no ``*`` reaches into another account's, and other text as a whole."""
     if "*" in (pattern, arn):
         return pattern == "*"
     patterns, parts = Arn.parse(pattern), Arn.parse(arn)
     if patterns is None or parts is None:
-        return False
+        return patterns is None and bool(_matcher(pattern).fullmatch(arn))
     return all(_matcher(wanted).fullmatch(part) for wanted, part in zip(patterns, parts, strict=True))
 
 
@@ -115,11 +128,9 @@ def _matcher(pattern: str) -> re.Pattern[str]:
 # -- read -------------------------------------------------------------------------------
 
 
-def read(document: object) -> tuple[Statement, ...]:
-    """Return the statements of a document. Raises ``DocumentInvalid``, which names the place."""
-    if not isinstance(document, Mapping):
-        raise DocumentInvalid("the document: expected an object with a Statement")
-    _refuse_others(document, ("Version", "Id", "Statement"), "")
+def read(document: Any) -> tuple[Statement, ...]:
+    """Return the statements of a user's policy. Raises ``DocumentInvalid``, as do the functions below."""
+    check_object(document, WHOLE, ("Version", "Id", "Statement"))
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
         raise DocumentInvalid(f"Version: expected {VERSIONS[0]}")
     given = document.get("Statement")
@@ -129,52 +140,54 @@ def read(document: object) -> tuple[Statement, ...]:
     return tuple(_statement(one, f"Statement[{number}]") for number, one in enumerate(statements))
 
 
-def _statement(given: object, where: str) -> Statement:
-    if not isinstance(given, Mapping):
-        raise DocumentInvalid(f"{where}: expected an object")
-    _refuse_others(given, ("Sid", "Effect", "Action", "Resource", "Condition"), f"{where}.")
+def _statement(given: Any, where: str) -> Statement:
+    check_object(given, where, ("Sid", "Effect", "Action", "Resource", "Condition"))
     if given.get("Effect") not in ("Allow", "Deny"):
         raise DocumentInvalid(f"{where}.Effect: expected Allow or Deny")
-    actions = _texts(given.get("Action"), f"{where}.Action")
-    for place, action in actions:
-        if not _ACTION.fullmatch(action):
-            raise DocumentInvalid(f"{place}: {action[:80]!r} is not a valid action; example: ecs:Describe*")
-    resources = _arns(given.get("Resource"), f"{where}.Resource")
-    conditions = given.get("Condition", {})
     return Statement(
         given["Effect"] == "Allow",
-        tuple(action for _, action in actions),
-        resources,
-        tuple(_conditions(conditions, f"{where}.Condition")),
+        read_actions(given.get("Action"), f"{where}.Action"),
+        read_arns(given.get("Resource"), f"{where}.Resource"),
+        tuple(_conditions(given.get("Condition", {}), f"{where}.Condition")),
     )
 
 
-def _conditions(given: object, where: str) -> Iterable[tuple[str, tuple[str, ...]]]:
-    if not isinstance(given, Mapping):
-        raise DocumentInvalid(f"{where}: expected an object")
-    for kind, tests in given.items():
-        if kind not in CONDITIONS:
-            raise DocumentInvalid(f"{where}.{_shown(kind)}: only {' and '.join(CONDITIONS)} are known here")
-        if not isinstance(tests, Mapping):
-            raise DocumentInvalid(f"{where}.{kind}: expected an object")
-        for key, patterns in tests.items():
-            if str(key).lower() not in KEYS:
-                raise DocumentInvalid(f"{where}.{kind}.{_shown(key)}: only {', '.join(KEYS)} is known here")
-            yield str(key).lower(), _arns(patterns, f"{where}.{kind}.{key}")
+def _conditions(given: Any, where: str) -> Iterator[Condition]:
+    check_object(given, where, CONDITIONS)
+    for operator, key, patterns in tests_in(given, where):
+        if key.lower() not in KEYS:
+            raise DocumentInvalid(f"{where}.{operator}.{shown(key)}: only {' and '.join(KEYS)} are supported")
+        yield Condition(key.lower(), read_arns(patterns, f"{where}.{operator}.{key}"))
 
 
-def _arns(given: object, where: str) -> tuple[str, ...]:
-    found = _texts(given, where)
-    for place, pattern in found:
+def tests_in(given: Any, where: str) -> Iterator[tuple[str, str, Any]]:
+    """Yield each operator and key of a ``Condition``, with its values."""
+    check_object(given, where)
+    for operator, tests in given.items():
+        check_object(tests, f"{where}.{shown(operator)}")
+        yield from ((operator, str(key), values) for key, values in tests.items())
+
+
+def read_actions(given: object, where: str) -> tuple[str, ...]:
+    actions = read_strings(given, where)
+    for place, action in actions:
+        if not _ACTION.fullmatch(action.lower()):
+            raise DocumentInvalid(f"{place}: {action[:80]!r} is not a valid action; example: ecs:Describe*")
+    return tuple(action.lower() for _, action in actions)
+
+
+def read_arns(given: object, where: str) -> tuple[str, ...]:
+    patterns = read_strings(given, where)
+    for place, pattern in patterns:
         if pattern != "*" and Arn.parse(pattern) is None:
             raise DocumentInvalid(f'{place}: {pattern[:80]!r} is neither "*" nor an ARN of six parts')
         if "${" in pattern:
             raise DocumentInvalid(f"{place}: policy variables are not supported")
-    return tuple(pattern for _, pattern in found)
+    return tuple(pattern for _, pattern in patterns)
 
 
-def _texts(given: object, where: str) -> Sequence[tuple[str, str]]:
-    """Return (place, text) of a text, or of a list of some."""
+def read_strings(given: object, where: str) -> Sequence[tuple[str, str]]:
+    """Return the place and the value of a string, or of each in a list."""
     items: list[Any] = given if isinstance(given, list) else [given]
     if given is None or not 1 <= len(items) <= ITEMS_MAX:
         raise DocumentInvalid(f"{where}: expected a string, or a list of 1 to {ITEMS_MAX}")
@@ -185,11 +198,15 @@ def _texts(given: object, where: str) -> Sequence[tuple[str, str]]:
     return list(zip(places, items, strict=True))
 
 
-def _refuse_others(given: Mapping[Any, Any], known: Sequence[str], where: str) -> None:
+def check_object(given: object, where: str, known: Sequence[str] = ()) -> None:
+    """Require an object; if ``known`` is given, one without other members."""
+    if not isinstance(given, Mapping):
+        raise DocumentInvalid(f"{where}: expected an object")
     for name in given:
-        if name not in known:
-            raise DocumentInvalid(f"{where}{_shown(name)}: not supported; expected one of {', '.join(known)}")
+        if known and name not in known:
+            place = f"{where}.{shown(name)}".removeprefix(f"{WHOLE}.")
+            raise DocumentInvalid(f"{place}: not supported; expected one of {', '.join(known)}")
 
 
-def _shown(name: object) -> str:
+def shown(name: object) -> str:
     return repr(str(name)[:60]) if not str(name).isalnum() else str(name)[:60]

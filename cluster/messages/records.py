@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from cluster.codec import Record, empty_map
+from cluster.iam.documents import Need
+from cluster.iam.resource_policies import refusal
 from cluster.keys import NameInvalid
 from journal.clocks import is_future
 
@@ -48,7 +50,7 @@ class Queue(Record):
     max_receive_count: int = 0
     redrive_allow_policy: str = ""
     policy: str = ""
-    """Kept for who asks; it grants nothing."""
+    """Any text: see ``cluster.iam.resource_policies``."""
     tags: Mapping[str, str] = empty_map()
     created_at: float = 0.0
     changed_at: float = 0.0
@@ -58,6 +60,10 @@ class Queue(Record):
     @property
     def is_fifo(self) -> bool:
         return self.name.endswith(".fifo")
+
+    def denial(self, action: str, context: Mapping[str, str]) -> str:
+        """Return why its policy denies an action to the caller that ``context`` describes; "" if not."""
+        return refusal(self.policy, Need(action, f"arn:aws:sqs:::{self.name}", context))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

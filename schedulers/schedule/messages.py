@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from cluster import keys
+from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import send
 from cluster.messages.records import Attribute, Message, Queue
 from cluster.records.schedules import ScheduledMessage
@@ -55,6 +56,12 @@ def sending(
     queue = queues.found.get(wanted.queue)
     if queue is None or queues.is_full(queue.name):
         raise NotSent(f"queue {wanted.queue} {'is full' if queue else 'does not exist'}")
+    origin = view.schedule.origin
+    source = (
+        f"schedule/{origin.group}/{origin.name}" if origin else f"schedule/default/{view.cluster}/{view.name}"
+    )
+    if why := queue.denial("sqs:SendMessage", from_service("scheduler", source)):
+        raise NotSent(f"queue {queue.name} refuses the schedule {why}")
     said = {name: in_context(view, due_at, text) for name, text in wanted.attributes.items()}
     said |= {"ERROR_MESSAGE": error} if error else {}
     message = Message(

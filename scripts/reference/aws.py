@@ -24,12 +24,23 @@ table below says otherwise:
 - **stored only**: it is kept with the resource, and described where AWS describes it. It does nothing else.
 - **no meaning here**: it is accepted and has no effect, for the reason given.
 - **refused**: a call that uses the feature fails. A value that turns it off may be accepted.
+- **[not enforced](#not-enforced)**: a protection that Synod cannot give. The call succeeds with a warning.
 
 A parameter that AWS has added since this version of Synod is refused by name, whichever botocore is
 installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
 [ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](names.md),
 [secrets](secrets.md), [queues](queues.md), [events](events.md) and [schedules](schedules.md).
 """
+NOT_ENFORCED = """
+## Not enforced
+
+**These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
+A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
+header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
+[settings of load balancers](load-balancers.md#not-enforced).
+
+| service | calls | parameters | why, and what to do instead |
+|---|---|---|---|"""
 KINDS = {"stored": "stored only", "ignored": "no meaning here", "refused": "refused"}
 
 
@@ -38,8 +49,10 @@ def aws_services() -> str:
     titled = [(_title(service), service) for service in SERVICES]
     lines = [INTRODUCTION, "| service | calls |", "|---|---|"]
     lines += [f"| {title} (`{it.name}`) | {', '.join(_served(it))} |" for title, it in titled]
+    lines.append(NOT_ENFORCED)
+    lines += [f"| {title} {row}" for title, it in titled for row in _rows(it, {"unenforced": ""})]
     for title, service in titled:
-        if rows := list(_rows(service)):
+        if rows := list(_rows(service, KINDS)):
             lines += ["", f"## {title}", "", "| calls | parameters | effect |", "|---|---|---|", *rows]
     return "\n".join(lines) + "\n"
 
@@ -56,7 +69,7 @@ def _served(service: Service[Any]) -> Iterator[str]:
             yield name
 
 
-def _rows(service: Service[Any]) -> Iterator[str]:
+def _rows(service: Service[Any], kinds: dict[str, str]) -> Iterator[str]:
     """Yield one row for the parameters that have the same exemption in the same calls."""
     operations = load(service.name, service.version).operations
     calls: dict[tuple[str, Exemption], list[str]] = defaultdict(list)
@@ -65,7 +78,8 @@ def _rows(service: Service[Any]) -> Iterator[str]:
             calls[exempt].append(name)
     paths: dict[tuple[str, str], list[str]] = defaultdict(list)
     for (path, (kind, reason)), names in calls.items():
-        paths[", ".join(names), KINDS[kind] + (reason and f": {reason}")].append(f"`{path}`")
+        if kind in kinds:
+            paths[", ".join(names), ": ".join(filter(None, (kinds[kind], reason)))].append(f"`{path}`")
     for (called, effect), found in sorted(paths.items()):
         yield f"| {called} | {', '.join(sorted(found))} | {effect} |"
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -93,11 +94,17 @@ def apply(
         if not as_json:
             for note in notes:
                 click.echo(f"note: {printable(note)}", err=True)
+
+        def warn(warning: str) -> None:
+            notes.append(warning)
+            if not as_json:
+                click.echo(f"warning: {printable(warning)}", err=True)
+
         done: list[dict[str, Any]] = []
         registered: dict[str, str] = {}
         try:
             for step in steps:
-                name = step.name if dry_run else _do(api, step, registered)
+                name = step.name if dry_run else _do(api, step, registered, warn)
                 changes = _changes(step, registered)
                 done.append(
                     {
@@ -253,7 +260,7 @@ def _definition(api: Any, name: str) -> Any:
     return found if found["taskDefinition"].get("status", "ACTIVE") == "ACTIVE" else None
 
 
-def _do(api: Any, step: Step, registered: dict[str, str]) -> str:
+def _do(api: Any, step: Step, registered: dict[str, str], warn: Callable[[str], None]) -> str:
     """Make a step's calls; return the name of what it made. ``registered``: revisions by their family."""
     from botocore import xform_name
 
@@ -264,6 +271,8 @@ def _do(api: Any, step: Step, registered: dict[str, str]) -> str:
             params["taskDefinition"] = registered.get(params["taskDefinition"], params["taskDefinition"])
         with _faults(operation, step.source):
             answer = getattr(api, xform_name(operation))(**params)
+        for warning in json.loads(answer["ResponseMetadata"]["HTTPHeaders"].get("x-synod-warnings", "[]")):
+            warn(f"{step.kind} {step.name}: {warning}")
         if operation == "RegisterTaskDefinition":
             made = answer["taskDefinition"]
             name = registered[made["family"]] = f"{made['family']}:{made['revision']}"

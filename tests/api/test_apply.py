@@ -90,3 +90,16 @@ def test_a_database_moves_to_another_service_only_when_the_old_one_has_stopped(
         run("app: {image: busybox}")
     for name in ("joined-app", "joined-db"):
         ecs.delete_service(cluster="joined", service=name, force=True)
+
+
+def test_a_protection_that_is_not_enforced_is_a_warning(
+    served: Served, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "definition.yaml"
+    file.write_text(
+        "family: encrypted\ncontainerDefinitions: [{name: main, image: busybox, memory: 4}]\n"
+        "volumes: [{name: v, efsVolumeConfiguration: {fileSystemId: fs-1, transitEncryption: ENABLED}}]\n"
+    )
+    apply.main(["--endpoint-url", f"http://{served.endpoints[0]}", str(file)], standalone_mode=False)
+    parameter = "volumes[0].efsVolumeConfiguration.transitEncryption"
+    assert f"warning: task definition encrypted: {parameter} is not enforced" in capsys.readouterr().err

@@ -119,8 +119,11 @@ class Principal(NamedTuple):
             elif self.teams and need.resource != "*":
                 team = self.teams[0]
                 why += f". Team {team} has its cluster, and what is named {team}, {team}-* or {team}/*"
-            what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
-            raise ApiError(DENIED, f"User: {self.arn(account)} {what} {why}", status=403)
+            raise self.refusal(need, account, why)
+
+    def refusal(self, need: Need, account: str, why: str) -> ApiError:
+        what = f"is not authorized to perform: {need.action} on resource: {need.resource}"
+        return ApiError(DENIED, f"User: {self.arn(account)} {what} {why}", status=403)
 
     def arn(self, account: str) -> str:
         if self.task:

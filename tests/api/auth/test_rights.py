@@ -167,7 +167,10 @@ def test_many_stars_come_to_an_end() -> None:
         (statement(Action=[]), r"Statement\[0\].Action: expected a string"),
         (statement(Resource=5), r"Statement\[0\].Resource: expected a string of"),
         (statement(Resource="web"), r"Statement\[0\].Resource: 'web' is neither"),
-        (statement(Condition={"StringLike": {}}), r"Condition.StringLike: only ArnEquals and ArnLike"),
+        (
+            statement(Condition={"StringLike": {}}),
+            r"Condition.StringLike: not supported; .* ArnEquals, ArnLike",
+        ),
         (
             statement(Condition={"ArnLike": {"aws:SourceIp": "*"}}),
             r"ArnLike.'aws:SourceIp': only ecs:cluster",

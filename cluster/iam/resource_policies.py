@@ -1,0 +1,169 @@
+"""The policy of a resource, such as a queue. Only its Deny statements count. PURE.
+
+An Allow grants nothing: whoever may edit a queue must not get around the operator's policies for users.
+
+Earlier releases stored any text as a policy, so none is rejected. Instead, a part of a Deny that cannot be
+evaluated is assumed to match, and the refusal names that part.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from cluster.arn import Arn
+from cluster.iam import documents
+from cluster.iam.documents import Condition, DocumentInvalid, Need, Statement
+
+_ANY = ("*",)
+_ELEMENTS = ("Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource")
+_OPERATOR = re.compile(r"(?:(?:Arn|String)(?P<negated>Not)?(?:Equals|Like)|Bool)(?P<if_exists>IfExists)?")
+_ARN_KEYS = ("aws:sourcearn", "aws:principalarn")
+_ACCOUNT_KEYS = ("aws:sourceaccount", "aws:sourceowner", "aws:principalaccount")
+_FLAG_KEYS = ("aws:securetransport", "aws:principalisawsservice")
+_KEYS = (*_ARN_KEYS, *_ACCOUNT_KEYS, *_FLAG_KEYS, "aws:principalservicename")
+
+
+class Denial(NamedTuple):
+    """A Deny. Its principals, actions and resources are conditions on keys named after the elements."""
+
+    statement: Statement
+    doubts: tuple[str, ...]
+    """The parts that cannot be evaluated, each with its place."""
+
+
+def from_user(arn: str, *, is_tls: bool) -> dict[str, str]:
+    """Return the context of a request by the root, a user or a task."""
+    return {
+        "Principal": _principal(arn),
+        "aws:principalarn": _canonical(arn),
+        "aws:principalaccount": "",
+        "aws:principalisawsservice": "false",
+        "aws:securetransport": json.dumps(is_tls),
+    }
+
+
+def from_service(service: str, source: str) -> dict[str, str]:
+    """Return the context of what a rule or a schedule sends. ``source``: the last part of its ARN."""
+    return {
+        "Principal": f"Service:{service}.amazonaws.com",
+        "aws:principalservicename": f"{service}.amazonaws.com",
+        "aws:sourcearn": str(Arn("aws", service, "", "", source)),
+        "aws:sourceaccount": "",
+        "aws:sourceowner": "",
+        "aws:principalisawsservice": "true",
+        "aws:securetransport": "true",
+    }
+
+
+def refusal(policy: str, need: Need) -> str:
+    """Return why a policy denies a need, as the end of a sentence; "" if it does not."""
+    need = need._replace(context={**need.context, "Action": need.action.lower(), "Resource": need.resource})
+    for statement, doubts in read(policy):
+        if statement.fits(need):
+            assumed = f"; what cannot be evaluated is assumed to match ({doubts[0]})" if doubts else ""
+            return f"with an explicit deny in a resource-based policy{assumed}"
+    return ""
+
+
+@lru_cache(maxsize=1_000)
+def read(policy: str) -> tuple[Denial, ...]:
+    """Return the Deny statements of any text."""
+    try:
+        document = json.loads(policy or "{}")
+        documents.check_object(document, documents.WHOLE, ("Version", "Id", "Statement"))
+    except (ValueError, RecursionError) as error:
+        why = str(error) if isinstance(error, DocumentInvalid) else "the document is not valid JSON"
+        return (Denial(Statement(False, _ANY, _ANY), (why,)),)
+    return tuple(
+        _denial(statement, f"Statement[{number}]")
+        for number, statement in enumerate(_listed(document.get("Statement", [])))
+        if not (isinstance(statement, Mapping) and statement.get("Effect") == "Allow")
+    )
+
+
+def _denial(given: Any, where: str) -> Denial:
+    conditions: list[Condition] = []
+    doubts: list[str] = []
+
+    @contextmanager
+    def or_match() -> Iterator[None]:
+        try:
+            yield
+        except DocumentInvalid as error:
+            doubts.append(str(error))
+
+    with or_match():
+        documents.check_object(given, where, ("Sid", "Effect", "Condition", *_ELEMENTS))
+        if given.get("Effect") != "Deny":
+            doubts.append(f"{where}.Effect: expected Allow or Deny")
+        for name in filter(given.__contains__, _ELEMENTS):
+            with or_match():
+                conditions.append(_element(name, given[name], f"{where}.{name}"))
+        for operator, key, values in documents.tests_in(given.get("Condition", {}), f"{where}.Condition"):
+            with or_match():
+                conditions.append(_condition(operator, key, values, f"{where}.Condition"))
+    return Denial(Statement(False, _ANY, _ANY, tuple(conditions)), tuple(doubts))
+
+
+def _element(name: str, given: Any, where: str) -> Condition:
+    key, is_negated = name.removeprefix("Not"), name.startswith("Not")
+    if key == "Action":
+        return Condition(key, documents.read_actions(given, where), is_negated)
+    if key == "Resource":
+        return Condition(key, documents.read_arns(given, where), is_negated)
+    principals = {"AWS": given} if given == "*" else given
+    documents.check_object(principals, where, ("AWS", "Service"))
+    patterns = [
+        _principal(text) if kind == "AWS" else f"Service:{text}"
+        for kind, texts in principals.items()
+        for _, text in documents.read_strings(texts, f"{where}.{kind}")
+    ]
+    if "" in patterns:
+        raise DocumentInvalid(f'{where}.AWS: expected "*", an account, or the ARN of a user or a role')
+    if "AWS:root" in patterns and not is_negated:  # a Deny of an account covers its users and roles
+        patterns.append("AWS:*")
+    return Condition(key, tuple(patterns), is_negated)
+
+
+def _condition(operator: str, key: str, given: Any, where: str) -> Condition:
+    form, name = _OPERATOR.fullmatch(operator), key.lower()
+    where = f"{where}.{documents.shown(operator)}.{documents.shown(key)}"
+    if name not in _KEYS or not (form or operator == "Null"):
+        raise DocumentInvalid(f"{where}: not supported")
+    if form is None or name in _FLAG_KEYS:
+        patterns = tuple(str(value).lower() for value in _listed(given))
+        if patterns not in (("true",), ("false",)):
+            raise DocumentInvalid(f"{where}: expected true or false")
+    elif name in _ARN_KEYS:
+        patterns = tuple(map(_canonical, documents.read_arns(given, where)))
+    elif name in _ACCOUNT_KEYS:  # as in ARNs, any account means this cluster
+        patterns = _ANY
+    else:
+        patterns = tuple(text for _, text in documents.read_strings(given, where))
+    if form is None:  # Null asks whether the key is absent
+        return Condition(name, _ANY, is_negated=patterns == ("true",), if_absent=patterns == ("true",))
+    return Condition(name, patterns, bool(form["negated"]), bool(form["negated"] or form["if_exists"]))
+
+
+def _principal(text: str) -> str:
+    """Return ``AWS:root``, ``AWS:user/NAME``, ``AWS:role/NAME`` or ``*``; "" for anything else."""
+    if re.fullmatch(r"[0-9]{12}", text):
+        return "AWS:root"
+    if arn := re.fullmatch(r"arn:[^:]*:iam::[^:]*:(root|(user|role)/.+)", _canonical(text)):
+        return f"AWS:{arn[1]}"
+    return "*" if text == "*" else ""
+
+
+def _canonical(arn: str) -> str:
+    """Return a role's ARN for that of its session, and drop IAM paths: users and roles have none here."""
+    arn = re.sub(r":sts:(:[^:]*):assumed-role/([^/]+)/.*", r":iam:\1:role/\2", arn)
+    return re.sub(r"(:iam::[^:]*:(?:user|role))/[^*?]*(/[^/*?]+)$", r"\1\2", arn)
+
+
+def _listed(given: Any) -> list[Any]:
+    return given if isinstance(given, list) else [given]
