@@ -1,4 +1,4 @@
-"""Elastic Load Balancing (ELBv2): what is wanted is written here, and served by every ``synod balancer``.
+"""Elastic Load Balancing (ELBv2): the configuration that every ``synod balancer`` serves.
 
 ==============  ================================================================
 ``lookup``      ARNs and what they name, pages, and the one way to change things
@@ -15,22 +15,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Handler, Service
+from api.aws.parameters import handlers_in
+from api.core.calls import Service
 from api.elbv2 import attributes, balancers, groups, listeners, rights, rules, tags, targets
 
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    **attributes.HANDLERS,
-    **balancers.HANDLERS,
-    **groups.HANDLERS,
-    **listeners.HANDLERS,
-    **rules.HANDLERS,
-    **tags.HANDLERS,
-    **targets.HANDLERS,
-}
+HANDLERS = handlers_in(attributes, balancers, groups, listeners, rules, tags, targets)
 
 SERVICE = Service(
     name="elbv2",

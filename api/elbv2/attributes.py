@@ -6,16 +6,19 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from api.aws.arns import Arns
 from api.aws.errors import invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
 from api.elbv2.actions import check_form
-from api.elbv2.lookup import Answer, Call, balancer_of, change, group_of, listener_of, put
-from cluster.records import (
-    Balancer,
-    Listener,
-    TargetGroup,
+from api.elbv2.lookup import (
+    Answer,
+    Call,
+    Decision,
+    Resource,
+    balancer_of,
+    changes,
+    group_of,
+    listener_of,
+    put,
 )
 from cluster.records.balancing import (
     CLIENT_PORT_ATTRIBUTE,
@@ -30,12 +33,12 @@ from cluster.records.balancing import (
     TCP_PROTOCOLS,
     TERMINATION_ATTRIBUTE,
 )
-from journal.offers import Put
 
 Table = Mapping[str, tuple[str, str | range]]
 """By key: the default, and the form of a value or the numbers that it may be."""
 
 _OFF, _ON, _TEXT = ("false", "true|false"), ("true", "true|false"), ("", "[ -~]{0,1024}")
+_ARNS = "LoadBalancerArn ListenerArn TargetGroupArn"
 _DESYNC = "routing.http.desync_mitigation_mode"
 _WEEK = range(1, 604_801)
 
@@ -111,7 +114,7 @@ _HTTP_LISTENER: Table = {SERVER_ATTRIBUTE: _ON, **dict.fromkeys(RESPONSE_HEADERS
 _TCP_LISTENER: Table = {TCP_IDLE_ATTRIBUTE: ("350", range(60, 6_001))}
 
 
-def _named(call: Call) -> tuple[Balancer | Listener | TargetGroup, Table]:
+def _named(call: Call) -> tuple[Resource, Table]:
     if call.get("TargetGroupArn") is not None:
         group = group_of(call, call.get("TargetGroupArn"))
         return group, _TCP_GROUP if group.protocol in TCP_PROTOCOLS else _HTTP_GROUP
@@ -122,39 +125,34 @@ def _named(call: Call) -> tuple[Balancer | Listener | TargetGroup, Table]:
     return balancer, _NETWORK if balancer.type == "network" else _APPLICATION
 
 
-def _shown(record: Balancer | Listener | TargetGroup, table: Table) -> Answer:
+def _shown(record: Resource, table: Table) -> Answer:
     return {"Attributes": [{"Key": key, "Value": record.attributes.get(key, table[key][0])} for key in table]}
 
 
-@acts_on("LoadBalancerArn ListenerArn TargetGroupArn")
+@acts_on(
+    _ARNS, serves="DescribeLoadBalancerAttributes DescribeListenerAttributes DescribeTargetGroupAttributes"
+)
 async def describe_attributes(call: Call) -> Answer:
     return _shown(*_named(call))
 
 
-@acts_on("LoadBalancerArn ListenerArn TargetGroupArn Attributes(Key Value)")
-async def modify_attributes(call: Call) -> Answer:
+@acts_on(
+    f"{_ARNS} Attributes(Key Value)",
+    serves="ModifyLoadBalancerAttributes ModifyListenerAttributes ModifyTargetGroupAttributes",
+)
+@changes
+def modify_attributes(call: Call) -> Decision:
     given = {each.get("Key", ""): each.get("Value", "") for each in call.get("Attributes")}
     if given.get(_DESYNC) == "strictest":
         call.warnings[_DESYNC] = "is not enforced: HAProxy applies its own checks of requests in every mode"
-
-    def decide() -> tuple[list[Put], Answer]:
-        record, table = _named(call)
-        for key, value in given.items():
-            if key not in table:
-                raise invalid(f"Attribute key '{key}' is not recognized")
-            form = table[key][1]
-            if isinstance(form, str):
-                check_form(value, form, key)
-            elif not re.fullmatch(r"[0-9]{1,9}", value) or int(value) not in form:
-                raise invalid(f"{key} must be between {form[0]} and {form[-1]}")
-        new = replace(record, attributes={**record.attributes, **given})
-        return [put(new)], _shown(new, table)
-
-    return await change(call, decide)
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    f"{verb}{kind}Attributes": handler
-    for verb, handler in (("Describe", describe_attributes), ("Modify", modify_attributes))
-    for kind in ("LoadBalancer", "Listener", "TargetGroup")
-}
+    record, table = _named(call)
+    for key, value in given.items():
+        if key not in table:
+            raise invalid(f"Attribute key '{key}' is not recognized")
+        form = table[key][1]
+        if isinstance(form, str):
+            check_form(value, form, key)
+        elif not re.fullmatch(r"[0-9]{1,9}", value) or int(value) not in form:
+            raise invalid(f"{key} must be between {form[0]} and {form[-1]}")
+    new = replace(record, attributes={**record.attributes, **given})
+    return [put(new)], _shown(new, table)

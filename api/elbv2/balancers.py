@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from itertools import cycle
 from string import ascii_lowercase
 
-from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
-from api.core.quotas import share_refusal
 from api.elbv2.lookup import (
     Answer,
     Call,
+    Decision,
+    NotFound,
     arn_of,
     balancer_of,
-    change,
-    check_name,
+    changes,
+    create,
+    named,
     new_id,
     not_served,
     paged,
@@ -31,7 +30,7 @@ from cluster.records import (
     Listener,
 )
 from cluster.state import ClusterState
-from journal.offers import Delete, Put
+from journal.offers import Delete
 
 BALANCERS_MAX = 200
 HOSTED_ZONE_ID = "Z00000000SYNOD"
@@ -49,41 +48,22 @@ _NO_RULES = {
     ignored={f"{_NETWORK} CustomerOwnedIpv4Pool IpamPools": _NO_VPC},
     unenforced=_NO_RULES,
 )
-async def create_load_balancer(call: Call) -> Answer:
+@changes
+def create_load_balancer(call: Call) -> Decision:
     if call.get("Type") == "gateway":
         raise not_served("A gateway load balancer")
     new = Balancer(
-        name=check_name(call.get("Name"), "Load balancer"),
+        name=call.get("Name"),
         id=new_id(call),
         type=call.get("Type", "application"),
         scheme=call.get("Scheme", "internet-facing"),
         tags=tags_of(call),
         created_at=call.now(),
     )
-    new = _with_network(call, new)
-
-    def decide() -> tuple[list[Put], Balancer]:
-        if at := call.state.balancers.get(new.name):
-            old = at.record
-            if (
-                replace(new, id=old.id, tags=old.tags, created_at=old.created_at, attributes=old.attributes)
-                != old
-            ):
-                raise ApiError(
-                    "DuplicateLoadBalancerName",
-                    f"A load balancer named '{new.name}' exists, with other settings",
-                )
-            return [], old
-        if len(call.state.balancers) >= BALANCERS_MAX:
-            raise ApiError("TooManyLoadBalancers", f"There can be at most {BALANCERS_MAX} load balancers")
-        owner = call.api.teams.owner
-        if why := share_refusal(
-            owner(new.name), map(owner, call.state.balancers), BALANCERS_MAX, "load balancers"
-        ):
-            raise ApiError("TooManyLoadBalancers", why)
-        return [put(new)], new
-
-    return {"LoadBalancers": [_shown(call, await change(call, decide))]}
+    puts, balancer = create(
+        call, "Load balancer", _with_network(call, new), call.state.balancers, BALANCERS_MAX
+    )
+    return puts, {"LoadBalancers": [_shown(call, balancer)]}
 
 
 def _with_network(call: Call, balancer: Balancer) -> Balancer:
@@ -101,45 +81,34 @@ def _with_network(call: Call, balancer: Balancer) -> Balancer:
     stored="IpAddressType",
     ignored={f"{_NETWORK} EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": _NO_VPC},
     unenforced=_NO_RULES,
+    serves="SetIpAddressType SetSecurityGroups SetSubnets",
 )
-async def set_network(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        new = _with_network(call, balancer_of(call, call.get("LoadBalancerArn")))
-        return [put(new)], {**_shown(call, new), "SecurityGroupIds": list(new.security_groups)}
-
-    return await change(call, decide)
+@changes
+def set_network(call: Call) -> Decision:
+    new = _with_network(call, balancer_of(call, call.get("LoadBalancerArn")))
+    return [put(new)], {**_shown(call, new), "SecurityGroupIds": list(new.security_groups)}
 
 
 @acts_on("LoadBalancerArn")
-async def delete_load_balancer(call: Call) -> Answer:
-    def decide() -> tuple[list[Delete], Answer]:
-        try:
-            old = balancer_of(call, call.get("LoadBalancerArn"))
-        except ApiError as error:
-            if error.code != "LoadBalancerNotFound":
-                raise
-            return [], {}
-        if old.attributes.get("deletion_protection.enabled") == "true":
-            raise ApiError(
-                "OperationNotPermitted", f"Load balancer '{old.name}' has deletion protection enabled"
-            )
-        listeners = [Delete(keys.listener(each.id)) for each in listeners_of(call.state, old)]
-        return [Delete(keys.balancer(old.name)), *listeners], {}
-
-    return await change(call, decide)
+@changes
+def delete_load_balancer(call: Call) -> Decision:
+    try:
+        old = balancer_of(call, call.get("LoadBalancerArn"))
+    except NotFound:
+        return [], {}
+    if old.attributes.get("deletion_protection.enabled") == "true":
+        raise ApiError("OperationNotPermitted", f"Load balancer '{old.name}' has deletion protection enabled")
+    listeners = [Delete(keys.listener(each.id)) for each in listeners_of(call.state, old)]
+    return [Delete(keys.balancer(old.name)), *listeners], {}
 
 
 @acts_on("LoadBalancerArns Names Marker PageSize")
 async def describe_load_balancers(call: Call) -> Answer:
-    every, names = call.state.balancers, call.get("Names", [])
-    if names and call.get("LoadBalancerArns"):
+    if call.get("Names") and call.get("LoadBalancerArns"):
         raise invalid("Load balancer names and ARNs cannot be specified at the same time")
-    if missing := [name for name in names if name not in every]:
-        raise ApiError("LoadBalancerNotFound", f"Load balancers '[{', '.join(missing)[:300]}]' not found")
-    names = names or [balancer_of(call, arn).name for arn in call.get("LoadBalancerArns", [])] or every
-    return paged(
-        call, "LoadBalancers", {name: every[name].record for name in names}, lambda one: _shown(call, one)
-    )
+    found = [balancer_of(call, arn) for arn in call.get("LoadBalancerArns", [])]
+    found = found or named(call, "Load balancer", call.state.balancers)
+    return paged(call, "LoadBalancers", {one.name: one for one in found}, lambda one: _shown(call, one))
 
 
 @acts_on("LoadBalancerArn")
@@ -179,12 +148,3 @@ def _shown(call: Call, balancer: Balancer) -> Answer:
         "SecurityGroups": list(balancer.security_groups),
         "IpAddressType": balancer.ip_address_type,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateLoadBalancer": create_load_balancer,
-    "DeleteLoadBalancer": delete_load_balancer,
-    "DescribeCapacityReservation": describe_capacity_reservation,
-    "DescribeLoadBalancers": describe_load_balancers,
-    **dict.fromkeys(("SetIpAddressType", "SetSecurityGroups", "SetSubnets"), set_network),
-}

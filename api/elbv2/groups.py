@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
-from api.core.quotas import share_refusal
 from api.elbv2.actions import check_form
 from api.elbv2.lookup import (
     Answer,
     Call,
+    Decision,
+    NotFound,
     arn_of,
     balancer_of,
-    change,
-    check_name,
+    changes,
+    create,
     group_of,
+    named,
     new_id,
     not_served,
     paged,
@@ -34,7 +34,7 @@ from cluster.records.balancing import (
     TCP_PROTOCOLS,
 )
 from cluster.targets import used_groups
-from journal.offers import Delete, DeleteRange, Mutation, Put, prefix_range
+from journal.offers import Delete, DeleteRange, prefix_range
 
 GROUPS_MAX = 1_000
 _CHECK = {
@@ -74,7 +74,7 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
     if new.health_check_port.isdecimal() and int(new.health_check_port) > 65_535:
         raise invalid("HealthCheckPort must be traffic-port, or between 1 and 65535")
     if any(first > last for first, last in new.healthy_statuses):
-        raise invalid(f"Matcher.{member}: a range of '{new.matcher}' ends before it begins")
+        raise invalid(f"Matcher.{member}: a range in '{new.matcher}' is reversed")
     if (
         new.protocol not in TCP_PROTOCOLS
         and new.health_check_timeout_seconds >= new.health_check_interval_seconds
@@ -91,7 +91,8 @@ def _with_check(call: Call, old: TargetGroup) -> TargetGroup:
     stored="VpcId IpAddressType",
     refused="TargetControlPort",
 )
-async def create_target_group(call: Call) -> Answer:
+@changes
+def create_target_group(call: Call) -> Decision:
     served = {
         "TargetType": tuple(TargetType),
         "Protocol": ("HTTP", "HTTPS", *TCP_PROTOCOLS),
@@ -104,7 +105,7 @@ async def create_target_group(call: Call) -> Answer:
     if not call.get("Protocol") or not call.get("Port"):
         raise invalid("A target group needs a Protocol and a Port")
     new = TargetGroup(
-        name=check_name(call.get("Name"), "Target group"),
+        name=call.get("Name"),
         id=new_id(call),
         protocol=call.get("Protocol"),
         port=call.get("Port"),
@@ -121,72 +122,41 @@ async def create_target_group(call: Call) -> Answer:
         if new.uses_http2:
             raise invalid(f"ProtocolVersion {new.protocol_version} needs the Protocol HTTP or HTTPS")
         new = replace(new, health_check_protocol="TCP", health_check_timeout_seconds=10, matcher="200-399")
-    new = _with_check(call, new)
-
-    def decide() -> tuple[list[Put], TargetGroup]:
-        if at := call.state.target_groups.get(new.name):
-            old = at.record
-            if replace(new, id=old.id, tags=old.tags, attributes=old.attributes) != old:
-                raise ApiError(
-                    "DuplicateTargetGroupName",
-                    f"A target group named '{new.name}' exists, with other settings",
-                )
-            return [], old
-        if len(call.state.target_groups) >= GROUPS_MAX:
-            raise ApiError("TooManyTargetGroups", f"There can be at most {GROUPS_MAX} target groups")
-        owner = call.api.teams.owner
-        if why := share_refusal(
-            owner(new.name), map(owner, call.state.target_groups), GROUPS_MAX, "target groups"
-        ):
-            raise ApiError("TooManyTargetGroups", why)
-        return [put(new)], new
-
-    return {"TargetGroups": [_shown(call, await change(call, decide), _balancers(call))]}
+    puts, group = create(call, "Target group", _with_check(call, new), call.state.target_groups, GROUPS_MAX)
+    return puts, {"TargetGroups": [_shown(call, group, _balancers(call))]}
 
 
 @acts_on(f"TargetGroupArn {_CHECK_PARAMETERS}")
-async def modify_target_group(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        new = _with_check(call, group_of(call, call.get("TargetGroupArn")))
-        return [put(new)], {"TargetGroups": [_shown(call, new, _balancers(call))]}
-
-    return await change(call, decide)
+@changes
+def modify_target_group(call: Call) -> Decision:
+    new = _with_check(call, group_of(call, call.get("TargetGroupArn")))
+    return [put(new)], {"TargetGroups": [_shown(call, new, _balancers(call))]}
 
 
 @acts_on("TargetGroupArn")
-async def delete_target_group(call: Call) -> Answer:
+@changes
+def delete_target_group(call: Call) -> Decision:
     arn = call.get("TargetGroupArn")
-
-    def decide() -> tuple[list[Mutation], Answer]:
-        try:
-            name = group_of(call, arn).name
-        except ApiError as error:
-            if error.code != "TargetGroupNotFound":
-                raise
-            return [], {}
-        if name in used_groups(call.state):
-            raise ApiError(
-                "ResourceInUse", f"Target group '{arn}' is currently in use by a listener or a rule"
-            )
-        key = keys.target_group(name)
-        return [Delete(key), DeleteRange(*prefix_range(key + b"/target/"))], {}
-
-    return await change(call, decide)
+    try:
+        name = group_of(call, arn).name
+    except NotFound:
+        return [], {}
+    if name in used_groups(call.state):
+        raise ApiError("ResourceInUse", f"Target group '{arn}' is currently in use by a listener or a rule")
+    key = keys.target_group(name)
+    return [Delete(key), DeleteRange(*prefix_range(key + b"/target/"))], {}
 
 
 @acts_on("LoadBalancerArn TargetGroupArns Names Marker PageSize")
 async def describe_target_groups(call: Call) -> Answer:
-    every, names, balancers = call.state.target_groups, call.get("Names", []), _balancers(call)
     if sum(bool(call.get(name)) for name in ("Names", "TargetGroupArns", "LoadBalancerArn")) > 1:
         raise invalid("Only one of Names, TargetGroupArns and LoadBalancerArn can be specified")
-    if missing := [name for name in names if name not in every]:
-        raise ApiError("TargetGroupNotFound", f"Target groups '[{', '.join(missing)[:300]}]' not found")
-    names = names or [group_of(call, arn).name for arn in call.get("TargetGroupArns", [])] or every
+    found, balancers = [group_of(call, arn) for arn in call.get("TargetGroupArns", [])], _balancers(call)
+    found = found or named(call, "Target group", call.state.target_groups)
     if call.get("LoadBalancerArn"):
         arn = arn_of(call, balancer_of(call, call.get("LoadBalancerArn")))
-        names = [name for name in every if arn in balancers.get(name, ())]
-    found = {name: every[name].record for name in names}
-    return paged(call, "TargetGroups", found, lambda group: _shown(call, group, balancers))
+        found = [group for group in found if arn in balancers.get(group.name, ())]
+    return paged(call, "TargetGroups", {it.name: it for it in found}, lambda it: _shown(call, it, balancers))
 
 
 def _balancers(call: Call) -> dict[str, set[str]]:
@@ -214,11 +184,3 @@ def _shown(call: Call, group: TargetGroup, balancers: Mapping[str, set[str]]) ->
         "IpAddressType": group.ip_address_type,
         "LoadBalancerArns": sorted(balancers.get(group.name, ())),
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateTargetGroup": create_target_group,
-    "DeleteTargetGroup": delete_target_group,
-    "DescribeTargetGroups": describe_target_groups,
-    "ModifyTargetGroup": modify_target_group,
-}

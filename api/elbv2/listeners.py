@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
-from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
 from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, shown_action
 from api.elbv2.balancers import listeners_of
 from api.elbv2.lookup import (
+    PAGE_MAX,
     Answer,
     Call,
+    Decision,
     arn_of,
     balancer_of,
     change,
+    changes,
     listener_of,
     new_id,
     not_served,
@@ -60,7 +62,7 @@ def checked(state: ClusterState, listener: Listener) -> Put:
     if listener.protocol not in _PROTOCOLS[kind]:
         raise ApiError(
             "UnsupportedProtocol",
-            f"Listeners of {kind} load balancers are {' or '.join(_PROTOCOLS[kind])} here",
+            f"Listeners of {kind} load balancers must use {' or '.join(_PROTOCOLS[kind])}",
         )
     for at in state.listeners.values():
         if at.record.port == listener.port and at.record.id != listener.id:
@@ -76,7 +78,7 @@ def checked(state: ClusterState, listener: Listener) -> Put:
         if ((protocol := state.target_groups[name].record.protocol) in TCP_PROTOCOLS) != is_tcp:
             raise ApiError(
                 "IncompatibleProtocols",
-                f"The listener is {listener.protocol}, target group '{name}' {protocol}",
+                f"The listener uses {listener.protocol}, but target group '{name}' uses {protocol}",
             )
         if protocol == "TLS":
             _check_alpn_towards(state, listener, name)
@@ -118,13 +120,11 @@ def _named(call: Call, most: int = CERTIFICATES_MAX) -> list[str]:
 
 async def check_certificates(call: Call) -> None:
     for name in _named(call):
-        try:
-            found = await store.locate(call.api.journal, name)
-        except SecretMissing:
-            found = None
-        if found is None:
-            how = "name a secret that holds the certificate and its key as PEM"
-            raise ApiError("CertificateNotFound", f"Certificate '{name[:300]}' not found: {how}")
+        with suppress(SecretMissing):
+            if await store.locate(call.api.journal, name) is not None:
+                continue
+        how = "name a secret that holds the certificate and its key as PEM"
+        raise ApiError("CertificateNotFound", f"Certificate '{name[:300]}' not found: {how}")
 
 
 def _changed(call: Call, old: Listener) -> Listener:
@@ -183,10 +183,9 @@ async def modify_listener(call: Call) -> Answer:
 
 
 @acts_on("ListenerArn")
-async def delete_listener(call: Call) -> Answer:
-    return await change(
-        call, lambda: ([Delete(keys.listener(listener_of(call, call.get("ListenerArn")).id))], {})
-    )
+@changes
+def delete_listener(call: Call) -> Decision:
+    return [Delete(keys.listener(listener_of(call, call.get("ListenerArn")).id))], {}
 
 
 @acts_on("LoadBalancerArn ListenerArns Marker PageSize")
@@ -221,12 +220,8 @@ async def remove_listener_certificates(call: Call) -> Answer:
 @acts_on("ListenerArn Marker PageSize")
 async def describe_listener_certificates(call: Call) -> Answer:
     names = listener_of(call, call.get("ListenerArn")).certificates
-    return paged(
-        call,
-        "Certificates",
-        {name: {"CertificateArn": name, "IsDefault": name == names[0]} for name in names},
-        dict,
-    )
+    page, more = call.paginate(names, most=PAGE_MAX)
+    return {"Certificates": [{"CertificateArn": it, "IsDefault": it == names[0]} for it in page], **more}
 
 
 def _shown(call: Call, listener: Listener) -> Answer:
@@ -241,14 +236,3 @@ def _shown(call: Call, listener: Listener) -> Answer:
         "AlpnPolicy": [listener.alpn_policy] if listener.alpn_policy else None,
         "DefaultActions": [shown_action(call, action) for action in listener.default_actions],
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "AddListenerCertificates": add_listener_certificates,
-    "CreateListener": create_listener,
-    "DeleteListener": delete_listener,
-    "DescribeListenerCertificates": describe_listener_certificates,
-    "DescribeListeners": describe_listeners,
-    "ModifyListener": modify_listener,
-    "RemoveListenerCertificates": remove_listener_certificates,
-}

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
-from api.aws.arns import Arns
 from api.aws.errors import invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
 from api.elbv2.actions import ACTION, REFUSED_ACTION, actions_of, conditions_of, shown_action, shown_condition
 from api.elbv2.listeners import RULES_MAX, checked
 from api.elbv2.lookup import (
     Answer,
     Call,
-    change,
+    Decision,
+    changes,
     default_rule,
     listener_of,
     new_id,
@@ -30,7 +28,6 @@ from cluster.records import (
     Listener,
     Rule,
 )
-from journal.offers import Put
 
 _rule_parameters = acts_on(
     f"""ListenerArn RuleArn Priority Tags(Key Value) Actions({ACTION})
@@ -46,55 +43,49 @@ _rule_parameters = acts_on(
 )
 
 
-def _write(call: Call, listener: Listener, rule: Rule) -> tuple[list[Put], Answer]:
+def _write(call: Call, listener: Listener, rule: Rule) -> Decision:
     if call.get("Transforms"):
         raise not_served("Transforms")
     if call.get("Conditions") or not rule.conditions:
         rule = replace(rule, conditions=conditions_of(call.get("Conditions", [])))
     if call.get("Actions") or not rule.actions:
         rule = replace(rule, actions=actions_of(call, call.get("Actions", [])))
-    return [checked(call.state, with_rule(listener, rule.id, rule))], {
-        "Rules": [_shown(call, listener, rule)]
-    }
+    write = checked(call.state, with_rule(listener, rule.id, rule))
+    return [write], {"Rules": [_shown(call, listener, rule)]}
 
 
 @_rule_parameters
-async def create_rule(call: Call) -> Answer:
+@changes
+def create_rule(call: Call) -> Decision:
     rule = Rule(id=new_id(call), priority=call.get("Priority"), tags=tags_of(call))
-    return await change(call, lambda: _write(call, listener_of(call, call.get("ListenerArn")), rule))
+    return _write(call, listener_of(call, call.get("ListenerArn")), rule)
 
 
 @_rule_parameters
-async def modify_rule(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        listener, rule = rule_of(call, call.get("RuleArn"))
-        return _write(call, with_rule(listener, rule.id, None), rule)
-
-    return await change(call, decide)
+@changes
+def modify_rule(call: Call) -> Decision:
+    listener, rule = rule_of(call, call.get("RuleArn"))
+    return _write(call, with_rule(listener, rule.id, None), rule)
 
 
 @acts_on("RuleArn")
-async def delete_rule(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        listener, rule = rule_of(call, call.get("RuleArn"))
-        return [put(with_rule(listener, rule.id, None))], {}
-
-    return await change(call, decide)
+@changes
+def delete_rule(call: Call) -> Decision:
+    listener, rule = rule_of(call, call.get("RuleArn"))
+    return [put(with_rule(listener, rule.id, None))], {}
 
 
 @acts_on("RulePriorities(RuleArn Priority)")
-async def set_rule_priorities(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        changed: dict[str, Listener] = {}
-        shown = []
-        for pair in call.limited("RulePriorities", RULES_MAX):
-            listener, rule = rule_of(call, pair.get("RuleArn", ""))
-            rule = replace(rule, priority=pair.get("Priority", rule.priority))
-            changed[listener.id] = with_rule(changed.get(listener.id, listener), rule.id, rule)
-            shown.append(_shown(call, listener, rule))
-        return [checked(call.state, listener) for listener in changed.values()], {"Rules": shown}
-
-    return await change(call, decide)
+@changes
+def set_rule_priorities(call: Call) -> Decision:
+    changed: dict[str, Listener] = {}
+    shown = []
+    for pair in call.limited("RulePriorities", RULES_MAX):
+        listener, rule = rule_of(call, pair.get("RuleArn", ""))
+        rule = replace(rule, priority=pair.get("Priority", rule.priority))
+        changed[listener.id] = with_rule(changed.get(listener.id, listener), rule.id, rule)
+        shown.append(_shown(call, listener, rule))
+    return [checked(call.state, listener) for listener in changed.values()], {"Rules": shown}
 
 
 @acts_on("ListenerArn RuleArns Marker PageSize")
@@ -117,12 +108,3 @@ def _shown(call: Call, listener: Listener, rule: Rule) -> Answer:
         "Actions": [shown_action(call, action) for action in rule.actions],
         "IsDefault": not rule.priority,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateRule": create_rule,
-    "DeleteRule": delete_rule,
-    "DescribeRules": describe_rules,
-    "ModifyRule": modify_rule,
-    "SetRulePriorities": set_rule_priorities,
-}

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 
 from api.aws import tags
-from api.aws.arns import Arns
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
 from api.elbv2.lookup import (
     Answer,
     Call,
+    Decision,
+    Resource,
     balancer_of,
-    change,
+    changes,
     group_of,
     listener_of,
     put,
@@ -22,13 +21,10 @@ from api.elbv2.lookup import (
     with_rule,
 )
 from cluster.records import (
-    Balancer,
     Listener,
     Rule,
     Tag,
-    TargetGroup,
 )
-from journal.offers import Put
 
 RESOURCES_MAX = 20
 
@@ -38,7 +34,7 @@ def tags_of(call: Call, before: tuple[Tag, ...] = ()) -> tuple[Tag, ...]:
     return tags.merge(before, call.get("Tags", ()), call.get("TagKeys", ()), allow_duplicates=False)
 
 
-def _tagged(call: Call, arn: str) -> tuple[Balancer | Listener | TargetGroup, Rule | None]:
+def _tagged(call: Call, arn: str) -> tuple[Resource, Rule | None]:
     match resource_of(arn).partition("/")[0]:
         case "listener-rule":
             return rule_of(call, arn)
@@ -49,20 +45,18 @@ def _tagged(call: Call, arn: str) -> tuple[Balancer | Listener | TargetGroup, Ru
     return balancer_of(call, arn), None
 
 
-@acts_on("ResourceArns Tags(Key Value) TagKeys")
-async def change_tags(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        changed: dict[str, Balancer | Listener | TargetGroup] = {}
-        for arn in call.limited("ResourceArns", RESOURCES_MAX):
-            record, rule = _tagged(call, arn)
-            record = changed.get(record.id, record)  # a listener and its rules are one record
-            if rule is not None and isinstance(record, Listener):
-                changed[record.id] = with_rule(record, rule.id, replace(rule, tags=tags_of(call, rule.tags)))
-            else:
-                changed[record.id] = replace(record, tags=tags_of(call, record.tags))
-        return [put(record) for record in changed.values()], {}
-
-    return await change(call, decide)
+@acts_on("ResourceArns Tags(Key Value) TagKeys", serves="AddTags RemoveTags")
+@changes
+def change_tags(call: Call) -> Decision:
+    changed: dict[str, Resource] = {}
+    for arn in call.limited("ResourceArns", RESOURCES_MAX):
+        record, rule = _tagged(call, arn)
+        record = changed.get(record.id, record)  # a listener and its rules are one record
+        if rule is not None and isinstance(record, Listener):
+            changed[record.id] = with_rule(record, rule.id, replace(rule, tags=tags_of(call, rule.tags)))
+        else:
+            changed[record.id] = replace(record, tags=tags_of(call, record.tags))
+    return [put(record) for record in changed.values()], {}
 
 
 @acts_on("ResourceArns")
@@ -72,10 +66,3 @@ async def describe_tags(call: Call) -> Answer:
         record, rule = _tagged(call, arn)
         found.append({"ResourceArn": arn, "Tags": tags.as_list((rule or record).tags)})
     return {"TagDescriptions": found}
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "AddTags": change_tags,
-    "RemoveTags": change_tags,
-    "DescribeTags": describe_tags,
-}

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from ipaddress import ip_address
 
-from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.aws.parameters import acts_on
-from api.core.calls import Handler
-from api.elbv2.lookup import Answer, Call, change, group_of
+from api.elbv2.lookup import Answer, Call, Decision, changes, group_of
 from cluster import keys
 from cluster.records import (
     RegisteredTarget,
@@ -52,6 +49,10 @@ def _named(call: Call, group: TargetGroup) -> list[Named]:
     return list(dict.fromkeys((each["Id"], each.get("Port", group.port)) for each in given))
 
 
+def _registered(state: ClusterState, group: TargetGroup) -> set[Named]:
+    return {(at.record.id, at.record.port) for at in state.registered_targets(group.name).values()}
+
+
 def _check(state: ClusterState, group: TargetGroup, name: str) -> None:
     if group.target_type is TargetType.INSTANCE:
         if instance_named(state, name) is None:
@@ -67,44 +68,36 @@ def _check(state: ClusterState, group: TargetGroup, name: str) -> None:
 
 
 @acts_on("TargetGroupArn Targets(Id Port)", ignored=_IGNORED)
-async def register_targets(call: Call) -> Answer:
-    def decide() -> tuple[list[Put], Answer]:
-        group = group_of(call, call.get("TargetGroupArn"))
-        known = {(at.record.id, at.record.port) for at in call.state.registered_targets(group.name).values()}
-        new = [
-            RegisteredTarget(id=name, port=port)
-            for name, port in _named(call, group)
-            if (name, port) not in known
-        ]
-        if len(known) + len(new) > REGISTERED_MAX:
-            raise ApiError(
-                "TooManyTargets", f"At most {REGISTERED_MAX} targets can be registered with a group"
-            )
-        for target in new:
-            _check(call.state, group, target.id)
-        return [Put(keys.registered_target(group.name, one.id, one.port), one.pack()) for one in new], {}
-
-    return await change(call, decide)
+@changes
+def register_targets(call: Call) -> Decision:
+    group = group_of(call, call.get("TargetGroupArn"))
+    known = _registered(call.state, group)
+    new = [
+        RegisteredTarget(id=name, port=port)
+        for name, port in _named(call, group)
+        if (name, port) not in known
+    ]
+    if len(known) + len(new) > REGISTERED_MAX:
+        raise ApiError("TooManyTargets", f"At most {REGISTERED_MAX} targets can be registered with a group")
+    for target in new:
+        _check(call.state, group, target.id)
+    return [Put(keys.registered_target(group.name, one.id, one.port), one.pack()) for one in new], {}
 
 
 @acts_on("TargetGroupArn Targets(Id Port)", ignored=_IGNORED)
-async def deregister_targets(call: Call) -> Answer:
-    def decide() -> tuple[list[Delete], Answer]:
-        group = group_of(call, call.get("TargetGroupArn"))
-        named = set(_named(call, group))
-        by_hand = {
-            (at.record.id, at.record.port) for at in call.state.registered_targets(group.name).values()
-        }
-        others = named - by_hand
-        for target in targets_of(call.state, group.name, balanced_services(call.state)):
-            if target.leaving_since is None and (target.id, target.port) in others:
-                raise ApiError(
-                    "InvalidTarget",
-                    f"{endpoint_of(target.id, target.port)} is task {target.task}: StopTask drains it",
-                )
-        return [Delete(keys.registered_target(group.name, *one)) for one in sorted(named & by_hand)], {}
-
-    return await change(call, decide)
+@changes
+def deregister_targets(call: Call) -> Decision:
+    group = group_of(call, call.get("TargetGroupArn"))
+    named = set(_named(call, group))
+    by_hand = _registered(call.state, group)
+    others = named - by_hand
+    for target in targets_of(call.state, group.name, balanced_services(call.state)):
+        if target.leaving_since is None and (target.id, target.port) in others:
+            raise ApiError(
+                "InvalidTarget",
+                f"{endpoint_of(target.id, target.port)} is task {target.task}; use StopTask to drain it",
+            )
+    return [Delete(keys.registered_target(group.name, *one)) for one in sorted(named & by_hand)], {}
 
 
 def health_in(state: ClusterState, group: str) -> dict[Named, Answer]:
@@ -140,10 +133,3 @@ async def describe_target_health(call: Call) -> Answer:
             for name, port in _named(call, group) or sorted(found)
         ]
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "DeregisterTargets": deregister_targets,
-    "DescribeTargetHealth": describe_target_health,
-    "RegisterTargets": register_targets,
-}

@@ -6,16 +6,26 @@ task a stream is kept for as long as its group says. A task's stream is ``prefix
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator
 
 from api.auth.policy.builtin import Permissions
+from api.auth.policy.needs import Need, by_action
 from api.aws import errors
 from api.aws.arns import Arns
-from api.core.calls import Handler, Service
+from api.aws.parameters import handlers_in
+from api.core.calls import Background, Call, Service
 from api.ecs import log_groups
-from api.logs import events, groups, rights
+from api.logs import events, groups
+from cluster import keys
 
-HANDLERS: Mapping[str, Handler[Arns]] = {**events.HANDLERS, **groups.HANDLERS}
+HANDLERS = handlers_in(events, groups)
+
+
+def _on_group(call: Call[Arns]) -> Iterator[Need]:
+    """Permissions are on whole groups: streams have none of their own."""
+    resource = f"log-group:{groups.name_of(call)}:log-stream:"
+    yield Need(f"logs:{call.operation}", call.arns.arn("logs", resource))
+
 
 NAMES = {
     errors.INVALID: "InvalidParameterException",
@@ -36,6 +46,7 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     permissions=PERMISSIONS,
-    rights=rights.RIGHTS,
+    rights={**dict.fromkeys(HANDLERS, _on_group), "DescribeLogGroups": by_action("logs")},
     errors=NAMES,
+    background=lambda api: Background([groups.Deletions(keys.LOG_GROUPS, api.settings.sweep_interval_s)]),
 )

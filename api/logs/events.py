@@ -15,7 +15,7 @@ from agent.logs.lines import BYTES_MAX, LINES_MAX, Line, Wanted
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, server
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.logs.contents import Contents
 from api.logs.groups import PAGE_MAX, find, name_of, not_found, reader_of
 from api.logs.patterns import matcher
@@ -241,10 +241,3 @@ def _event_id(stream: LogStream, line: Line) -> str:
     """Return an id that no other line has, and that this one always has."""
     digest = hashlib.sha256(f"{stream.view.id}/{stream.container}".encode()).digest()
     return f"{line.at_ms:016d}{int.from_bytes(digest[:8], 'big'):020d}{line.place:020d}"
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "DescribeLogStreams": describe_log_streams,
-    "FilterLogEvents": filter_log_events,
-    "GetLogEvents": get_log_events,
-}

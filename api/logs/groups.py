@@ -14,16 +14,17 @@ from api.aws import tags
 from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.logs.contents import Contents
 from api.logs.streams import LogStream, families_of
 from cluster import keys
 from cluster.arn import name_in
 from cluster.codec import RecordInvalid
+from cluster.controller.scan import Page, Scan
+from cluster.records.events import readable
 from cluster.records.logs import GroupRules, LogGroup, LogGroupDeletion
 from cluster.state import InstanceView
 from cluster.update import Table, transact
-from journal.client import OfferRejected
 from journal.client.transactions import Transaction
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import find_access
@@ -34,7 +35,6 @@ PAGE_MAX = 50
 STANDARD = "STANDARD"
 DELETION_KEPT_S = 31 * 24 * 3600
 """An agent that is away for longer does not hear of a deletion; by default the lines have expired by then."""
-FORGOTTEN_MAX = 100
 RETENTION_DAYS = (
     *(1, 3, 5, 7, 14, 30, 60, 90, 120, 150, 180, 365, 400, 545, 731),
     *(1096, 1827, 2192, 2557, 2922, 3288, 3653),
@@ -123,12 +123,14 @@ async def delete_retention_policy(call: Call[Arns]) -> Mapping[str, Any]:
 
 
 @acts_on("logGroupIdentifier deletionProtectionEnabled")
-async def put_deletion_protection(call: Call[Arns]) -> Mapping[str, Any]:
+async def put_log_group_deletion_protection(call: Call[Arns]) -> Mapping[str, Any]:
     is_enabled = call.get("deletionProtectionEnabled")
     return await _update(call, lambda group: replace(group, deletion_protection_enabled=is_enabled))
 
 
-@acts_on("resourceArn logGroupName tags tagKeys")
+@acts_on(
+    "resourceArn logGroupName tags tagKeys", serves="TagResource UntagResource TagLogGroup UntagLogGroup"
+)
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return await _update(call, lambda group: replace(group, tags=_tagged(call, group.tags)))
 
@@ -139,7 +141,7 @@ def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
     return tags.merge(before, call.get("tags", {}), call.get("tagKeys", ()), allow_reserved=True)
 
 
-@acts_on("resourceArn logGroupName")
+@acts_on("resourceArn logGroupName", serves="ListTagsForResource ListTagsLogGroup")
 async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return {"tags": _readable(await find(call, name_of(call)), name_of(call)).tags}
 
@@ -171,21 +173,21 @@ async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
         )
 
     await transact(call.api.journal, delete, call.operation)
-    await _forget_deletions(call)
     return {}
 
 
-async def _forget_deletions(call: Call[Arns]) -> None:
-    """Remove old records of deletions, so that they do not accumulate with each new one."""
-    old = []
-    for key, item in (await call.api.journal.scan(*prefix_range(keys.LOG_GROUPS))).items:
-        with suppress(RecordInvalid):
-            if LogGroupDeletion.unpack(item.value).deleted_at < call.now() - DELETION_KEPT_S:
-                old.append((key, item.mod))
-    if old := old[:FORGOTTEN_MAX]:
-        offer = Offer(tuple(Delete(key) for key, _ in old), expect=tuple(old), label="forget log deletions")
-        with suppress(OfferRejected):  # the next deletion does it
-            await call.api.journal.offer(offer)
+class Deletions(Scan):
+    """Deletes the old records of deletions."""
+
+    name = "log-deletions"
+
+    def expire(self, page: Page, now: float) -> Mapping[bytes, Offer]:
+        return {
+            key: Offer((Delete(key),), expect=((key, item.mod),), label="forget a log deletion")
+            for key, item in page
+            if (deletion := readable(LogGroupDeletion, item.value))
+            and deletion.deleted_at < now - DELETION_KEPT_S
+        }
 
 
 @acts_on(
@@ -261,15 +263,3 @@ def _group(call: Call[Arns], record: LogGroup, size: int) -> dict[str, Any]:
         "logGroupArn": arn,
         "kmsKeyId": record.kms_key_id or None,
     }
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateLogGroup": create_log_group,
-    "DeleteLogGroup": delete_log_group,
-    "DeleteRetentionPolicy": delete_retention_policy,
-    "DescribeLogGroups": describe_log_groups,
-    "PutLogGroupDeletionProtection": put_deletion_protection,
-    "PutRetentionPolicy": put_retention_policy,
-    **dict.fromkeys(("TagResource", "UntagResource", "TagLogGroup", "UntagLogGroup"), change_tags),
-    **dict.fromkeys(("ListTagsForResource", "ListTagsLogGroup"), list_tags),
-}

@@ -9,6 +9,7 @@ from typing import Any
 from api.auth.policy.builtin import Permissions
 from api.aws import errors
 from api.aws.arns import Arns
+from api.aws.parameters import handlers_in
 from api.core.calls import Background, Call, Handler, Service
 from api.sqs import queues, receiving, rights, sending
 from api.sqs.attributes import WAIT_S_MAX
@@ -29,7 +30,7 @@ def _up_to_date(handler: Handler[Arns]) -> Handler[Arns]:
 
 HANDLERS: Mapping[str, Handler[Arns]] = {
     name: _up_to_date(handler)
-    for name, handler in {**queues.HANDLERS, **sending.HANDLERS, **receiving.HANDLERS}.items()
+    for name, handler in {**handlers_in(queues, receiving), **sending.HANDLERS, **receiving.HANDLERS}.items()
 }
 
 PERMISSIONS = Permissions(read=("sqs:Get*", "sqs:List*"), shared=["sqs:ListQueues"], named={"sqs:*": [""]})

@@ -54,7 +54,9 @@ def changed(queue: Queue, given: Mapping[str, str]) -> Queue:
             fields["content_based_deduplication"] = _flag(name, text)
         elif name == "FifoQueue":
             if _flag(name, text) is not queue.is_fifo:
-                raise bad_value(name, "it must be true if, and only if, the queue's name ends in .fifo")
+                raise bad_value(
+                    name, "it must be true for a name that ends in .fifo, and false for any other"
+                )
         elif name == "Policy":
             if len(text) > POLICY_CHARACTERS_MAX:
                 raise bad_value(name, f"it has more than {POLICY_CHARACTERS_MAX} characters")

@@ -8,9 +8,9 @@ from typing import Any
 
 from api.aws import tags
 from api.aws.arns import Arns
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.core.quotas import share_refusal
 from api.sqs import attributes
 from api.sqs.calls import FULL, change, name_of, queue_of
@@ -29,18 +29,14 @@ QUEUES_MAX = 1_000
 async def create_queue(call: Call[Arns]) -> Mapping[str, Any]:
     """Create a queue; it is not an error if it exists with the given attributes."""
     name, given = name_of(call), {"FifoQueue": "false", **call.get("Attributes", {})}
-    try:
+    with translate(NameInvalid, invalid, "QueueName: {}."):
         queue_key(name)
-    except NameInvalid as error:
-        raise invalid(f"QueueName: {error}.") from None
     new = Queue(name=name, store=call.new_id(), created_at=call.now(), changed_at=call.now())
     new = _tagged(call, _configured(call, new, given))
 
     async def decide(queues: Queues) -> tuple[Offer | None, None]:
         if name in queues.by_name:
             return None, None
-        if len(queues.by_name) >= QUEUES_MAX:
-            raise ApiError(FULL, f"There can be at most {QUEUES_MAX} queues.", status=403)
         owner = call.api.teams.owner
         if why := share_refusal(owner(name), map(owner, queues.by_name), QUEUES_MAX, "queues"):
             raise ApiError(FULL, why, status=403)
@@ -106,7 +102,7 @@ async def list_queue_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return {"Tags": queue_of(call)[0].tags or None}
 
 
-@acts_on("QueueUrl Tags TagKeys")
+@acts_on("QueueUrl Tags TagKeys", serves="TagQueue UntagQueue")
 async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
     return await _update(call, lambda queue: _tagged(call, queue))
 
@@ -123,9 +119,7 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
     queue = attributes.changed(queue, given)
     for denial in resource_policies.read(given.get("Policy", "")):
         for doubt in denial.doubts:
-            call.warnings.setdefault(
-                "Policy", f"may deny more than you mean, since it cannot be evaluated: {doubt}"
-            )
+            call.warnings.setdefault("Policy", f"may deny more than intended: {doubt}")
     if given.get("RedrivePolicy"):
         dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:
@@ -151,18 +145,3 @@ def _listed(call: Call[Arns], member: str, is_wanted: Callable[[Queue], bool]) -
 
 def _url(call: Call[Arns], name: str) -> str:
     return f"{call.scheme}://{call.here}/{call.arns.account}/{name}"
-
-
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "CreateQueue": create_queue,
-    "DeleteQueue": delete_queue,
-    "GetQueueAttributes": get_queue_attributes,
-    "GetQueueUrl": get_queue_url,
-    "ListDeadLetterSourceQueues": list_dead_letter_source_queues,
-    "ListQueueTags": list_queue_tags,
-    "ListQueues": list_queues,
-    "PurgeQueue": purge_queue,
-    "SetQueueAttributes": set_queue_attributes,
-    "TagQueue": change_tags,
-    "UntagQueue": change_tags,
-}

@@ -19,7 +19,7 @@ import trio
 from api.aws.arns import Arns
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.aws.parameters import acts_on
-from api.core.calls import Call, Handler
+from api.core.calls import Call
 from api.core.quotas import NOTHING, ONE, SHARE_RULE, Usage
 from api.sqs.attributes import WAIT_S_MAX
 from api.sqs.calls import BATCH_MAX, FULL, Entry, Outcome, change, each, queue_of, single_and_batch, within
@@ -268,8 +268,7 @@ def _message_of(call: Call[Arns], queue: Queue, handle: str) -> Stored | None:
     return messages.get(parts["id"]) if handle.startswith(queue.store) else None
 
 
-HANDLERS: Mapping[str, Handler[Arns]] = {
-    "ReceiveMessage": receive_message,
+HANDLERS = {
     **single_and_batch("DeleteMessage", "ReceiptHandle", partial(_by_handles, _to_delete, offers.remove)),
     **single_and_batch(
         "ChangeMessageVisibility",

@@ -40,6 +40,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.events import Rule, rule_key
+from cluster.records.logs import LogGroupDeletion
 from cluster.records.names import Namespace, Registry
 from cluster.records.secrets import SecretVersion, StoredSecret
 from journal.client import OffersUnresolved
@@ -120,6 +121,7 @@ def work_for_all(name):
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
         keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
         sent_key(name, "id"): Sent(id="m", position=0, sent_at=LONG_AGO),
+        keys.LOG_GROUPS + name.encode() + keys.LOG_GROUP_DELETED: LogGroupDeletion(name=name, deleted_at=0.0),
         rule_key(name): Rule(name=name, schedule="rate(1 day)", targets={"t": target}, scheduled_at=LONG_AGO),
     }
     queue = Queue(name=name, store=name)
@@ -179,6 +181,7 @@ WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "schedule", "rules"), 0.3),
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
+    "log-deletions": SWEEP_S + 0.1,
 }
 """Every controller, and how long it may take when nothing is wrong."""
 
