@@ -76,14 +76,14 @@ class Certificates:
         found = await store.locate(self._journal, name)
         value = await store.read(self._journal, *found, keys.listener(listener.id)) if found else None
         if value is None:
-            raise Unusable("there is no such secret")
+            raise Unusable("the secret does not exist")
         return "\n".join(_BLOCK.findall(text_of(name, value).replace("\r", ""))) + "\n"
 
     async def _install(self, name: str, pem: str) -> None:
         if self._served.get(name) == pem:
             return
         if len(pem) > PEM_BYTES_MAX:
-            raise Unusable(f"it is over {PEM_BYTES_MAX} bytes")
+            raise Unusable(f"it is larger than {PEM_BYTES_MAX} bytes")
         file = self._folder / certificate_file(name)
         file.parent.mkdir(mode=0o700, exist_ok=True)
         new = file.with_suffix(".new")

@@ -42,7 +42,7 @@ def find_haproxy() -> str:
     """Return the program. Raises ``HaproxyError`` that says how to install it."""
     found = shutil.which("haproxy") or next((path for path in _BINARIES if Path(path).exists()), None)
     if found is None:
-        raise HaproxyError("there is no haproxy on this machine; on Debian: apt-get install haproxy")
+        raise HaproxyError("haproxy is not installed; on Debian: apt-get install haproxy")
     return found
 
 
@@ -91,7 +91,7 @@ class Haproxy:
         info, _, stats = (await self._ask("show info; show stat")).partition("\n# ")
         structure = re.search(r"(?mi)^description: (\w+)", info)
         if structure is None or not stats.endswith("\n\n"):
-            raise HaproxyError("HAProxy's answer was cut off")
+            raise HaproxyError("HAProxy's response is truncated")
         found = Running(structure[1])
         for row in csv.DictReader(stats.splitlines()):
             proxy = row["pxname"]
@@ -147,11 +147,11 @@ class Haproxy:
         with trio.move_on_after(START_S):
             while not await self._has(config):
                 if not self.runs():
-                    raise HaproxyError("HAProxy has ended")
+                    raise HaproxyError("HAProxy has exited")
                 await trio.sleep(0.02)
             servers.write_text(_NO_SERVERS)
             return
-        raise HaproxyError(f"HAProxy did not take its new configuration within {START_S:g} s")
+        raise HaproxyError(f"HAProxy did not load its new configuration within {START_S:g} s")
 
     async def check_certificate(self, file: Path) -> None:
         """Raise unless it can load this one: it would refuse the whole configuration for it."""
@@ -182,14 +182,14 @@ class Haproxy:
             )
         if done.returncode:
             said = re.findall(r"\[ALERT\].*? : (.*)", log.read_text("utf-8", "replace"))
-            raise HaproxyError(f"HAProxy refuses: {said[0] if said else f'exit code {done.returncode}'}")
+            raise HaproxyError(f"HAProxy failed: {said[0] if said else f'exit code {done.returncode}'}")
 
     def stop(self) -> None:
         """End it, at once."""
         deadline = time.monotonic() + START_S
         while self.runs():
             if time.monotonic() > deadline:
-                raise HaproxyError(f"HAProxy did not end within {START_S:g} s")
+                raise HaproxyError(f"HAProxy did not exit within {START_S:g} s")
             with suppress(FileNotFoundError, ProcessLookupError, ValueError):
                 os.kill(int((self._folder / "haproxy.pid").read_text()), signal.SIGTERM)
             time.sleep(0.05)
@@ -234,11 +234,11 @@ class Haproxy:
                     async for data in stream:
                         answer += data
                         if len(answer) > ANSWER_BYTES_MAX:
-                            raise HaproxyError(f"HAProxy's answer is over {ANSWER_BYTES_MAX} bytes")
+                            raise HaproxyError(f"HAProxy's response exceeds {ANSWER_BYTES_MAX} bytes")
                     return answer.decode("utf-8", "replace")
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
             why = str(error) or "timed out"
-            raise HaproxyError(f"HAProxy does not answer at {self._folder / socket}: {why}") from None
+            raise HaproxyError(f"HAProxy does not respond at {self._folder / socket}: {why}") from None
         finally:
             os.close(folder)
 

@@ -93,7 +93,7 @@ class Balancing:
     def not_ready(self) -> str:
         """Return why no traffic should be sent here; "" where it may."""
         if not self.running.structure:
-            return self.troubles[0] if self.troubles else "HAProxy does not run yet"
+            return self.troubles[0] if self.troubles else "HAProxy is not running yet"
         return "" if self._is_warm else "its targets are being checked"
 
     def health(self) -> str:
@@ -229,7 +229,7 @@ class Balancing:
         files = min(FILES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
         fit = fitting(slots, self.running.slots, files)
         short = (name for name in slots if len(fit[name]) < len(slots[name]))
-        troubles += (f"group {name} lacks slots: the limit of open files is {files}" for name in short)
+        troubles += (f"group {name} lacks HAProxy slots: the open file limit is {files}" for name in short)
         config = config_of(wanted, fit, self._bind)
         if config.structure == self.running.structure:
             self._haproxy.write(config)

@@ -56,7 +56,7 @@ def run(options: BalancerOptions) -> int:
 def retire(folder: Path) -> str:
     """End the HAProxy of a folder in which no balancer runs; return the name that its holds are under."""
     if not (folder / NAME).exists():
-        raise Refused(f"{folder} is not a balancer's folder")
+        raise Refused(f"{folder} is not a balancer's directory")
     with _locked(folder):
         Haproxy(folder).stop()
         return (folder / NAME).read_text()

@@ -62,7 +62,7 @@ def wanted_of(state: ClusterState) -> Wanted:
         listener = at.record
         taken = listeners.setdefault(listener.port, listener)
         if taken is not listener:
-            other = f"port {listener.port} is balancer {taken.balancer}'s"
+            other = f"port {listener.port} belongs to load balancer {taken.balancer}"
             troubles.append(f"{other}: {listener.balancer} is not served there")
     services = balanced_services(state)
     used = sorted(used_groups(state))

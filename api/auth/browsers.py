@@ -19,7 +19,7 @@ def why_foreign(request: Request, *, is_local: bool) -> str:
     host, origin = request.headers.get("host", "").lower(), request.headers.get("origin")
     is_own = origin is None or origin.lower() in (f"http://{host}", f"https://{host}")
     if not is_own or request.headers.get("sec-fetch-site", "none") not in ("none", "same-origin"):
-        return "A web page of another origin may not use this API."
+        return "Cross-origin requests are not allowed."
     # DNS rebinding: a site points its own name at 127.0.0.1. Browsers send Origin with all but GET and HEAD.
     may_be_browser = origin is not None or request.method in ("GET", "HEAD")
     if is_local and may_be_browser and not request.caller.is_secret and not _FIXED_HOST.fullmatch(host):

@@ -60,7 +60,7 @@ class Gate:
     ) -> None:
         """``journal``: where processes tell each other which signatures were used."""
         if (mode is Auth.OFF) is not (users is None):
-            raise ValueError("users are followed where somebody is to be known, and else not")
+            raise ValueError("users must be given unless the mode is off, and only then")
         self._mode = mode
         self._users = users
         self.teams = users.teams if users else NO_TEAMS
@@ -136,7 +136,7 @@ class Gate:
         is_change = _is_change(request, asked.operation)
         if said.lasts_s is not None:  # for longer than signatures are remembered
             if is_change:
-                raise ApiError(errors.SIGNATURE, "A presigned request can change nothing here.", status=403)
+                raise ApiError(errors.SIGNATURE, "Presigned requests can only read.", status=403)
         elif is_change or asked.operation or replays.ATTEMPT[0] in request.headers:  # browsers repeat a GET
             self._seen.enter(replays.use_of(said, request.headers), self._wall())
 

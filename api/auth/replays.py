@@ -60,10 +60,10 @@ def admit(use: Use, seen: Mapping[bytes, float], now: float) -> list[bytes]:
     """Return the keys to remember from now on. ``seen``: when each came first. Raises ``ApiError``."""
     is_late = now - seen.get(use.signature, now) > REPEAT_S
     if use.attempt in seen or (is_late and not use.attempt):
-        why = "The request was already made: a signature is good for one request."
+        why = "The request was already made: a signature is valid only once."
         raise ApiError(SIGNATURE, why, status=403)
     if is_late:  # an SDK whose call was held up retries this error, with a signature that no thief can make
-        raise ApiError(THROTTLED, "An equal request was already made: sign this one again.")
+        raise ApiError(THROTTLED, "An identical request was already made: sign this one again.")
     return [key for key in use.keys if key not in seen]
 
 

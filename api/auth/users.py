@@ -149,7 +149,7 @@ class Users:
             try:
                 opened = await self._open(held.secret_at, record.value)
             except JournalError as error:
-                raise server(f"The access key's secret cannot be opened: {error}") from None
+                raise server(f"The access key's secret cannot be decrypted: {error}") from None
             known = self._secrets[held.secret_at] = record.mod, opened
         return known[1]
 

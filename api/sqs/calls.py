@@ -95,7 +95,7 @@ def within(entry: Entry, name: str, least: int, most: int, default: int) -> int:
     """Return a number among the parameters. Raises ``ApiError``."""
     value: int | None = entry.get(name)
     if value is not None and not least <= value <= most:
-        raise invalid(f"Value {value} for parameter {name} is invalid: it must be {least} to {most}.")
+        raise invalid(f"Value {value} for parameter {name} is invalid: expected {least} to {most}.")
     return default if value is None else value
 
 

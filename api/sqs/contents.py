@@ -23,7 +23,7 @@ def checked_text(text: str | None, where: str) -> str:
     if not text:
         raise invalid(f"{where} must not be empty.")
     if found := IMPOSSIBLE.search(text):
-        why = f"{where}: character {found.start() + 1} is U+{ord(found[0]):04X}, which a message cannot hold."
+        why = f"{where}: character {found.start() + 1} is U+{ord(found[0]):04X}, which is not allowed."
         raise ApiError("InvalidMessageContents", why)
     return text
 

@@ -123,7 +123,7 @@ def _configured(call: Call[Arns], queue: Queue, given: Mapping[str, str]) -> Que
     if given.get("RedrivePolicy"):
         dead, _ = queues_of(call.api).by_name.get(queue.dead_letter_queue, (None, 0))
         if dead is None or dead.name == queue.name or dead.is_fifo is not queue.is_fifo:
-            why = f"{queue.dead_letter_queue} must be another queue that exists, of the same type"
+            why = f"{queue.dead_letter_queue} must be another existing queue of the same type"
             raise attributes.bad_value("RedrivePolicy", why)
         allowed = attributes.allowed_sources(dead.redrive_allow_policy)
         if allowed is not None and queue.name not in allowed:

@@ -90,7 +90,7 @@ class Queues:
         if not team or self._held().admits(team, more, TOTAL_MAX):
             return ""
         limit = f"{TOTAL_MAX.count} messages and {TOTAL_MAX.bytes >> 20} MiB"
-        return f"team {team} has used its share of what all queues hold ({limit}): {SHARE_RULE}"
+        return f"team {team} has used its share of the limit for all queues ({limit}): {SHARE_RULE}"
 
     def _held(self) -> Tally:
         counts: defaultdict[str, int] = defaultdict(int)  # plain numbers: every send adds up all queues

@@ -309,7 +309,7 @@ def test_a_group_for_which_no_files_are_left_holds_up_no_other(world):
     config = (world.cluster.folder / "balancer-1" / "haproxy.cfg").read_text()
     assert config.count(" server s") == 750 and ask(port) == "old"
     world.listener(forward(new := world.group(world.server("new"))))
-    until(lambda: "lacks slots: the limit of open files is 1000" in troubles(world))
+    until(lambda: "lacks HAProxy slots: the open file limit is 1000" in troubles(world))
     world.elb.delete_listener(ListenerArn=listener)
     world.wait("target_in_service", TargetGroupArn=new)
 

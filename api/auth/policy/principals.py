@@ -54,7 +54,7 @@ class Attached(Record):
             return tuple(statement for statements in of_each for statement in statements)
         if self.name in READY:
             return documents.read(builtin.ready(self.name))
-        raise DocumentInvalid(f"{self.name}: it has no document")
+        raise DocumentInvalid(f"{self.name}: the policy has no document")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,7 +118,7 @@ class Principal(NamedTuple):
                 why = "with an explicit deny in an identity-based policy"
             elif self.teams and need.resource != "*":
                 team = self.teams[0]
-                why += f". Team {team} has its cluster, and what is named {team}, {team}-* or {team}/*"
+                why += f". Team {team} owns its cluster and resources named {team}, {team}-* or {team}/*"
             raise self.refusal(need, account, why)
 
     def refusal(self, need: Need, account: str, why: str) -> ApiError:

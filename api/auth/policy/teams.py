@@ -58,8 +58,8 @@ def overlap(name: str, teams: Mapping[str, Sequence[str]]) -> str:
                 for short in teams[taker]:
                     if _reaches(short, long):
                         return (
-                            f"team {short} owns all that is named {short}-*, so {taker} would get what"
-                            f" belongs to team {long} of {owner}. Use a name such as {short}-prod instead"
+                            f"team {short} owns every resource named {short}-*, so {taker} would get those"
+                            f" of {owner}'s team {long}. Use a name such as {short}-prod instead"
                             f" of {short}, or give {taker} both teams"
                         )
     return ""

@@ -90,7 +90,7 @@ async def test_what_one_may_not_do_is_denied_before_it_is_done() -> None:
     assert await world.ask(signed("DeleteCluster", b'{"cluster":"db"}')) == (
         f"400 AccessDeniedException: {user}ecs:DeleteCluster on resource: "
         "arn:aws:ecs:eu-west-1:123456789012:cluster/db because no identity-based policy allows the "
-        "ecs:DeleteCluster action. Team web has its cluster, and what is named web, web-* or web/*"
+        "ecs:DeleteCluster action. Team web owns its cluster and resources named web, web-* or web/*"
     )
     assert "cluster/db" in await world.ask(signed("DescribeClusters", b'{"clusters":["web","db"]}'))
     assert "synod:Reset" in await world.ask(signed(path="/_synod/reset"))
@@ -154,7 +154,7 @@ async def test_refusals_are_in_the_audit_and_secrets_are_not(tmp_path: Path) -> 
 
 async def test_a_presigned_request_tells_and_changes_nothing() -> None:
     world = World()
-    for operation, why in (("ListClusters", ""), ("DeleteCluster", "A presigned request can change nothing")):
+    for operation, why in (("ListClusters", ""), ("DeleteCluster", "Presigned requests can only read")):
         sent = {"host": "api.example:8400", "x-amz-target": f"{TARGET}.{operation}"}
         query = (
             "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Date=20260301T120000Z&X-Amz-Expires=3600"
@@ -279,7 +279,7 @@ async def test_operators_and_readers_are_known_by_their_certificates() -> None:
     assert "user/reader/ann is not authorized" in await world.ask(replace(change, caller=of("reader")))
     for role in ("agent", "scheduler"):
         assert "UnrecognizedClient" in await world.ask(replace(change, caller=of(role)))
-    assert "another origin" in await world.ask(keyless(caller=of("operator"), origin="https://site.example"))
+    assert "Cross-origin" in await world.ask(keyless(caller=of("operator"), origin="https://site.example"))
     world.copy.put(revoked_key("operator/ann"), record(pack_revoked(6)))
     assert world.gate.is_revoked(of("operator")) and not world.gate.is_revoked(of("reader"))
 

@@ -187,7 +187,7 @@ def test_users_keep_their_policies() -> None:
     given = (Attached(name="team", clusters=("web",)), Attached(name="mine", document=statement()))
     user = User.unpack(User(policies=given).pack())
     assert len(user.statements(BUILTIN)) == len(documents.read(BUILTIN.team("web"))) + 1
-    with pytest.raises(DocumentInvalid, match="it has no document"):
+    with pytest.raises(DocumentInvalid, match="has no document"):
         User(policies=(Attached(name="gone"),)).statements(BUILTIN)
 
 

@@ -277,7 +277,7 @@ async def test_a_message_stays_while_its_dead_letter_queue_is_full(queues, autoj
 async def test_a_message_that_nobody_can_handle_moves_to_the_dead_letter_queue(queues, autojump_clock):
     async with queues(VisibilityTimeout="0") as (one, two):
         policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:1:dead", "maxReceiveCount": "2"})
-        with pytest.raises(Failed, match="dead must be another queue that exists"):
+        with pytest.raises(Failed, match="dead must be another existing queue"):
             await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})
         await one.sqs("CreateQueue", QueueName="dead")
         await one("SetQueueAttributes", Attributes={"RedrivePolicy": policy})

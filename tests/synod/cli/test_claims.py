@@ -72,7 +72,7 @@ REFUSES = {
     "user update bbo --admin": "did you mean bob?",
     "user rm bbo": "did you mean bob?",
     "user rm bob --key AKIA": "bob has no access key AKIA",
-    "balancer --stop --dir nowhere": "is not a balancer's folder",
+    "balancer --stop --dir nowhere": "is not a balancer's directory",
     "node --node 1 --dir nowhere --cluster c --listen {dead} --members 1={dead} --moved": "nowhere",
     "systemd agent --endpoints {node} --dir /a --join-token junk": "it is not a join token",
     "console --endpoint-url http://{dead}": "no API listens",
