@@ -17,7 +17,7 @@ from api.aws.errors import ApiError, invalid, server
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.logs.contents import Contents
-from api.logs.groups import PAGE_MAX, find, name_of, not_found, reader_of
+from api.logs.groups import PAGE_MAX, name_of, not_found, reader_of, require
 from api.logs.patterns import matcher
 from api.logs.streams import LogStream
 from cluster.query.automaton import WORK_MAX, Budget
@@ -46,7 +46,7 @@ async def describe_log_streams(call: Call[Arns]) -> Mapping[str, Any]:
     if by_time and prefix:
         raise invalid("Cannot order by LastEventTime with a logStreamNamePrefix.")
     async with reader_of(call) as reader:
-        await find(call, group, reader)
+        await require(call, group, reader)
         streams = await (await Contents.of(call, group)).streams(reader, prefix)
 
     def key(stream: LogStream) -> str:
@@ -102,7 +102,7 @@ async def get_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     async with reader_of(call) as reader:
         stream = await contents.stream(reader, name)
         if stream is None:
-            await find(call, group, reader)
+            await require(call, group, reader)
             raise not_found("stream")
         try:
             answer = await reader.read(call.state, stream.view, stream.container, wanted)
@@ -184,7 +184,7 @@ async def filter_log_events(call: Call[Arns]) -> Mapping[str, Any]:
     size = searched = 0
     token = None
     async with reader_of(call) as reader:
-        await find(call, group, reader)
+        await require(call, group, reader)
         chosen = [
             each for each in await contents.streams(reader, prefix) if names is None or each.name in names
         ]

@@ -29,8 +29,7 @@ from journal.client.transactions import Transaction
 from journal.offers import Delete, Offer, prefix_range
 from journal.security.access import find_access
 
-UNREADABLE = LogGroup(log_group_name="")
-GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS, UNREADABLE)
+GROUPS = Table(LogGroup, keys.log_group, keys.LOG_GROUPS)
 PAGE_MAX = 50
 STANDARD = "STANDARD"
 DELETION_KEPT_S = 31 * 24 * 3600
@@ -64,18 +63,10 @@ def reader_of(call: Call[Arns]) -> LogReader:
     return LogReader(access=find_access(own) if own is not None else None)
 
 
-async def find(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
-    """Return a group, or ``UNREADABLE``, whose lines can still be read. Raises ``ApiError``."""
-    return await GROUPS.get(call.api.journal, name) or await _implicit(call, name, reader)
-
-
-def _readable(group: LogGroup, name: str) -> LogGroup:
-    """Refuse a record that cannot be decoded: it may hold deletion protection, a retention or tags."""
-    if group is UNREADABLE:
-        key = keys.log_group(name).decode()
-        why = f"The record of log group {name} cannot be decoded. An operator can repair or delete {key}."
-        raise ApiError("InvalidOperationException", why)
-    return group
+async def require(call: Call[Arns], name: str, reader: LogReader) -> None:
+    """Raise ``ApiError`` unless a group exists. The lines of one whose record is invalid can be read."""
+    if not await call.api.journal.get(keys.log_group(name)):
+        await _implicit(call, name, reader)
 
 
 async def _implicit(call: Call[Arns], name: str, reader: LogReader | None = None) -> LogGroup:
@@ -143,15 +134,15 @@ def _tagged(call: Call[Arns], before: Mapping[str, str]) -> Mapping[str, str]:
 
 @acts_on("resourceArn logGroupName", serves="ListTagsForResource ListTagsLogGroup")
 async def list_tags(call: Call[Arns]) -> Mapping[str, Any]:
-    return {"tags": _readable(await find(call, name_of(call)), name_of(call)).tags}
+    name = name_of(call)
+    return {"tags": (await GROUPS.get(call.api.journal, name) or await _implicit(call, name)).tags}
 
 
 async def _update(call: Call[Arns], change: Callable[[LogGroup], LogGroup]) -> Mapping[str, Any]:
     name = name_of(call)
 
     async def decide(group: LogGroup | None) -> LogGroup:
-        group = group or replace(await _implicit(call, name), creation_time=call.now())
-        return change(_readable(group, name))
+        return change(group or replace(await _implicit(call, name), creation_time=call.now()))
 
     await GROUPS.update(call.api.journal, name, decide, label=call.operation)
     return {}
@@ -163,7 +154,7 @@ async def delete_log_group(call: Call[Arns]) -> Mapping[str, Any]:
     name = name_of(call)
 
     async def delete(transaction: Transaction) -> None:
-        group = _readable(await GROUPS.get(transaction, name) or await _implicit(call, name), name)
+        group = await GROUPS.get(transaction, name) or await _implicit(call, name)
         if group.deletion_protection_enabled:
             why = f"Log group {name} has deletion protection enabled."
             raise invalid(f"{why} Disable it with PutLogGroupDeletionProtection.")

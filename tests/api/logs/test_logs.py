@@ -194,7 +194,7 @@ def test_an_undecodable_record_is_neither_deleted_nor_overwritten(served: Served
         (logs.put_retention_policy, {"retentionInDays": 7}),
         (logs.list_tags_log_group, {}),
     ):
-        with pytest.raises(ClientError, match=f"cannot be decoded.*{key}"):
+        with pytest.raises(ClientError, match=f"{key} is invalid"):
             call(logGroupName="garbled", **more)
     assert logs.describe_log_streams(logGroupName="garbled")["logStreams"] == []
     synod("del", key)
