@@ -103,7 +103,7 @@ async def test_what_each_status_means_and_no_redirect_is_followed():
 async def test_a_closed_port_and_silence_are_retried(monkeypatch):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
-        for why in ("cannot connect", "in time"):
+        for why in ("cannot connect", "timed out"):
             with pytest.raises(Undelivered, match=why) as raised:
                 await post(f"http://chat.test:{silent.getsockname()[1]}/token")
             assert not raised.value.is_final and "token" not in str(raised.value)

@@ -141,7 +141,7 @@ def test_a_failed_deployment_reaches_a_chat_a_queue_a_task_and_all_readers(clust
             json.loads(body).items()
             >= {"specversion": "1.0", "id": failure["id"], "data": failure["detail"]}.items()
         )
-        until(lambda: "answered 410" in synod("undelivered"))
+        until(lambda: "returned 410" in synod("undelivered"))
         synod("webhook", "rm", "audit")
         assert "retried: 1" in synod("undelivered", "--retry")
         until(lambda: "audit does not exist" in synod("undelivered", "--json"))

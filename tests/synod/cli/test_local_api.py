@@ -69,7 +69,7 @@ def test_wrong_options_of_the_program(synod: Synod) -> None:
     for option, value, said in (
         ("--account", "12", "account '12' is not 12 digits"),
         ("--listen", "8400", "listen '8400' must be host:port"),
-        ("--region", "Us East", "region 'Us East' is not a name"),
+        ("--region", "Us East", "region 'Us East' is invalid"),
         ("--heartbeat", "0", "0.5<=x<=86400"),
     ):
         done = synod("api", "--endpoints", "127.0.0.1:1", option, value)
