@@ -29,7 +29,7 @@ from cluster.records import (
     TaskOverride,
     task_of,
 )
-from cluster.state import TaskView
+from cluster.state import ClusterState, TaskView
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
 from journal.offers import Offer, Reason, Rejected, Verdict
@@ -270,14 +270,18 @@ async def wait_tasks(
     A task that is forgotten meanwhile is left out. Waits for as long as it takes.
     """
 
-    def views() -> list[TaskView]:
-        found = (feed.state.task(cluster, task) for task in tasks)
-        return [view for view in found if view is not None]
+    pending = list(tasks)
 
-    await feed.until(
-        lambda _: all(view.stopped or (not stopped and view.last_status != "PENDING") for view in views())
-    )
-    return views()
+    def is_done(state: ClusterState) -> bool:
+        while pending:  # no task goes back, so a commit costs one lookup however many there are
+            view = state.task(cluster, pending[-1])
+            if view is not None and not view.stopped and (stopped or view.last_status == "PENDING"):
+                return False
+            pending.pop()
+        return True
+
+    state = await feed.until(is_done)
+    return [view for task in tasks if (view := state.task(cluster, task)) is not None]
 
 
 def _request(request: RunRequest, count: int) -> Request:

@@ -106,7 +106,8 @@ async def wait_placed(
         nonlocal told, explain_at, explained
         queue = state.queue(cluster)
         known.update(name for name in runs if name in queue)
-        known.update(wanted[task] for task in wanted if state.task(cluster, task))
+        if len(known) < len(runs):  # one may have been placed before it was seen in the queue
+            known.update(wanted[task] for task in wanted if state.task(cluster, task))
         revisions = [queue[name].revision for name in runs if name in queue]
         if revisions != explained or trio.current_time() >= explain_at:
             explained, explain_at = [*revisions], trio.current_time() + EXPLAIN_AGAIN_S

@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -346,3 +347,20 @@ async def test_an_abbreviation_that_fits_several_tasks_is_refused(
 )
 def test_an_ad_hoc_family_is_named_after_its_program(command: list[str], family: str) -> None:
     assert family_of_command(command) == family
+
+
+async def test_waiting_for_many_tasks_costs_one_lookup_a_commit() -> None:
+    running, lookups = {f"t{number}" for number in range(100)}, []
+
+    def task(_cluster: str, name: str) -> Any:
+        lookups.append(name)
+        return SimpleNamespace(stopped=name not in running)
+
+    async def until(condition: Any) -> Any:
+        while not condition(state):
+            running.pop()
+        return state
+
+    state = SimpleNamespace(task=task)
+    assert len(await wait_tasks(SimpleNamespace(state=state, until=until), CLUSTER, sorted(running))) == 100
+    assert not running and len(lookups) <= 300
