@@ -11,6 +11,7 @@ from api.ecs.arns import EcsArns
 from api.stream.event import Event, Filter, Position, Type
 from api.stream.hub import Hub
 from api.stream.reading import earliest, revision_before
+from api.stream.route import to_read
 from cluster.records.events import PUBLISHED
 from journal.program.logs import get_logger
 
@@ -29,15 +30,10 @@ async def list_events(
 ) -> Json:
     """Send the events that the caller may see. An API process has a region and an account of its own."""
     permissions, journal = session.permissions, session.journal
-
-    @cache
-    def is_visible(cluster: str) -> bool:
-        if not cluster:
-            return permissions.may("events:DescribeEventBus", "event-bus/default")
-        return permissions.may("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
-
+    arns = (await session.context()).arns if session.is_remote else EcsArns(region, account)
+    is_visible = cache(lambda cluster: permissions.allows(to_read(arns, cluster)))
     if cluster:
-        await permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+        await permissions.require_all([to_read(arns, cluster)])
         await session.warn_unknown_cluster(cluster)
     if service:
         state = (await session.feed()).state
@@ -46,15 +42,15 @@ async def list_events(
             "service", service, [it.name for each in clusters for it in state.services(each)]
         )
     position = await _start(session, after, since_ms)
-    end = Position(await journal.revision())
+    end = None if follow else Position(await journal.revision())
     wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
     with session.reading_events() as shared:
         async with trio.open_nursery() as nursery:
-            hub = shared or Hub(journal, EcsArns(region, account), get_logger())
+            hub = shared or Hub(journal, arns, get_logger())
             if shared is None:
                 nursery.start_soon(hub.run)
-            while follow or position < end:
-                events, position = await hub.after(position, follows=follow)
+            while end is None or position < end:
+                events, position = await hub.until(position, end)
                 if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
                     await session.send({"events": shown})
             nursery.cancel_scope.cancel()

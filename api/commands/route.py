@@ -17,13 +17,13 @@ from typing import Any
 import trio
 
 from api.auth.policy.needs import Need
-from api.aws.errors import REFUSALS, THROTTLED, ApiError, malformed, server
+from api.aws.errors import REFUSALS, ApiError, malformed, server
 from api.commands import PATH, READS
 from api.commands.session import Json, Permissions, Session
+from api.console import wire
 from api.console.viewer import Viewer
 from api.core.calls import Call
 from api.core.routes import Route, Visit
-from api.ecs.arns import EcsArns
 from api.ecs.rights import to_read, to_run
 from api.secretsmanager.lookup import exactly
 from api.stream.hub import Hub
@@ -31,7 +31,7 @@ from api.stream.route import Stream
 from cluster.feed import SharedFeed
 from cluster.ops import ClusterError
 from journal.errors import JournalError
-from journal.http import Reply, Request
+from journal.http import Reply
 
 RUNNING_MAX = 512
 RUNNING_OF_USER_MAX = 64
@@ -49,11 +49,9 @@ class Commands:
         self._running: Counter[str] = Counter()
 
     async def _respond(self, visit: Visit) -> Reply:
-        service, operation, params = _parse(visit.request)
+        service, operation, params = _parse(visit)
         user = visit.who.label
-        if self._running[user] >= RUNNING_OF_USER_MAX or self._running.total() >= RUNNING_MAX:
-            limits = f"{RUNNING_OF_USER_MAX} a user, {RUNNING_MAX} in all"
-            raise ApiError(THROTTLED, f"Too many commands are running: at most {limits}.")
+        wire.require_room(self._running, user, RUNNING_OF_USER_MAX, RUNNING_MAX, "commands are running")
         session = _Remote(visit, self._feed, self._stream)
         self._running[user] += 1
         self._nursery.start_soon(self._run, session, service, operation, params)
@@ -79,11 +77,11 @@ class Commands:
             self._running -= Counter([visit.who.label])
 
 
-def _parse(request: Request) -> tuple[str, str, Json]:
+def _parse(visit: Visit) -> tuple[str, str, Json]:
+    request = visit.request
     service, _, operation = request.path.removeprefix(PATH).partition("/")
     method = "GET" if operation.startswith(READS) else "POST"
-    if request.method != method:
-        raise ApiError("MethodNotAllowed", f"Only {method}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
+    wire.require_method(visit, method)
     with suppress(ValueError, RecursionError):
         params = json.loads(request.query.get("params", "{}") if method == "GET" else request.body)
         if isinstance(params, dict):
@@ -116,8 +114,7 @@ class _Remote(Session, AsyncIterator[bytes]):
     is_remote = True
 
     def __init__(self, visit: Visit, feed: SharedFeed, stream: Stream) -> None:
-        arns = EcsArns(visit.api.settings.region, visit.api.settings.account)
-        self._call = Call(api=visit.api, operation="", params={}, arns=arns, here="", who=visit.who)
+        self._call = wire.call_of(visit)
         self._feed, self._stream = feed, stream
         self.visit, self.journal = visit, visit.api.journal
         self.permissions = _Policy(visit, self._call)
@@ -168,6 +165,9 @@ class _Policy(Permissions):
 
     def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
         return self._visit.may(self._need(action, resource, cluster))
+
+    def allows(self, need: Need) -> bool:
+        return self._visit.may(need)
 
     async def require(self, action: str, resource: str = "*", cluster: str | None = None) -> None:
         await self.require_all([self._need(action, resource, cluster)])

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
 from api.commands.session import Json, Rejected, Session
-from api.core.calls import Call
-from api.ecs.present_services import counts, desired
+from api.console.rows import wanted as desired
 from cluster.health import service_health
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus
@@ -17,17 +17,18 @@ from cluster.state import ClusterState, Phase, ServiceView
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
     await session.permissions.require("ecs:ListServices", cluster=cluster)
-    state, call = await _state(session, cluster), await session.context()
+    state = await _state(session, cluster)
     is_visible = session.permissions.visible("services", cluster)
     views = [it for it in state.services(cluster) if include_inactive or not _is_inactive(it)]
-    return _listed(call, cluster, [view for view in views if is_visible(view.name)])
+    return _listed(state, cluster, [view for view in views if is_visible(view.name)])
 
 
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
-    view, call = await permitted_service(session, cluster, name, "DescribeServices"), await session.context()
+    view = await permitted_service(session, cluster, name, "DescribeServices")
+    state = (await session.feed()).state
     return {
-        **_described(call, view),
-        "tasks": [task.id for task in call.state.service_tasks(cluster, name)],
+        **_described(state, view),
+        "tasks": [task.id for task in state.service_tasks(cluster, name)],
         "events": [{"at": event.created_at, "message": event.message} for event in view.rollout.events],
     }
 
@@ -77,7 +78,7 @@ async def roll_back_service(
     if to is None or definition != present:
         await redeploy(call, view, definition, digests, session.permissions.require_all)
     if definition != present and not quiet:
-        session.note(f"{name} goes from {present} to {definition}")
+        session.note(f"rolling {name} back from {present} to {definition}")
     return await _outcome(session, cluster, name, wait, quiet)
 
 
@@ -99,10 +100,9 @@ async def delete_services(
     def remaining(state: ClusterState) -> list[ServiceView]:
         return [now for view in views if (now := state.service(cluster, view.name))]
 
-    if wait:
-        await (await session.feed()).until(lambda state: all(map(_is_inactive, remaining(state))))
-    call = await session.context()
-    return _listed(call, cluster, remaining(call.state))
+    feed = await session.feed()
+    state = await feed.until(lambda state: not wait or all(map(_is_inactive, remaining(state))))
+    return _listed(state, cluster, remaining(state))
 
 
 async def permitted_service(session: Session, cluster: str, name: str, action: str) -> ServiceView:
@@ -127,7 +127,7 @@ def _is_inactive(view: ServiceView) -> bool:
 async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``."""
     await session.warn_no_scheduler()
-    feed, call = await session.feed(), await session.context()
+    feed = await session.feed()
     view = find_service(feed.state, cluster, name)
     deployment = view.service.primary.id if view.service.primary else ""
     seen = {event.id for event in view.rollout.events}
@@ -138,51 +138,52 @@ async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet:
             if event.id not in seen and not quiet:
                 session.note(f"synod: {event.message}")
             seen.add(event.id)
-        return now is None or bool(_failure(now, deployment)) or _is_rolled_out(call, now, deployment)
+        return now is None or bool(_failure(now, deployment)) or _is_rolled_out(state, now, deployment)
 
     if wait:
         view = find_service(await feed.until(is_settled), cluster, name)
-    return {"service": _described(call, view), "failure": _failure(view, deployment) if wait else ""}
+    return {"service": _described(feed.state, view), "failure": _failure(view, deployment) if wait else ""}
 
 
 def _failure(view: ServiceView, deployment: str) -> str:
     """Return why a deployment will never complete; empty if it still may."""
     progress, primary = view.rollout.deployment(deployment), view.service.primary
     if view.service.status is not ServiceStatus.ACTIVE:
-        return f"service {view.name} was deleted meanwhile"
+        return f"service {view.name} was deleted"
     if progress is not None and progress.rollout_state is RolloutState.FAILED:
         return progress.rollout_state_reason or f"deployment {deployment} failed"
     if primary is None or primary.id != deployment:
-        return f"another deployment of service {view.name} took its place"
+        return f"a newer deployment of service {view.name} replaced this one"
     return ""
 
 
-def _is_rolled_out(call: Call[Any], view: ServiceView, deployment: str) -> bool:
-    progress, tasks = view.rollout.deployment(deployment), call.state.service_tasks(view.cluster, view.name)
+def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> bool:
+    progress, tasks = view.rollout.deployment(deployment), state.service_tasks(view.cluster, view.name)
     return (
         progress is not None
         and progress.rollout_state is RolloutState.COMPLETED
-        and len(tasks) == desired(call, view)
+        and len(tasks) == desired(state, view)
         and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
     )
 
 
-def _listed(call: Call[Any], cluster: str, views: list[ServiceView]) -> Json:
-    rows = [_row(call, view) for view in views]
-    return {"cluster": cluster, "revision": call.state.revision, "services": rows}
+def _listed(state: ClusterState, cluster: str, views: list[ServiceView]) -> Json:
+    rows = [_row(state, view) for view in views]
+    return {"cluster": cluster, "revision": state.revision, "services": rows}
 
 
-def _described(call: Call[Any], view: ServiceView) -> Json:
-    return {"cluster": view.cluster, "revision": call.state.revision, **_row(call, view)}
+def _described(state: ClusterState, view: ServiceView) -> Json:
+    return {"cluster": view.cluster, "revision": state.revision, **_row(state, view)}
 
 
-def _row(call: Call[Any], view: ServiceView) -> Json:
+def _row(state: ClusterState, view: ServiceView) -> Json:
     """Return a service with its deployments: the newest first, and older ones while they have tasks."""
-    record, tasks = view.service, counts(call, view)
+    record, tasks = view.service, state.service_tasks(view.cluster, view.name)
+    phases = Counter((task.task.started_by, task.phase) for task in tasks)
     deployments = []
     for deployment in record.deployments:
         progress = view.rollout.deployment(deployment.id)
-        running, pending = tasks.get(deployment.id, (0, 0))
+        running, pending = phases[deployment.id, Phase.RUNNING], phases[deployment.id, Phase.PENDING]
         if deployment == record.primary or running or pending:
             deployments.append(
                 {
@@ -196,15 +197,15 @@ def _row(call: Call[Any], view: ServiceView) -> Json:
                     "created_at": deployment.created_at,
                 }
             )
-    health = service_health(call.state, view, desired(call, view))
+    health = service_health(state, view, desired(state, view))
     return {
         "service": view.name,
         "status": str(record.status),
         "strategy": str(record.scheduling_strategy),
         "definition": record.task_definition,
-        "desired": desired(call, view),
-        "running": sum(running for running, _ in tasks.values()),
-        "pending": sum(pending for _, pending in tasks.values()),
+        "desired": desired(state, view),
+        "running": sum(task.phase is Phase.RUNNING for task in tasks),
+        "pending": sum(task.phase is Phase.PENDING for task in tasks),
         "deployments": deployments,
         "created_at": record.created_at,
         "health": str(health.state),

@@ -56,6 +56,9 @@ class Permissions:
     def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
         return True
 
+    def allows(self, need: Need) -> bool:
+        return True
+
     async def require(self, action: str, resource: str = "*", cluster: str | None = None) -> None:
         """Raise ``ApiError`` unless the action is allowed."""
 
@@ -166,7 +169,7 @@ def _arguments(function: Any, params: Mapping[str, Any]) -> Json:
     with validating():
         parsed = record.from_map(dict(params))
     if parsed.extra:
-        raise Misused(f"this API does not know the parameter {min(parsed.extra)[:60]}: is it older?")
+        raise Misused(f"this API does not know the parameter {min(parsed.extra)[:60]}: upgrade it")
     arguments = {name: getattr(parsed, name) for name in ranges}
     for name, value in arguments.items():
         for allowed in ranges[name]:

@@ -24,8 +24,9 @@ from agent.net.keepalive import notice_loss
 from agent.sessions.command import Wanted
 from agent.sessions.frames import PROTOCOL, Frame, Kind
 from api.auth.policy.needs import Need
-from api.aws.errors import THROTTLED, ApiError, invalid
+from api.aws.errors import ApiError, invalid
 from api.console import wire
+from api.console.inside import access_of
 from api.console.rows import Json
 from api.core.routes import Route, Visit
 from api.core.settings import EXEC_PATH, LOGS_PATH
@@ -34,7 +35,6 @@ from cluster.records.logs import group_of
 from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.http import Reply
-from journal.security.access import find_access
 
 OPEN_MAX = 128
 OPEN_OF_USER_MAX = 16
@@ -51,7 +51,8 @@ class Inside:
     async def _exec(self, visit: Visit) -> Reply:
         """Hand the connection over to the frames of a session (``agent.sessions.frames``)."""
         request, credentials = visit.request, visit.api.journal.credentials
-        state = await _state(visit, "POST")
+        wire.require_method(visit, "POST")
+        state = await visit.api.live.latest()
         view = _task(visit, state)
         need = wire.viewer_of(visit).on("tasks", view.id, "ecs:ExecuteCommand")
         visit.require(need)
@@ -61,10 +62,10 @@ class Inside:
         except (ClusterError, ValueError) as error:
             raise invalid(str(error)) from None
         if request.headers.get("upgrade", "").lower() != PROTOCOL:
-            raise invalid(f"{EXEC_PATH} takes Upgrade: {PROTOCOL}, which a proxy must pass on.")
+            raise invalid(f"{EXEC_PATH} needs the header Upgrade: {PROTOCOL}, which a proxy must pass on.")
         machine = state.instance(view.cluster, view.instance)
         if machine is None or not machine.record.logs or credentials is None:
-            raise invalid(f"Task {view.id} is out of reach: both this API and its agent need an identity.")
+            raise invalid(f"Task {view.id} is unreachable: both this API and its agent need an identity.")
 
         async def use(stream: trio.abc.Stream) -> None:
             notice_loss(stream)
@@ -80,7 +81,8 @@ class Inside:
 
     async def _logs(self, visit: Visit) -> Reply:
         """Stream lines, their bytes as Latin-1. The last object is ``{"end": true}``, or an error."""
-        state, viewer, query = await _state(visit, "GET"), wire.viewer_of(visit), visit.request.query
+        wire.require_method(visit, "GET")
+        state, viewer, query = await visit.api.live.latest(), wire.viewer_of(visit), visit.request.query
         one = None if "service" in query else _task(visit, state)
         service = "" if one else wire.name(visit, "service")
         if service:
@@ -109,11 +111,11 @@ class Inside:
             return views
 
         async def parts() -> AsyncGenerator[Json, None]:
-            own, pause = visit.api.journal.credentials, partial(trio.sleep, FOLLOW_INTERVAL_S)
+            pause = partial(trio.sleep, FOLLOW_INTERVAL_S)
             with self._counted(visit):
                 try:
                     async with (
-                        LogReader(access=find_access(own) if own else None) as reader,
+                        LogReader(access=access_of(visit)) as reader,
                         aclosing(
                             written(reader, lambda: live.state, choose, pause, selection, deletions)
                         ) as pieces,
@@ -133,20 +135,12 @@ class Inside:
     @contextmanager
     def _counted(self, visit: Visit) -> Iterator[None]:
         user = visit.who.label
-        if self._open[user] >= OPEN_OF_USER_MAX or self._open.total() >= OPEN_MAX:
-            most = f"{OPEN_OF_USER_MAX} a user, {OPEN_MAX} in all"
-            raise ApiError(THROTTLED, f"Too many commands and logs are open: at most {most}.")
+        wire.require_room(self._open, user, OPEN_OF_USER_MAX, OPEN_MAX, "commands and logs are open")
         self._open[user] += 1
         try:
             yield
         finally:
             self._open -= Counter([user])
-
-
-async def _state(visit: Visit, method: str) -> ClusterState:
-    if visit.request.method != method:
-        raise ApiError("MethodNotAllowed", f"Only {method}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
-    return await visit.api.live.latest()
 
 
 def _task(visit: Visit, state: ClusterState) -> TaskView:
@@ -167,5 +161,4 @@ def _to_read(visit: Visit, state: ClusterState, view: TaskView, container: str |
     yield viewer.on("tasks", view.id)
     containers = at.record.container_definitions if at else ()
     for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
-        arn = viewer.arns.arn("logs", f"log-group:{group or view.cluster}:log-stream:")
-        yield Need("logs:GetLogEvents", arn)
+        yield viewer.to_read_logs(group)

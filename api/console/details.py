@@ -126,9 +126,9 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
         )
     moments = {
         "stopped": status and status.stopped_at,
-        "was told to stop": task.stopping_at,
+        "was asked to stop": task.stopping_at,
         "started": status and status.started_at,
-        "had its images": status and status.pull_stopped_at,
+        "finished pulling its images": status and status.pull_stopped_at,
         "was placed": task.created_at,
     }
     return {

@@ -13,7 +13,6 @@ from agent.client.logs import LogReader, LogsAway
 from agent.client.reach import AgentAway
 from agent.logs.lines import Wanted
 from agent.serve import usage as agents_usage
-from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.console import wire
 from api.console.past import Past
@@ -53,13 +52,12 @@ async def logs(past: Past, visit: Visit) -> Json:
     visit.require(viewer.on("tasks", wire.name(visit, "id")))
     async with past.at(wire.number(visit, "at")) as state:
         view, container = container_of(visit, state)
-    group = viewer.arns.arn("logs", f"log-group:{group_of(container) or view.cluster}:log-stream:")
-    visit.require(Need("logs:GetLogEvents", group))
+    visit.require(viewer.to_read_logs(group_of(container)))
     after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
     try:
         [deleted_ms] = await Deletions(visit.api.journal).times_ms([container])
         wanted = Wanted(after=after, since_ms=deleted_ms, until_ms=until, limit=LINES_MAX, newest=True)
-        async with LogReader(ASK_TIMEOUT_S, _access(visit)) as reader:
+        async with LogReader(ASK_TIMEOUT_S, access_of(visit)) as reader:
             found = await reader.read(visit.api.live.state, view, container.name, wanted)
     except LogsAway as error:
         raise ApiError("LogsAway", f"No logs: {error}.", status=HTTPStatus.BAD_GATEWAY) from None
@@ -88,12 +86,12 @@ async def usage(visit: Visit) -> Json:
                 said = (await agents.get(machine, agents_usage.PATH, {"task": task})).json()
                 found[task] = {name: float(said[name]) for name in ("time", "cpuSeconds", "memoryBytes")}
 
-    async with aclosing(Agents(ASK_TIMEOUT_S, _access(visit))) as agents, trio.open_nursery() as nursery:
+    async with aclosing(Agents(ASK_TIMEOUT_S, access_of(visit))) as agents, trio.open_nursery() as nursery:
         for task in ids:
             nursery.start_soon(ask, task)
     return {"tasks": found}
 
 
-def _access(visit: Visit) -> Access | None:
+def access_of(visit: Visit) -> Access | None:
     own = visit.api.journal.credentials
     return None if own is None else find_access(own)

@@ -14,13 +14,13 @@ from itertools import takewhile
 import trio
 
 from api.aws.errors import server
+from api.stream.reading import PAGE_KEYS, state_at
 from cluster import keys
 from cluster.feed import SharedFeed
 from cluster.state import ClusterState
 from journal.client import Journal
 from journal.commits import Commit
 from journal.errors import RevisionCompacted, RevisionInFuture
-from journal.offers import prefix_range
 from journal.types import Revision
 
 RECENT_KEYS_MAX = 20_000
@@ -29,8 +29,6 @@ DISTANCE_MAX = 50_000
 """Revisions. From further away it is cheaper to load everything."""
 FORK_WORTH = 2_000
 """Revisions of travel that a new fork must save."""
-PAGE_KEYS = 500
-"""Decoded at once, while other requests wait."""
 TRAVEL_TIMEOUT_S = 120.0
 KEEP_S = 300.0
 
@@ -112,23 +110,11 @@ class Past:
             state = self.feed.state.fork()
         written = await self.written(state.revision, to)
         if written is None:
-            return await self._load(to)
+            return await state_at(self._journal, to)
         ordered = sorted(written)
         for start in range(0, len(ordered), PAGE_KEYS):
             some = ordered[start : start + PAGE_KEYS]
             found = zip(some, (await self._journal.get_many(some, at=to)).records, strict=True)
             state.jump([(key, r.value, r.mod) if r else (key, None, to) for key, r in found], to)
         state.jump((), to)
-        return state
-
-    async def _load(self, at: Revision) -> ClusterState:
-        state = ClusterState()
-        loading = state.loading()
-        for prefix in keys.PREFIXES:
-            async for page in self._journal.scan_pages(*prefix_range(prefix), at=at):
-                items = [(key, record.value, record.mod) for key, record in page.items]
-                for start in range(0, len(items), PAGE_KEYS):
-                    loading.put(items[start : start + PAGE_KEYS])
-                    await trio.lowlevel.checkpoint()
-        loading.finish(at)
         return state

@@ -45,9 +45,7 @@ async def respond(visit: Visit) -> Json:
         back = await _previous(visit, view)
         definition, digests = back.task_definition, back.image_digests
     if is_change:
-        call: Call[Any] = Call(
-            api=visit.api, operation="", params={}, arns=viewer.arns, here="", who=visit.who
-        )
+        call = wire.call_of(visit)
 
         async def require(needs: Iterable[Need]) -> None:
             visit.require(*[await exactly(call, need) for need in needs])

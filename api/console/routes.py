@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from http import HTTPStatus
 
 import trio
 
-from api.aws.errors import ApiError
 from api.console import details, files, inside, rollback, wire
 from api.console.alerts import Alerts
 from api.console.changes import changes
@@ -58,8 +56,7 @@ def console_routes(journal: Journal, feed: SharedFeed, nursery: trio.Nursery) ->
 
 def _route(methods: str, name: str, handler: Callable[[Visit], Awaitable[Json | Reply]]) -> Route:
     async def respond(visit: Visit) -> Reply:
-        if visit.request.method not in methods.split(" or "):
-            raise ApiError("MethodNotAllowed", f"Only {methods}.", status=HTTPStatus.METHOD_NOT_ALLOWED)
+        wire.require_method(visit, *methods.split(" or "))
         with wire.explained():
             said = await handler(visit)
         return said if isinstance(said, Reply) else wire.answer(said)

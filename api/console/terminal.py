@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import shlex
+from collections import Counter
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 
@@ -17,7 +18,7 @@ from agent.client.sessions import at_agent
 from agent.sessions.command import COLUMNS, ROWS, Command, Start, Wanted
 from agent.sessions.frames import Kind
 from api.auth.policy.needs import Need
-from api.aws.errors import THROTTLED, ApiError, invalid
+from api.aws.errors import invalid
 from api.console import wire
 from api.console.inside import container_of
 from api.console.rows import Json
@@ -61,7 +62,7 @@ class _Terminal:
         assert self.command is not None
         self.output_bytes += len(data)
         if self.output_bytes > OUTPUT_BYTES_MAX:
-            raise ClusterError(f"The command was ended after {OUTPUT_BYTES_MAX >> 20} MiB of output.")
+            raise ClusterError(f"The command was stopped after {OUTPUT_BYTES_MAX >> 20} MiB of output.")
         for start in range(0, len(data), FEED_BYTES):
             began = trio.current_time()
             self.screen.feed(data[start : start + FEED_BYTES])
@@ -91,11 +92,8 @@ class Terminals:
             raise invalid(f"The machine of task {view.id} has no agent that runs commands.")
         if credentials is None:
             raise invalid("Agents run commands only for an API process that has an identity (--identity).")
-        user = visit.who.label
-        own = sum(each.user == user for each in self._open.values())
-        if own >= TERMINALS_OF_USER_MAX or len(self._open) >= TERMINALS_MAX:
-            most = f"{TERMINALS_OF_USER_MAX} a user, {TERMINALS_MAX} in all"
-            raise ApiError(THROTTLED, f"Too many terminals are open: at most {most}.")
+        user, held = visit.who.label, Counter(each.user for each in self._open.values())
+        wire.require_room(held, user, TERMINALS_OF_USER_MAX, TERMINALS_MAX, "terminals are open")
         wanted = Wanted(
             task=view.id,
             container=container.name,
@@ -161,7 +159,7 @@ class Terminals:
                 async with start(wanted) as command:
                     terminal.command = command
                     terminal.tell()
-                    terminal.ended = f"The command ended with exit code {await command.run(terminal.show)}."
+                    terminal.ended = f"The command exited with code {await command.run(terminal.show)}."
             except ClusterError as error:
                 terminal.ended = str(error)
             except Exception as error:  # a bug ends this terminal, not the process
@@ -178,7 +176,7 @@ def _words(body: bytes) -> tuple[str, ...]:
     try:
         words = tuple(shlex.split(body[: COMMAND_BYTES_MAX + 1].decode()))
     except ValueError as error:
-        raise invalid(f"The command cannot be read: {error}.") from None
+        raise invalid(f"The command cannot be parsed: {error}.") from None
     if not words or len(body) > COMMAND_BYTES_MAX:
         raise invalid(f"Expected a command of 1 to {COMMAND_BYTES_MAX} bytes.")
     return words

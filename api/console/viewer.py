@@ -43,6 +43,12 @@ class Viewer(NamedTuple):
         describe, resource = _DESCRIBED[kind]
         return self.need(action or describe, self.arns.of(f"{resource}/{self.cluster}/{name}"))
 
+    def to_read_logs(self, group: str) -> Need:
+        """Return the need to read a container's logs. Without a log group, the cluster's name counts."""
+        return Need(
+            "logs:GetLogEvents", self.arns.arn("logs", f"log-group:{group or self.cluster}:log-stream:")
+        )
+
     def sees(self, kind: str) -> Callable[[str], bool]:
         """Return whether a row may be seen, by its id. Each is judged only where policies name some."""
         short, long = self.on(kind, "*"), self.on(kind, "*" * 256)  # only a star fits both

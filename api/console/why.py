@@ -67,7 +67,7 @@ def of_task(state: ClusterState, view: TaskView) -> Json | None:
         return None
     machine = state.instance(view.cluster, view.instance)
     if machine is None or not machine.connected:
-        return {"reasons": ["The agent of its machine is away."], "help": ["starting that agent again"]}
+        return {"reasons": ["The agent on its machine is disconnected."], "help": ["restarting that agent"]}
     is_pulling = view.status and view.status.pull_started_at and not view.status.pull_stopped_at
     doing = "Its images are being pulled." if is_pulling else "Its agent is starting it."
     return {"reasons": [doing, *_ends(view)], "help": []}
@@ -109,7 +109,7 @@ def _told(alike: list[Refusal]) -> str:
 
 
 def _has_room() -> Json:
-    return {"reasons": ["There is room, and no scheduler has placed it yet."], "help": []}
+    return {"reasons": ["There is capacity, but no scheduler has placed it yet."], "help": []}
 
 
 def _no_definition(name: str) -> Json:

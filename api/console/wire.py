@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import zlib
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
 from http import HTTPStatus
+from typing import Any
 
-from api.aws.errors import ApiError, invalid, server
+from api.aws.errors import THROTTLED, ApiError, invalid, server
 from api.console.rows import Json
 from api.console.viewer import Viewer
+from api.core.calls import Call
 from api.core.routes import Visit
 from api.ecs.arns import EcsArns
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
@@ -37,6 +40,31 @@ def name(visit: Visit, parameter: str, default: str = "") -> str:
         return check_name(visit.request.query.get(parameter, default), parameter)
     except NameInvalid:
         raise invalid(f"{parameter} must be 1 to 255 letters, digits, hyphens and underscores.") from None
+
+
+def require_method(visit: Visit, *methods: str) -> None:
+    if visit.request.method not in methods:
+        raise ApiError(
+            "MethodNotAllowed", f"Only {' or '.join(methods)}.", status=HTTPStatus.METHOD_NOT_ALLOWED
+        )
+
+
+def require_room(held: Counter[str], user: str, of_user_max: int, total_max: int, what: str) -> None:
+    """Raise ``ApiError`` unless a user may open one more of something. ``held``: how many each user has."""
+    if held[user] >= of_user_max or held.total() >= total_max:
+        raise ApiError(THROTTLED, f"Too many {what}: at most {of_user_max} per user, {total_max} in total.")
+
+
+def call_of(visit: Visit) -> Call[Any]:
+    """Return what the helper functions of the AWS services take."""
+    return Call(
+        api=visit.api,
+        operation="",
+        params={},
+        arns=viewer_of(visit, DEFAULT_CLUSTER).arns,
+        here="",
+        who=visit.who,
+    )
 
 
 def viewer_of(visit: Visit, cluster: str = "") -> Viewer:

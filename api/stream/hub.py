@@ -165,6 +165,12 @@ class Hub:
         self._compacted = max(self._compacted, window.compacted)
         return window.after(reached)
 
+    async def until(self, position: Position, end: Position | None) -> tuple[Sequence[Event], Position]:
+        """As ``after``, for a reader that stops at ``end``; None: it follows."""
+        events, reached = await self.after(position, follows=end is None)
+        reached = min(reached, end or reached)
+        return [event for event in events if event.position <= reached], reached
+
     def _open(self, position: Position) -> _Window | None:
         if position.complete < self._compacted:
             raise RevisionCompacted(Revision(position.complete), Revision(self._compacted))

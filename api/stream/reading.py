@@ -20,6 +20,8 @@ from journal.errors import RevisionCompacted
 from journal.offers import prefix_range
 from journal.types import Revision
 
+PAGE_KEYS = 500
+"""Decoded at once, while other requests wait."""
 STEP_WORK_MAX = 100
 """Commits and events of one step, after which the process's other tasks have their turn."""
 
@@ -62,14 +64,23 @@ async def read_after(
     journal: Journal, revision: int, arns: EcsArns, also: Sequence[bytes] = ()
 ) -> AsyncIterator[Reading]:
     """Open a reading. ``also``: further prefixes whose commits it returns. Raises ``JournalError``."""
+    state = await state_at(journal, revision)
+    async with journal.tail(revision, (*keys.PREFIXES, PUBLISHED, *also)) as tail:
+        yield Reading(state, tail, arns)
+
+
+async def state_at(journal: Journal, revision: int) -> ClusterState:
+    """Load the cluster's state as it was at a revision. Raises ``JournalError``."""
     state = ClusterState()
     loading = state.loading()
     for prefix in keys.PREFIXES if revision else ():
         async for page in journal.scan_pages(*prefix_range(prefix), at=revision):
-            loading.put((key, record.value or b"", record.mod) for key, record in page.items)
+            items = [(key, record.value or b"", record.mod) for key, record in page.items]
+            for start in range(0, len(items), PAGE_KEYS):
+                loading.put(items[start : start + PAGE_KEYS])
+                await trio.lowlevel.checkpoint()
     loading.finish(Revision(revision))
-    async with journal.tail(revision, (*keys.PREFIXES, PUBLISHED, *also)) as tail:
-        yield Reading(state, tail, arns)
+    return state
 
 
 async def earliest(journal: Journal, revision: int = 0) -> int:

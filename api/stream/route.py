@@ -109,9 +109,8 @@ class Stream:
         with self.counting(user):
             try:
                 while end is None or position < end:
-                    events, position = await self.hub.after(position, follows=end is None)
-                    position = min(position, end or position)
-                    shown = [event for event in events if event.position <= position and passes(event)]
+                    events, position = await self.hub.until(position, end)
+                    shown = [event for event in events if passes(event)]
                     if shown or trio.current_time() - sent_at >= HEARTBEAT_S / 2:
                         sent_at = trio.current_time()
                         yield _as_sse(shown, position) if is_sse else _as_lines(shown)

@@ -34,7 +34,7 @@ export function serviceActions({ id, wanted, daemon }) {
   const scale = {
     ...common,
     verb: "Scale",
-    effect: "Tasks are started or stopped until so many run.",
+    effect: "Tasks are started or stopped until this many are running.",
     fields: { Tasks: { type: "number", min: 0, value: wanted } },
     params: (values) => ({ service: id, desiredCount: Number(values.Tasks) }),
     line: (values) => synod(`service scale ${id} ${quoted(values.Tasks)}`),
@@ -71,7 +71,7 @@ export function serviceActions({ id, wanted, daemon }) {
 export const stopAction = ({ id, ofService }) => ({
   verb: "Stop",
   subject: `task ${short(id)}`,
-  effect: ofService ? "Its service starts another one." : "Nothing starts it again.",
+  effect: ofService ? "Its service starts another one." : "It will not be restarted.",
   operation: "StopTask",
   params: () => ({ task: id, reason: "Stopped in the console" }),
   line: () => synod(`stop ${short(id)}`),
@@ -93,7 +93,7 @@ export const drainAction = ({ id, draining }) => ({
 const RUN = {
   verb: "Run",
   subject: "tasks",
-  effect: "They run once, wherever there is room now.",
+  effect: "They run once, wherever there is capacity now.",
   operation: "RunTask",
   fields: { [DEFINITION]: {}, Tasks: { type: "number", min: 1, max: 10, value: 1 } },
   suggest: async () => (await ecs("ListTaskDefinitionFamilies", { status: "ACTIVE" })).families,

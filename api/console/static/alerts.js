@@ -28,7 +28,7 @@ export const staleness = () =>
   unanswered ||
   (session.known?.staleSeconds === undefined
     ? ""
-    : "The journal has no leader or does not answer, so nothing can be changed. Tasks keep running.");
+    : "The journal has no leader or is not responding, so nothing can be changed. Tasks keep running.");
 
 export function staleBanner() {
   const age = isLive() ? `, from ${duration((performance.now() - currentAt) / 1000)} ago` : "";

@@ -9,7 +9,7 @@ const NOT_KNOWN = /^(MissingAuthenticationToken|UnrecognizedClient|InvalidSignat
 const SKEW_IGNORED_MS = 10_000;
 /** A process that is paused or cut off never closes its connections. */
 const DEADLINE_MS = { session: 8000, poll: 30_000 };
-const SILENT = "The API process does not answer.";
+const SILENT = "The API process is not responding.";
 let skewMs = 0;
 
 export const session = {
@@ -50,7 +50,7 @@ async function send(request, service, options, mayRepeat = true) {
     session.mustSignIn = true;
     redraw();
   }
-  throw new Error(said.message ?? `The API process answers ${response.status}.`);
+  throw new Error(said.message ?? `The API process responded with status ${response.status}.`);
 }
 
 /** @param {AbortSignal | undefined} signal @param {number} ms */

@@ -58,7 +58,7 @@ export function logs(key, tasks, container = "") {
     "div.output",
     { role: "log", "aria-label": "Log lines", "aria-live": "off", tabindex: 0, ...stickToEnd(key) },
     lines,
-    log && note(log.trouble || (!lines.length && "Nothing was written.")),
+    log && note(log.trouble || (!lines.length && "No log lines yet.")),
   );
 }
 

@@ -118,7 +118,7 @@ export function timebar() {
       timeField(time),
       h(
         "a",
-        { href: pinned, title: "This page at this revision: an address to send" },
+        { href: pinned, title: "This page at this revision: a link to share" },
         `revision ${number(revision)}`,
       ),
     ),

@@ -128,7 +128,7 @@ def test_every_page_says_how_old_its_data_is_without_the_api_or_the_journal(me, 
     api = stage.cluster.running()["api"]
     os.kill(api, signal.SIGSTOP)
     try:
-        expect(banner).to_have_text(re.compile(f"The API process does not answer{age}"))
+        expect(banner).to_have_text(re.compile(f"The API process is not responding{age}"))
         expect(me.the("button", "Stale")).to_have_attribute("aria-pressed", "false")
     finally:
         os.kill(api, signal.SIGCONT)

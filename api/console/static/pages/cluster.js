@@ -194,7 +194,7 @@ export function clusterPage() {
           !tasks().length &&
           isLive() &&
           empty(
-            "Nothing runs yet. Start some tasks and watch them arrive. Then kill the journal's leader: they keep running. Every change is a commit, so the slider below can replay it all.",
+            "Nothing is running yet. Start some tasks and watch them arrive. Then kill the journal's leader: they keep running. Every change is a commit, so the slider below can replay it all.",
             first,
             "synod kill leader",
           ),

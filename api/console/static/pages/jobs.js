@@ -55,7 +55,7 @@ export function jobsPage() {
       jobs().length > 1 && "by priority, then age",
       jobs().length
         ? pagedTable("queue", queued, COLUMNS, 15)
-        : empty("Nothing waits for room.", `${synod("run --wait-for-capacity")} -- ./job.sh`),
+        : empty("Nothing is waiting for capacity.", `${synod("run --wait-for-capacity")} -- ./job.sh`),
     ),
     section("Running and finished", null, pagedTable("tasks", started, TASK_COLUMNS)),
   );

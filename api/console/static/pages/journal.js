@@ -12,7 +12,7 @@ import { badge, columns, facts, feed, note, problem, quiet, section, title } fro
 
 const CONFLICTS_MAX = 12;
 const RATE_OVER_S = 30;
-export const NO_LEADER = problem("No node leads, so nothing can be changed. Tasks keep running.");
+export const NO_LEADER = problem("There is no leader, so nothing can be changed. Tasks keep running.");
 
 export function commitsPlot() {
   const rates = commitRates(60, moment());
@@ -33,7 +33,7 @@ const revisionLink = (at, text) => h("a", { href: href("journal", "", { at }) },
 /** @param {Conflict} conflict */
 export function lost({ who, label, lostTo, winner }) {
   const other =
-    winner && winner === label ? "the same offer of another" : short(winner) || `revision ${lostTo}`;
+    winner && winner === label ? "the same offer from another client" : short(winner) || `revision ${lostTo}`;
   const outcome = lostTo
     ? [h("span.warning", null, "lost to "), revisionLink(lostTo, other)]
     : h("span.warning", null, "was rejected");
@@ -64,7 +64,7 @@ const card = (node) =>
         ],
       ]),
       node.health !== "ok" &&
-        h("p.warning", { title: node.health }, node.role === "down" ? "It does not answer." : node.health),
+        h("p.warning", { title: node.health }, node.role === "down" ? "It is not responding." : node.health),
     ),
   );
 
@@ -135,7 +135,7 @@ export function journalPage() {
         section(
           "Conflicts",
           null,
-          losers.length ? h("ul.entries", null, losers) : note("No offer has lost against another."),
+          losers.length ? h("ul.entries", null, losers) : note("No offers have conflicted."),
         ),
       ],
     ),

@@ -70,7 +70,7 @@ export const signInPage = () =>
       h(
         "div",
         null,
-        note("The same keys as for aws-cli. An operator makes them:"),
+        note("The same keys as for aws-cli. An operator creates them:"),
         command("synod user create NAME --read-only"),
       ),
     ),
