@@ -291,8 +291,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         raise invalid(f"port {wish.port} serves {listener.protocol}, not {wish.protocol}")
     if wish.certificate and wish.certificate not in listener.certificates:
         if not session.permissions.may(f"{SERVICE}:AddListenerCertificates", _resource_of(call, listener)):
-            hint = "Name one that the port has, or have an operator run this command once."
-            raise Failed(f"you may not add a certificate to port {wish.port}", hint)
+            raise Failed(f"you may not add a certificate to port {wish.port}", _who_adds(listener))
         listener = replace(listener, certificates=(*listener.certificates, wish.certificate))
     if wish.grpc and listener.protocol == "TLS":
         listener = replace(listener, alpn_policy="HTTP2Preferred")
@@ -320,6 +319,15 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
     if rule is None or not wish.conditions:
         return replace(listener, default_actions=forward)
     return with_rule(listener, rule.id, replace(rule, actions=forward))
+
+
+def _who_adds(listener: Listener) -> str:
+    hint = (
+        "All teams share the port, and a certificate can serve any host on it. Ask an operator to run this"
+        f" command once, or a user with --admin or {SERVICE}:AddListenerCertificates."
+    )
+    known = ", ".join(listener.certificates)
+    return f"{hint} Or use a certificate that the port has: {known}." if known else hint
 
 
 def _new_listener(session: Session, call: Call, wish: Exposure, group: str) -> Listener:

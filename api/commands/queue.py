@@ -41,5 +41,5 @@ async def dequeue_runs(session: Session, *, cluster: str, runs: tuple[str, ...])
             missing[text] = f"{text} matches {len(names)} runs of cluster {cluster}"
         else:
             others = near(text, (short for name in waiting if (short := name.rpartition("-")[2]) != text))
-            missing[text] = f"no run {text} waits in cluster {cluster}{others}"
+            missing[text] = f"no run {text} is queued in cluster {cluster}{others}"
     return {"taken": taken, "missing": missing}

@@ -134,10 +134,10 @@ def _put(state: ClusterState, cluster: str, name: str, schedule: Schedule, may_u
         return offers.put_schedule(cluster, name, schedule, Revision(0))
     schedule = schedule.following(view.schedule)
     if view.schedule.origin:
-        raise Failed(f"schedule {name} is EventBridge Scheduler's: use UpdateSchedule")
+        raise Failed(f"schedule {name} belongs to EventBridge Scheduler: use UpdateSchedule")
     if not may_update and schedule != view.schedule:
         hint = f"Choose another --name, or update that schedule with --name {name}."
-        raise Failed(f"there is a schedule {name} already", hint)
+        raise Failed(f"schedule {name} already exists", hint)
     return offers.put_schedule(cluster, name, schedule, view.desired.revision)
 
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Mapping, Sequence, Sized
-from dataclasses import asdict, fields
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
+from dataclasses import asdict, fields, replace
+from functools import partial
 from itertools import groupby
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 from api.commands.session import Json, Misused, Session, validating
 from cluster import ops
@@ -15,7 +16,14 @@ from cluster.keys import check_name
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy
 from cluster.state import ClusterState, TaskView
 
+if TYPE_CHECKING:
+    from schedulers.run_task import RunResult
+
 PAGE_ROWS = 200
+BATCH_TASKS = 200
+"""Planned at once. Planning does not yield, so an API process serves other callers between two batches."""
+GANG_TASKS_MAX = 1_000
+"""With an access key. A gang is planned in one piece."""
 POSITIVE = range(1, 2**63)
 _ROW = [field.name for field in fields(ops.TaskRow)]
 
@@ -56,15 +64,15 @@ async def run_command(
 ) -> Json:
     """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
 
-    Sends the placements, and equal failures once, with their ``count``.
-    With ``wait``, returns the tasks once they have stopped.
+    Sends the placements batch by batch, and equal failures once, with their ``count``.
+    With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
     from schedulers import run_task
     from schedulers.queue.people import queue_command
 
     family = await permitted_family(session, cluster, command, family)
     if session.is_remote:
-        _check_placement(strategy, constraints, attributes)
+        _check_placement(strategy, constraints, attributes, count if gang else 0)
     if wait:
         await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
     await session.warn_unknown_cluster(cluster)
@@ -76,7 +84,8 @@ async def run_command(
         await session.warn_no_scheduler()
     with validating():
         options["strategy"], options["constraints"] = placement_of(strategy, constraints)
-        result = await (queue_command if queue else run_task.run_command)(
+        place = partial(
+            queue_command if queue else run_task.run_command,
             session.journal,
             feed,
             command,
@@ -85,7 +94,6 @@ async def run_command(
             cluster=cluster,
             cpu=cpu,
             memory=memory,
-            count=count,
             stop_timeout_s=stop_timeout_s,
             environment=environment,
             attributes=attributes,
@@ -95,22 +103,45 @@ async def run_command(
             started_by="synod-run",
             **options,
         )
-    placed = [asdict(it) for it in result.placed]
-    failures = [{**asdict(it), "count": len([*same])} for it, same in groupby(result.failures)]
-    await session.send(
-        {"placed": placed, "failures": failures, "conflicts": result.conflicts, "revision": result.at}
-    )
-    if not (wait and placed):
-        return {}
-    views = await run_task.wait_tasks(feed, cluster, [each.task for each in result.placed])
-    return {"tasks": _rows(feed.state, views)}
+        placed = await _in_batches(session, place, count, count if gang or queue else BATCH_TASKS)
+    if wait and placed:
+        views = await run_task.wait_tasks(feed, cluster, placed)
+        for start in range(0, len(views) or 1, PAGE_ROWS):
+            await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS])})
+    return {}
 
 
-def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized) -> None:
+async def _in_batches(
+    session: Session, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
+) -> list[str]:
+    """Place ``count`` tasks; return the ids of those that were placed. After a failure no more are tried."""
+    placed: list[str] = []
+    conflicts = 0
+    while count:
+        result = await place(count=min(count, batch))
+        count -= min(count, batch)
+        placed += [each.task for each in result.placed]
+        conflicts += result.conflicts
+        failures = list(result.failures)
+        if failures:
+            last = failures[-1]  # what was never offered is not unknown
+            untried = replace(last, code="UNAVAILABLE", task="") if last.code == "UNKNOWN" else last
+            failures, count = failures + [untried] * count, 0
+        part = {
+            "placed": [asdict(each) for each in result.placed],
+            "failures": [{**asdict(each), "count": len([*same])} for each, same in groupby(failures)],
+        }
+        await session.send({**part, "conflicts": conflicts, "revision": result.at})
+    return placed
+
+
+def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized, gang: int) -> None:
     """Apply RunTask's limits: each of these is evaluated for every instance."""
     from api.ecs.expressions import CONSTRAINTS_MAX
     from api.ecs.run_task import STRATEGIES_MAX
 
+    if gang > GANG_TASKS_MAX:
+        raise Misused(f"--gang takes a --count of at most {GANG_TASKS_MAX} with an access key")
     if len(strategy) > STRATEGIES_MAX:
         raise Misused(f"--strategy can be given at most {STRATEGIES_MAX} times with an access key")
     if len(constraints) + len(attributes) > CONSTRAINTS_MAX:

@@ -18,6 +18,7 @@ import click
 
 from cluster.kinds import Kind
 from synod.cli.app import SECTIONS, app
+from synod.cli.options import Hours, Mebibytes, Seconds
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -143,6 +144,8 @@ def _value(option: click.Option) -> str:
         return "|".join(map(str, option.type.choices))
     if option.metavar:
         return option.metavar
+    if isinstance(option.type, Seconds | Hours | Mebibytes):
+        return option.type.name.upper()
     return "PATH" if isinstance(option.type, click.Path) else "N" if _is_number(option.type) else "TEXT"
 
 

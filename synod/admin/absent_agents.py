@@ -33,7 +33,7 @@ def scan_at(endpoint: str, cluster: str, timeout_s: float, access: Access | None
 
     def scan(start: bytes, end: bytes, with_values: bool) -> pb.ScanReply:
         if time.monotonic() > deadline:
-            raise Unavailable(f"not done within {timeout_s:g} s (--timeout)")
+            raise Unavailable(f"timed out after {timeout_s:g} s (--timeout)")
         request = pb.ScanRequest(
             range=pb.Range(start=start, end=end),
             consistency=pb.CONSISTENCY_LOCAL,

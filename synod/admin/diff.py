@@ -5,15 +5,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from journal.client import Journal
 from journal.errors import RevisionCompacted, RevisionInFuture
 from journal.offers import prefix_range
 from journal.types import Revision
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.versions import Record
+from journal.versions import Record
 
 GET_KEYS = 500
 CHANGED_KEYS_MAX = 100_000

@@ -26,7 +26,6 @@ from journal.security.vault import Vault
 
 IDENTITY = "identity"
 """The folder of a process's identity, within its own."""
-PROGRAM_FOLDER = "/var/lib/synod-{}"
 
 
 class Start(NamedTuple):
@@ -110,10 +109,10 @@ def found(
     ring.note_issued(registrar.write(person, (), home / OPERATOR))
     registrar.write(identity(cluster, Role.NODE, str(node)), [host_of(members[node])], home)
 
-    def token(role: Role, name: str, hosts: Sequence[str] = ()) -> list[str]:
+    def token(role: Role, name: str, hosts: Sequence[str] = ()) -> JoinToken:
         made, kept = new_token(role, name, hosts, authority.fingerprint)
         ring.keep_token(made.digest, kept)
-        return ["--join-token", str(made)]
+        return made
 
     told = ",".join(f"{number}={endpoint}" for number, endpoint in sorted(members.items()))
     for number, endpoint in sorted(members.items(), key=lambda member: (member[0] != node, member)):
@@ -121,16 +120,21 @@ def found(
         words += ["--cluster", cluster, "--members", told]
         words += ["--tls", "allow", "--roles", "warn"] if is_upgrade else ["--create"]
         if number != node:
-            words += token(Role.NODE, str(number), [host_of(endpoint)])
+            words += ["--join-token", str(token(Role.NODE, str(number), [host_of(endpoint)]))]
         yield Start(f"node {number}", shlex.join(words))
     if is_upgrade:
         return
     # The first node knows the tokens: it is asked first.
     endpoints = ",".join([members[node], *(members[each] for each in sorted(members) if each != node)])
     for _ in range(agents):
-        words = ["synod", "agent", "--endpoints", endpoints, "--dir", PROGRAM_FOLDER.format("agent")]
-        yield Start("agent", shlex.join([*words, "--confine", *token(Role.AGENT, uuid.uuid4().hex)]))
+        yield Start("agent", program_command(Role.AGENT, endpoints, token(Role.AGENT, uuid.uuid4().hex)))
     for role in (Role.SCHEDULER, Role.API, Role.BALANCER):
-        words = ["synod", role, "--endpoints", endpoints]
-        words += ["--dir" if role is Role.BALANCER else "--identity", PROGRAM_FOLDER.format(role)]
-        yield Start(role, shlex.join(words + token(role, f"{role}-1")))
+        yield Start(role, program_command(role, endpoints, token(role, f"{role}-1")))
+
+
+def program_command(role: str, endpoints: str, token: JoinToken, options: Sequence[str] = ()) -> str:
+    """Return the command that starts a program other than a node for the first time."""
+    folder = "--dir" if role in (Role.AGENT, Role.BALANCER) else "--identity"
+    words = ["synod", role, "--endpoints", endpoints, folder, f"/var/lib/synod-{role}", *options]
+    words += ["--confine"] if role == Role.AGENT else []
+    return shlex.join([*words, "--join-token", str(token)])

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence, Set
-from contextlib import suppress
 from typing import NamedTuple
-
-import trio
 
 from cluster.feed import follow
 from cluster.ops import ClusterError, InstanceNotFound, near
 from cluster.state import InstanceView
 from journal.client import Journal, OfferRejected
-from journal.errors import InvalidRequest, JournalError
+from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.security.authority import new_serial, serial_of
+from journal.security.credentials import TRUSTED
 from journal.security.identity import Role, identity
 from journal.security.records import (
     AUTHORITIES,
@@ -33,8 +31,9 @@ from journal.security.records import (
 )
 from journal.security.registrar import fingerprint_of
 from journal.security.tokens import LIFE_S, JoinToken
-from journal.status import NodeMember, NodeStatus
+from journal.status import NodeStatus
 from synod.admin.enrolment import new_token
+from synod.admin.members import statuses_of
 
 AHEAD_S = 300
 """Longer than an offer takes, and than clocks differ."""
@@ -86,17 +85,10 @@ class MajorityNeeded(ClusterError):
 
 
 async def create_token(
-    journal: Journal,
-    role: Role,
-    name: str,
-    hosts: Iterable[str],
-    authority: bytes | None,
-    life_s: float = LIFE_S,
+    journal: Journal, role: Role, name: str, hosts: Iterable[str], life_s: float = LIFE_S
 ) -> JoinToken:
-    """Let somebody in, once. ``authority``: whom the operator trusts, PEM, for a journal that does not say.
-
-    Raises ``InvalidRequest`` where there is no authority at all.
-    """
+    """Create a one-time join token. Raises ``InvalidRequest`` if neither journal nor caller knows a CA."""
+    authority = (journal.credentials.folder / TRUSTED).read_bytes() if journal.credentials else None
     record = await journal.get(AUTHORITIES)
     authorities = read_authorities(record.value if record is not None else None)
     # A journal that was restored may tell of an authority that has been rotated since.
@@ -156,12 +148,12 @@ def _check_majority(status: NodeStatus, who: str, revoked: Set[str]) -> None:
     left = voters - revoked - silent - {who}
     if who in voters - revoked - silent and len(voters) > 1 and 2 * len(left) <= len(voters):
         out = "".join(
-            f"{name} is {'revoked' if name in revoked else 'not heard'}, and "
+            f"{name} is {'revoked' if name in revoked else 'unreachable'}, and "
             for name in sorted(voters & {*revoked, *silent})
         )
         raise MajorityNeeded(
-            f"{out}without {who}, {len(left)} of {len(voters)} voters are no majority: the cluster would"
-            " stop. Change the members first (docs/members.md), or give --force"
+            f"{out}without {who}, {len(left)} of {len(voters)} voters are not a majority: the cluster would"
+            " stop. Change the members first (docs/members.md), or use --force"
         )
 
 
@@ -214,21 +206,14 @@ async def all_identities(journal: Journal) -> list[Known]:
     found |= {who: Known(who, None, True) for who in await revoked_names(journal) - found.keys()}
     has_tls = (await journal.status()).tls not in ("", "off")
 
-    async def add(who: str, member: NodeMember) -> None:
-        with suppress(JournalError):
-            status = await journal.status(member.endpoint, timeout_s=ASK_S)
-            if status.node == member.node:
-                if status.identity_ends_s:  # else it runs without an identity
-                    found[who] = Known(who, int(status.identity_ends_s), False)
-                return
-        if has_tls:
-            found[who] = Known(who, None, False)
-
-    members = await journal.members()
-    async with trio.open_nursery() as nursery:
-        for member in members:
-            if (who := f"{Role.NODE}/{member.node}") not in found:
-                nursery.start_soon(add, who, member)
+    unlisted = [each for each in await journal.members() if f"{Role.NODE}/{each.node}" not in found]
+    for member, status in await statuses_of(journal, unlisted, ASK_S):
+        who = f"{Role.NODE}/{member.node}"
+        if isinstance(status, str):
+            if has_tls:
+                found[who] = Known(who, None, False)
+        elif status.identity_ends_s:  # else it runs without an identity
+            found[who] = Known(who, int(status.identity_ends_s), False)
     return _by_expiry(found.values())
 
 

@@ -6,21 +6,16 @@ lost, is simply run again, and goes on from where things are.
 
 from __future__ import annotations
 
-import contextlib
-import shlex
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 import trio
 
+from journal.client import Journal
 from journal.client.members import is_made
 from journal.errors import ChangeRefused, InvalidRequest, JournalError, Unavailable, WrongCluster
 from journal.paxos.changes import AddLearner, MemberChange, Move, Promote, Remove
+from journal.status import NodeMember, NodeStatus
 from journal.types import NodeId
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.status import NodeMember, NodeStatus
 
 LOOK_INTERVAL_S = 0.2
 LOOK_TIMEOUT_S = 1.0
@@ -85,7 +80,7 @@ async def _how_far(journal: Journal, node: int, endpoint: str) -> str:
     try:
         status = await journal.status(endpoint, timeout_s=1.0)
     except JournalError:
-        return f"node {node} does not answer at {endpoint}: is it started?"
+        return f"node {node} does not respond at {endpoint}: is it running?"
     if status.node != node:
         return f"the node at {endpoint} is node {status.node}, not node {node}"
     if status.lag:
@@ -116,15 +111,15 @@ async def replace(
     if there is None:  # an interrupted run has removed it; this raises for a node that never was a member
         await ensure(journal, Remove(NodeId(old)))
     if there is not None and there.endpoint == endpoint:
-        tell(f"node {old} is removed first: node {new} takes over its address")
+        tell(f"removing node {old} first: node {new} takes over its address")
         await ensure(journal, Remove(NodeId(old)))
         there = None
-    tell(f"node {new} is added")
+    tell(f"adding node {new}")
     await ensure(journal, AddLearner(NodeId(new), endpoint))
     start()
     await promote(journal, new, endpoint, patience_s, tell)
     if there is not None:
-        tell(f"node {old} is removed")
+        tell(f"removing node {old}")
         await ensure(journal, Remove(NodeId(old)))
     return await settled(journal, Remove(NodeId(old)))
 
@@ -169,49 +164,33 @@ async def _who(journal: Journal, endpoint: str) -> int | None:
         return None
 
 
-async def alive(journal: Journal, members: Iterable[NodeMember]) -> tuple[NodeMember, ...]:
-    """Return those of ``members`` that answer at their places."""
-    found: list[NodeMember] = []
+async def statuses_of(
+    journal: Journal, members: Iterable[NodeMember], timeout_s: float = LOOK_TIMEOUT_S
+) -> list[tuple[NodeMember, NodeStatus | str]]:
+    """Return each member, in order, with its status or the reason why that is unavailable."""
+    statuses: dict[NodeMember, NodeStatus | str] = {}
 
-    async def look(member: NodeMember) -> None:
-        with contextlib.suppress(JournalError):
-            if await _who(journal, member.endpoint) == member.node:
-                found.append(member)
+    async def ask(member: NodeMember) -> None:
+        try:
+            status = await journal.status(member.endpoint, timeout_s=timeout_s)
+        except JournalError as error:
+            statuses[member] = str(error)
+        else:
+            stranger = f"the node at {member.endpoint} is node {status.node}, not node {member.node}"
+            statuses[member] = status if status.node == member.node else stranger
 
     async with trio.open_nursery() as nursery:
         for member in members:
-            nursery.start_soon(look, member)
-    return tuple(sorted(found))
+            nursery.start_soon(ask, member)
+    return sorted(statuses.items())
 
 
-def join_command(
-    node: int,
-    endpoint: str,
-    cluster: str,
-    members: Iterable[NodeMember],
-    folder: str,
-    ports: Iterable[str] = (),
-) -> str:
-    """Return the command that starts a node which was added. ``ports``: as ``other_ports`` returns them."""
-    contacts = ",".join(f"{member.node}={member.endpoint}" for member in members if member.node != node)
-    words = start_words(node, endpoint, cluster, folder, ports)
-    return shlex.join([*words, "--members", contacts, "--join"])
-
-
-def start_words(node: int, endpoint: str, cluster: str, folder: str, ports: Iterable[str] = ()) -> list[str]:
-    """Return the command that starts a node which has its folder, in words."""
-    words = ["synod", "node", "--node", str(node), "--dir", folder, "--listen", endpoint]
-    return [*words, *ports, "--cluster", cluster]
-
-
-def other_ports(endpoint: str, like: NodeStatus) -> list[str]:
-    """Return the options for a node's other ports, which are as far above its first one as those of the node
-    ``like`` are."""
+def start_words(node: int, endpoint: str, folder: str, like: NodeStatus) -> list[str]:
+    """Return the command that starts a node. Its other ports have the same offsets as those of ``like``."""
     host, _colon, port = endpoint.rpartition(":")
-    first = int(like.endpoint.rpartition(":")[2])
-    words = []
+    offset = int(port) - int(like.endpoint.rpartition(":")[2])
+    words = ["synod", "node", "--node", str(node), "--dir", folder, "--listen", endpoint]
     for option, other in (("--direct-listen", like.direct_port), ("--http-listen", like.http_port)):
-        number = int(port) + other - first
-        if other and 0 < number < 65_536:
-            words += [option, f"{host}:{number}"]
-    return words
+        if other and 0 < other + offset < 65_536:
+            words += [option, f"{host}:{other + offset}"]
+    return [*words, "--cluster", like.cluster]

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from typing import TypeVar
 
-from journal.once import statuses as statuses
 from journal.security.access import Access, terms
 
 T = TypeVar("T")
@@ -20,7 +18,17 @@ def alive_instances(
 
     Raises what ``Journal.scan`` raises.
     """
-    return in_thread(partial(_alive_instances, endpoints, cluster, timeout_s, access))
+    from cluster.keys import DEFAULT_CLUSTER, alive, parse
+    from journal.client import ClientConfig, connect
+    from journal.offers import prefix_range
+
+    async def scan() -> set[str]:
+        config = ClientConfig(timeout_s=timeout_s)
+        async with connect(endpoints, cluster=cluster, config=config, **terms(access)) as journal:
+            reply = await journal.scan(*prefix_range(alive(DEFAULT_CLUSTER, "x")[:-1]))
+        return {parsed.instance for key, _record in reply.items if (parsed := parse(key))}
+
+    return in_thread(scan)
 
 
 def in_thread(function: Callable[[], Awaitable[T]]) -> T:
@@ -36,17 +44,3 @@ def in_thread(function: Callable[[], Awaitable[T]]) -> T:
     thread.start()
     thread.join()
     return result[0].unwrap()
-
-
-async def _alive_instances(
-    endpoints: Sequence[str], cluster: str, timeout_s: float, access: Access | None = None
-) -> set[str]:
-    from cluster.keys import DEFAULT_CLUSTER, alive, parse
-    from journal.client import ClientConfig, connect
-    from journal.offers import prefix_range
-
-    prefix = alive(DEFAULT_CLUSTER, "x")[:-1]
-    config = ClientConfig(timeout_s=timeout_s)
-    async with connect(endpoints, cluster=cluster, config=config, **terms(access)) as journal:
-        reply = await journal.scan(*prefix_range(prefix))
-    return {parsed.instance for key, _record in reply.items if (parsed := parse(key))}

@@ -33,7 +33,7 @@ class Profile:
         self._section = name if name == "default" else f"profile {name}"
         self.settings = _read(self.config, self._section) | _read(self.credentials, name)
         if self.settings and not self.settings.get("aws_access_key_id", "").startswith(KEY_PREFIX):
-            raise ProfileRefused(f"there is a profile {name} in {self.config.parent}, and it is not Synod's")
+            raise ProfileRefused(f"the profile {name} in {self.config.parent} exists, and is not Synod's")
 
     def write(self, access_key: str, secret: str, settings: Mapping[str, str]) -> None:
         """Raises ``OSError``."""

@@ -7,13 +7,14 @@ to 2, which hears it; only where 2 does not answer, 1 is asked whether its pings
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from journal.repair.old_copies import OLD_COPY
 from journal.status import NodeMember, NodeStatus, PeerStatus
 from journal.types import NodeId
+from synod.admin.words import enumerated, named_nodes
 
 SILENT_S = 3.0
 """Peers ping each other every second: who was not heard for three has a link that is down."""
@@ -60,31 +61,29 @@ class Diagnosis:
     details: tuple[str, ...] = field(default=())
     """What else a person should know, a sentence each."""
 
-    def as_json(self, asked: Sequence[Asked]) -> dict[str, Any]:
-        """Return all of it for ``synod quorum --json``."""
+    def views(self, asked: Sequence[Asked]) -> Iterator[dict[str, Any]]:
+        """Yield each member with what it reported, or why it did not."""
         said = {one.said.node: one.said for one in asked if one.said}
         silent = {one.node: one for one in asked if one.said is None}
-        nodes = []
         for member in self.members:
-            status, view = said.get(member.node), member._asdict()
-            if status:
-                view |= {
+            if status := said.get(member.node):
+                facts = {
                     name: getattr(status, name) for name in ("role", "ballot", "leader", "lag", "health")
                 }
             else:
-                one = silent.get(member.node)
-                view |= {
-                    "role": one.state if one else "silent",
-                    "health": (one.why if one else "") or "no answer",
-                }
-            nodes.append(view)
+                one = silent.get(member.node) or Asked(member.endpoint, None)
+                facts = {"role": one.state, "health": one.why or "no response"}
+            yield member._asdict() | facts
+
+    def as_json(self, asked: Sequence[Asked]) -> dict[str, Any]:
+        """Return all of it for ``synod quorum --json``."""
         return {
             "cluster": self.cluster,
             "leader": self.leader,
             "voters": sum(member.voter for member in self.members),
             "needed": self.needed,
             "up": list(self.up),
-            "nodes": nodes,
+            "nodes": list(self.views(asked)),
             "links": [
                 {
                     "from": a,
@@ -190,9 +189,9 @@ class _Case:
         facts = [fact for group in self._groups() if (fact := self._of_group(group))]
         facts += self._of_silent()
         if not self.said:
-            sentence = "no node answers" + (f": {_and(facts)}" if facts else "")
+            sentence = "no node responds" + (f": {enumerated(facts)}" if facts else "")
         else:
-            sentence = f"{_and(facts)}: {verdict}"
+            sentence = f"{enumerated(facts)}: {verdict}"
         return Diagnosis(
             cluster=self.clusters[0] if len(self.clusters) == 1 else None,
             leader=leader,
@@ -210,27 +209,22 @@ class _Case:
                 return f"node {group[0]} is alone"
             if self.alive == group and self.nodes != group:
                 return ""  # all the others are down, which is said
-            return f"node {group[0]} reaches nobody"
+            return f"node {group[0]} reaches no other node"
         apart = [
             f"{a} and {b}" for n, a in enumerate(group) for b in group[n + 1 :] if not self._linked(a, b)
         ]
-        but = f" (but not {_and(apart)})" if apart else ""
-        return f"{_nodes(group)} reach each other{but}"
+        but = f" (but not {enumerated(apart)})" if apart else ""
+        return f"{named_nodes(group)} reach each other{but}"
 
     def _of_silent(self) -> list[str]:
-        facts = []
-        words = {"down": "down", "paused": "paused"}
         by_state: dict[str, list[NodeId]] = {}
         for node in self.nodes:
             if node not in self.alive:
-                state = self.silent[node].state if node in self.silent else "silent"
-                by_state.setdefault(words.get(state, "silent"), []).append(node)
-        for state, nodes in sorted(by_state.items()):
-            if state == "silent":
-                facts.append(f"{_nodes(nodes)} {'does' if len(nodes) == 1 else 'do'} not answer")
-            else:
-                facts.append(f"{_nodes(nodes)} {'is' if len(nodes) == 1 else 'are'} {state}")
-        return facts
+                state = self.silent[node].state if self._is_dead(node) else "unreachable"
+                by_state.setdefault(state, []).append(node)
+        return [
+            f"{named_nodes(nodes)} {_are(len(nodes))} {state}" for state, nodes in sorted(by_state.items())
+        ]
 
     def _leader(self) -> tuple[NodeId | None, str]:
         """Return who leads, and the words for it or for why nobody does."""
@@ -238,12 +232,12 @@ class _Case:
         claims.sort(key=lambda node: _ballot(self.said[node]), reverse=True)
         for node in claims:
             if len(self._reached(node)) >= self.needed:
-                return node, f"node {node} leads"
+                return node, f"node {node} is the leader"
         told = [status.leader for status in self.said.values() if status.leader is not None]
         for node in sorted(set(told) - set(claims)):
             if node in self.alive and node not in self.said and told.count(node) + 1 >= self.needed:
                 by = [status.node for status in self.said.values() if status.leader == node]
-                return node, f"node {node} leads, as {_nodes(by)} say{'s' if len(by) == 1 else ''}"
+                return node, f"node {node} is the leader, according to {named_nodes(by)}"
         return None, self._why_none(claims)
 
     def _why_none(self, claims: Sequence[NodeId]) -> str:
@@ -251,30 +245,25 @@ class _Case:
         total, needed = len(self.voters), self.needed
         left = len(up) - len(self.put_back)
         if self.put_back and left < needed:
-            copies = "run on old copies of their data and keep still"
-            if len(self.put_back) == 1:
-                copies = f"{OLD_COPY} and keeps still"
-            are = "is" if left == 1 else "are"
-            rest = f"{left} of {total} voters {are} left, {needed} are needed"
-            return f"{_nodes(self.put_back)} {copies}, so {rest}"
+            rest = f"{left} of {total} voters {_are(left)} left, {needed} are needed"
+            return f"{named_nodes(self.put_back)} cannot vote with an old copy of the data, so {rest}"
         if len(up) < needed:
-            are = "is" if len(up) == 1 else "are"
-            return f"{len(up)} of {total} voters {are} up, {needed} are needed"
+            return f"{len(up)} of {total} voters {_are(len(up))} up, {needed} are needed"
         if all(len(self._reached(node)) < needed for node in up):
             return f"no node reaches {needed} of the {total} voters, which a leader needs"
         if claims:
-            return f"node {claims[0]} still leads in name, and the others are about to elect another"
+            return f"node {claims[0]} has lost its majority, and the others are about to elect a new leader"
         if any(self.said[node].role == "candidate" for node in up if node in self.said):
             return "an election is under way"
-        return "there is no leader yet, an election takes one to two election timeouts"
+        return "there is no leader yet; an election takes one to two election timeouts"
 
     def _after_copies(self) -> str:
         """Say what to do where so many nodes were put back from copies that nobody leads."""
         whole = [node for node in self.voters if node not in self.put_back]
         if len(whole) >= self.needed:
             return (
-                f"bring {_nodes(whole)} back: they are a majority, and once they have a leader the others can"
-                " rejoin"
+                f"restart {named_nodes(whole)}: they are a majority, and once they have a leader the others"
+                " can rejoin"
             )
         return (
             "a majority was restored from copies, so later acknowledged writes may be missing, and "
@@ -287,33 +276,31 @@ class _Case:
         if leader is None and self.put_back:
             yield self._after_copies()
         if len(self.clusters) > 1:
-            yield f"these nodes are of different clusters: {', '.join(self.clusters)}"
+            yield f"these nodes belong to different clusters: {', '.join(self.clusters)}"
         for one in self.strangers:
-            yield f"{one.endpoint} does not answer ({one.why or one.state})"
+            yield f"{one.endpoint} does not respond ({one.why or one.state})"
         for node in self.nodes:
             if node in self.alive and node not in self.said:
                 by = [other for other in self.nodes if other != node and self.matrix[node, other].ok]
-                hear = "hears" if len(by) == 1 else "hear"
-                yield f"node {node} does not answer here, but {_nodes(by)} {hear} it"
+                yield f"node {node} does not respond to this command, but it reaches {named_nodes(by)}"
         for n, a in enumerate(self.nodes):
             for b in self.nodes[n + 1 :]:
                 there, back = self.matrix[a, b], self.matrix[b, a]
-                if there.ok is True and back.ok is False:
-                    yield f"the link is down one way: node {b} hears node {a}, but node {a} does not hear {b}"
-                elif there.ok is False and back.ok is True:
-                    yield f"the link is down one way: node {a} hears node {b}, but node {b} does not hear {a}"
+                if {there.ok, back.ok} == {True, False}:
+                    of, to = (a, b) if there.ok else (b, a)
+                    yield f"the link is down one way: node {of} reaches node {to}, but not the reverse"
                 if a in self.put_back or b in self.put_back:
                     continue  # it takes no streams, as is said below
                 for of, to, reach in ((a, b, there), (b, a, back)):
                     if of in self.said and to in self.alive and reach.why:
-                        yield f"node {of} has no stream to node {to}: {reach.why}"
+                        yield f"node {of} has no connection to node {to}: {reach.why}"
         for node, status in sorted(self.said.items()):
             if node not in self.nodes:
                 yield f"node {node} at {status.endpoint} is not a member"
             if status.role == "leader" and node != leader and leader is not None:
-                yield f"node {node} leads in name only: a higher ballot is out, and it has not heard of it"
+                yield f"node {node} is a stale leader: it has not yet seen the higher ballot"
             if leader is not None and status.leader not in (None, leader):
-                yield f"node {node} still believes that node {status.leader} leads"
+                yield f"node {node} still follows node {status.leader}"
             if status.health != "ok":
                 yield f"node {node}: {status.health}"
 
@@ -323,9 +310,5 @@ def _ballot(status: NodeStatus) -> tuple[int, int]:
     return int(ballot_round), int(node or 0)
 
 
-def _and(parts: Sequence[str]) -> str:
-    return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
-
-
-def _nodes(nodes: Sequence[NodeId]) -> str:
-    return f"node{'s' if len(nodes) > 1 else ''} {_and([str(node) for node in nodes])}"
+def _are(count: int) -> str:
+    return "is" if count == 1 else "are"

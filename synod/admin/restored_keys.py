@@ -43,8 +43,8 @@ def mismatch(space: Space, cluster: str, folder: Path) -> str:
     if missing := sorted(needed.keys() - proven):
         lost = sum(needed[key] for key in missing)
         return (
-            f"{whose} cannot open {lost} of the {needed.total()} encrypted values of cluster {cluster}:"
-            f" they need the sealing key {', '.join(missing)}"
+            f"{whose} cannot decrypt {lost} of the {needed.total()} encrypted values of cluster {cluster}:"
+            f" they need the encryption key {', '.join(missing)}"
         )
     if (
         not needed
@@ -52,7 +52,7 @@ def mismatch(space: Space, cluster: str, folder: Path) -> str:
         and authorities
         and authorities.isdisjoint(Keyring(folder).authorities())
     ):
-        return f"{whose} have signed no certificate of cluster {cluster}"
+        return f"{whose} did not sign any certificate of cluster {cluster}"
     return ""
 
 

@@ -30,6 +30,7 @@ from journal.security.access import Access
 from journal.security.vault import key_id_of, new_key
 from journal.status import NodeMember
 from synod.admin.identities import revoked_names
+from synod.admin.members import statuses_of
 from synod.admin.sealed import Sealed, sealed_in
 
 CALL_S = 10.0
@@ -67,33 +68,25 @@ async def node_keys(journal: Journal, access: Access, request: pb.KeysRequest) -
 
     Those count as failures: a member can sign itself a new certificate, and fetch the new key with it.
     """
-    found: list[NodeKeys] = []
-
-    async def call(member: NodeMember) -> None:
-        try:
-            if f"node/{member.node}" in revoked:
-                raise Unavailable(f"it was revoked: run `synod member remove {member.node}` first")
-            status = await journal.status(member.endpoint, timeout_s=CALL_S)
-            if status.node != member.node:
-                raise Unavailable(f"node {status.node} answers at {member.endpoint}")
+    revoked, found = await revoked_names(journal), []
+    for member, status in await statuses_of(journal, await journal.members(), CALL_S):
+        if f"node/{member.node}" in revoked:
+            status = f"it was revoked: run `synod member remove {member.node}` first"
+        if isinstance(status, str):
+            found.append(NodeKeys(member.node, error=status))
+        else:
             found.append(await trio.to_thread.run_sync(_keys_of, member, access, request))
-        except JournalError as error:
-            found.append(NodeKeys(member.node, error=str(error)))
-
-    members, revoked = await journal.members(), await revoked_names(journal)
-    async with trio.open_nursery() as nursery:
-        for member in members:
-            nursery.start_soon(call, member)
-    return sorted(found)
+    return found
 
 
 def _keys_of(member: NodeMember, access: Access, request: pb.KeysRequest) -> NodeKeys:
     try:
         reply: pb.KeysReply = ask(member.endpoint, methods.KEYS, request, (), CALL_S, access)
-    except NotTrusted:
-        raise
-    except WrongCluster:  # it has just answered as a member, and does not know this method
-        return NodeKeys(member.node, error="its release cannot rotate the sealing key: upgrade it")
+    except JournalError as error:
+        # It has just responded as a member, so "wrong cluster" means that it does not know this method.
+        is_old = isinstance(error, WrongCluster) and not isinstance(error, NotTrusted)
+        why = "its release cannot rotate the encryption key: upgrade it" if is_old else str(error)
+        return NodeKeys(member.node, error=why)
     return NodeKeys(member.node, tuple(reply.ids))
 
 
@@ -110,7 +103,7 @@ async def rotate(journal: Journal, access: Access, tell: Tell) -> Rotation:
     """Raises ``Unavailable`` with what was done so far, or what the journal raises."""
     key, secret = new_key()
     steps = (
-        (pb.KeysRequest(), "the sealing key was not rotated"),
+        (pb.KeysRequest(), "the encryption key was not rotated"),
         (pb.KeysRequest(add=key, secret=secret), "the new key did not reach every node, and none uses it"),
         (pb.KeysRequest(use=key), "not every node has switched to the new key"),
     )
@@ -123,7 +116,7 @@ async def rotate(journal: Journal, access: Access, tell: Tell) -> Rotation:
         rotation = await _verify(journal, access, key)
         if rotation is not None:
             return rotation
-    raise Unavailable(f"values sealed with an older key than {key} are still being written")
+    raise Unavailable(f"values encrypted with a key older than {key} are still being written")
 
 
 def _require(nodes: Sequence[NodeKeys], outcome: str) -> None:
@@ -162,7 +155,7 @@ async def _reseal(journal: Journal, key: str, sealed: Sealed) -> None:
     fresh = await journal.seal(sealed.key, data)
     if key_id_of(fresh) != key:
         raise Unavailable(
-            f"a node seals with key {key_id_of(fresh)}, not {key}: is another rotation running?"
+            f"a node encrypts with key {key_id_of(fresh)}, not {key}: is another rotation running?"
         )
     if await journal.open_sealed(sealed.key, fresh) != data:
         raise Unavailable(f"key {key} cannot decrypt what it has encrypted")

@@ -21,11 +21,6 @@ TABLE = Table(User, users.user_key, USERS, unreadable=User())
 """Users and roles. One whose record cannot be decoded has no permissions, as in the API."""
 
 
-async def everybody(journal: Journal) -> dict[str, User]:
-    """Return users and roles by name."""
-    return await TABLE.list(journal)
-
-
 async def create(
     journal: Journal, name: str, policies: Sequence[Attached], *, is_role: bool
 ) -> tuple[str, str]:
@@ -39,7 +34,7 @@ async def create(
     async def write(transaction: Transaction) -> None:
         await _check_teams(transaction, name, user)
         if not await TABLE.create(transaction, name, user):
-            raise ClusterError(f"{name} exists already; see `synod user update` and `rotate`")
+            raise ClusterError(f"{name} already exists; see `synod user update` and `rotate`")
         transaction.put(place, sealed)
 
     await transact(journal, write, f"create user {name}")

@@ -138,9 +138,7 @@ class Volumes:
                 )
             return None
         if not here.portable:
-            raise VolumeRefused(
-                f"volume {name} has a driver or driver options: its data is not Docker's to copy"
-            )
+            raise VolumeRefused(f"volume {name} has a driver or driver options: Synod cannot copy its data")
         if there.exists and home.moving_to != target.id:
             raise VolumeRefused(
                 f"instance {target.id[:SHOWN]} has another copy of volume {name}, which would be overwritten;"
@@ -188,7 +186,7 @@ class Volumes:
         """Delete the copy that a move left behind: the old one, or the part of a new one."""
         at = self._home(name)
         if at.record.instance != home.id:
-            raise VolumeRefused(f"another command moved volume {name} meanwhile")
+            raise VolumeRefused(f"another command moved volume {name} concurrently")
         stale = at.record.moved_from or at.record.moving_to
         if not stale:
             await self._with_data(at.record)
@@ -246,7 +244,7 @@ class Volumes:
             )
         if found.exists == empty:
             raise VolumeRefused(
-                f"instance {target.id[:SHOWN]} has a volume {name}: leave out --empty to use it"
+                f"instance {target.id[:SHOWN]} has a volume {name}: omit --empty to use it"
                 if empty
                 else f"instance {target.id[:SHOWN]} has no volume {name}: `synod volume move` copies it"
                 " there, and --empty starts without its data"
@@ -326,15 +324,13 @@ class Volumes:
         """Delete a copy that is not the volume's own."""
         at, shown = self._home(name), instance.id[:SHOWN]
         if instance.id in (at.record.instance, at.record.moving_to):
-            raise VolumeRefused(
-                f"volume {name} lives on {shown} or is moving there: --on is for other copies"
-            )
+            raise VolumeRefused(f"volume {name} is on {shown} or is moving there: --on is for other copies")
         found = await self._inspect(instance.id, name)
         if not (found.exists or found.partial):
             raise VolumeRefused(f"instance {shown} has no copy of volume {name}")
         if not await self._remove_copy(at, instance.id):
             raise VolumeRefused(
-                f"instance {shown} shares its Docker engine with the volume's home: it is one copy"
+                f"instance {shown} shares a Docker engine with the volume's instance: it is the same copy"
             )
 
     # -- what they share --------------------------------------------------------------
@@ -384,7 +380,7 @@ class Volumes:
         ]
         if lone:
             raise VolumeRefused(
-                f"no service would start these tasks again; first: synod stop {' '.join(lone)}"
+                f"no service would restart these tasks; stop them first: synod stop {' '.join(lone)}"
             )
 
     async def _stop_users(self, name: str, instance: str, reason: str) -> None:
@@ -415,7 +411,7 @@ class Volumes:
             revision = await self._journal.offer(offers.together(*parts))
         except OfferRejected as rejected:
             raise VolumeRefused(
-                f"the volume or its tasks changed meanwhile ({rejected}): try again"
+                f"the volume or its tasks changed concurrently ({rejected}): try again"
             ) from None
         await self._feed.reached(revision)
         return revision

@@ -21,14 +21,26 @@ from synod.apply.compose_container import MEMORY_MIB, container_of
 from synod.apply.compose_devices import mounted_tmpfs
 from synod.apply.compose_values import pairs
 from synod.apply.compose_variables import Interpolation
-from synod.apply.shape import Unfit, as_map, flag, integer, join, said, text, texts, unknown
+from synod.apply.shape import (
+    Unfit,
+    as_map,
+    flag,
+    integer,
+    items,
+    join,
+    said,
+    text,
+    texts,
+    unknown,
+    unsupported,
+)
 
 _CONDITIONS = {
     "service_started": "START",
     "service_healthy": "HEALTHY",
     "service_completed_successfully": "SUCCESS",
 }
-_WRITTEN_OUT = "`docker compose config | synod apply -` applies the file with that written out"
+_WRITTEN_OUT = "`docker compose config | synod apply -` resolves it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +89,9 @@ class _Conversion:
         self._document = interpolation.fill(dict(document), self._variables, "")
         for name, value in self._document.items():
             if name == "include" and value:
-                raise Unfit(f"include: other files are not read; {_WRITTEN_OUT}")
+                raise Unfit(f"include: not supported; {_WRITTEN_OUT}")
             if name == "models" and value:
-                self._made.notes.append(f"{name} has no counterpart, and is left out")
+                self._made.notes.append(unsupported(name))
             elif name not in _TOP and not name.startswith("x-"):
                 raise unknown(name, _TOP, "")
         self._volumes = as_map(self._document.get("volumes") or {}, "volumes")
@@ -101,16 +113,18 @@ class _Conversion:
             where = join("services", name)
             service = as_map(value, where)
             if not re.fullmatch(r"[A-Za-z0-9._-]{1,200}", name):
-                raise Unfit(f"{where}: a service's name has letters, digits, dots, hyphens and underscores")
+                raise Unfit(
+                    f"{where}: a service's name may have only letters, digits, dots, hyphens and underscores"
+                )
             if service.get("extends"):
-                raise Unfit(f"{where}.extends: other services are not read into it; {_WRITTEN_OUT}")
+                raise Unfit(f"{where}.extends: not supported; {_WRITTEN_OUT}")
             wanted = texts(service.get("profiles") or [], f"{where}.profiles")
             if wanted and not profiles & {*wanted, "*"}:
-                self._made.notes.append(f"{where} is left out: its profiles are not in COMPOSE_PROFILES")
+                self._made.notes.append(f"{where} is skipped: its profiles are not in COMPOSE_PROFILES")
                 continue
             found[name] = service
         if not found:
-            raise Unfit("services: none is there to run")
+            raise Unfit("services: there is no service to run")
         return found
 
     def result(self) -> Converted:
@@ -134,17 +148,13 @@ class _Conversion:
                 continue
             if self._often(name) != self._often(other):
                 self._made.notes.append(
-                    f"{why}: {name} and {other} run in tasks of their own, for their numbers differ;"
+                    f"{why}: {name} and {other} run in separate tasks, because their replica counts differ;"
                     f" {name} neither waits for {other} nor finds it by that name"
                 )
                 continue
             both = [each for each in self._services if each in group_of[name] or each in group_of[other]]
             group_of.update(dict.fromkeys(both, both))
-        seen: list[list[str]] = []
-        for group in group_of.values():
-            if not any(group is each for each in seen):
-                seen.append(group)
-        return seen
+        return list({group[0]: group for group in group_of.values()}.values())
 
     def _ties(self) -> Iterator[tuple[str, str, str]]:
         first_with: dict[str, str] = {}
@@ -261,7 +271,7 @@ class _Conversion:
         if any(each and each["labels"][PINNED] != NO for each in configurations):
             self._made.notes += [
                 f"services.{name}.deploy.update_config: a task that writes to a volume stops before its"
-                " successor starts, in spite of start-first"
+                " successor starts, despite start-first"
                 for name in group
                 if self._update_order(name) == "start-first"
             ]
@@ -298,12 +308,12 @@ class _Conversion:
         service, where = self._services[name], f"services.{name}"
         networks = service.get("networks") or []
         if networks not in ([], ["default"], {"default": None}):
-            self._made.notes.append(f"{where}.networks has no counterpart, and is left out")
+            self._made.notes.append(unsupported(f"{where}.networks"))
         if service.get("container_name"):
-            self._made.notes.append(f"{where}.container_name has no counterpart: each task names its own")
+            self._made.notes.append(f"{where}.container_name is ignored: each task names its containers")
         for key in self._deploy(name):
             if key not in ("mode", "replicas", "resources", "restart_policy", "update_config"):
-                self._made.notes.append(f"{where}.deploy.{key} has no counterpart, and is left out")
+                self._made.notes.append(unsupported(f"{where}.deploy.{key}"))
 
     def _environment(self, name: str) -> dict[str, str]:
         """Return a service's variables: of its files, and over them its own."""
@@ -329,13 +339,9 @@ class _Conversion:
 
     # -- volumes ----------------------------------------------------------------------
 
-    def _mounts(self, name: str) -> Iterator[_Mount]:
-        where = f"services.{name}.volumes"
-        given = self._services[name].get("volumes") or []
-        if not isinstance(given, list):
-            raise Unfit(f"{where}: expected a list, got {said(given)}")
-        for number, each in enumerate(given):
-            yield _mount(each, f"{where}[{number}]")
+    def _mounts(self, name: str) -> list[_Mount]:
+        given = items(self._services[name].get("volumes") or [], f"services.{name}.volumes")
+        return [_mount(each, where) for where, each in given]
 
     def _mount(self, name: str, container: dict[str, Any], volumes: dict[str, dict[str, Any]]) -> None:
         """Add a service's mounts to its container, and their volumes to the task's."""
@@ -344,10 +350,10 @@ class _Conversion:
             where = f"services.{name}.volumes[{number}]"
             if mount.kind == "bind":
                 if mount.source.startswith("~"):
-                    raise Unfit(f"{where}: {said(mount.source)}: write the whole path")
+                    raise Unfit(f"{where}: {said(mount.source)}: write an absolute path in place of ~")
                 path = posixpath.normpath(posixpath.join(self._project.folder, mount.source))
                 volume: dict[str, Any] = {"name": _volume_name(path), "host": {"sourcePath": path}}
-                self._made.notes.append(f"{where}: {path} has to be on each machine that may run it")
+                self._made.notes.append(f"{where}: {path} must exist on each machine that may run it")
             elif mount.kind == "volume" and mount.source:
                 volume = self._shared(mount.source, where)
             elif mount.kind == "volume":
@@ -357,7 +363,7 @@ class _Conversion:
                 container.setdefault("linuxParameters", {}).setdefault("tmpfs", []).append(folder)
                 continue
             else:
-                self._made.notes.append(f"{where}: {mount.kind} has no counterpart, and is left out")
+                self._made.notes.append(unsupported(f"{where}: {mount.kind}"))
                 continue
             while volumes.get(volume["name"], volume) != volume:
                 volume["name"] += "-"  # another path that differs in signs only
@@ -370,26 +376,21 @@ class _Conversion:
     def _mount_files(self, name: str, container: dict[str, Any], volumes: dict[str, dict[str, Any]]) -> None:
         """Add the files that a service is given as secrets and configs; as Compose does it, by a mount."""
         for kind, folder in _FILES.items():
-            given = self._services[name].get(kind) or []
-            place = f"services.{name}.{kind}"
-            if not isinstance(given, list):
-                raise Unfit(f"{place}: expected a list, got {said(given)}")
-            for number, each in enumerate(given):
-                where = f"{place}[{number}]"
+            for where, each in items(self._services[name].get(kind) or [], f"services.{name}.{kind}"):
                 options = each if isinstance(each, dict) else {"source": each}
                 source = text(options.get("source"), where)
                 known = as_map(self._document.get(kind) or {}, kind)
                 if source not in known:
-                    raise Unfit(f"{where}: {said(source)} is not among the {kind} of the file")
+                    raise Unfit(f"{where}: {said(source)} is not defined in the top-level {kind}")
                 file = as_map(known[source] or {}, join(kind, source)).get("file")
                 if not file:
-                    self._made.notes.append(f"{where}: {source} is not a file, and is left out")
+                    self._made.notes.append(f"{where}: {source} is not a file, and is ignored")
                     continue
                 path = posixpath.normpath(posixpath.join(self._project.folder, text(file, where)))
                 target = posixpath.join(folder, text(options.get("target") or source, where))
                 volume = _volume_name(path)
                 volumes[volume] = {"name": volume, "host": {"sourcePath": path}}
-                self._made.notes.append(f"{where}: {path} has to be on each machine that may run it")
+                self._made.notes.append(f"{where}: {path} must exist on each machine that may run it")
                 point = {"sourceVolume": volume, "containerPath": target, "readOnly": True}
                 container.setdefault("mountPoints", []).append(point)
 
@@ -397,7 +398,7 @@ class _Conversion:
         """Return a volume that outlives its tasks, under the name that Compose gives it."""
         if name not in self._volumes:
             raise Unfit(
-                f"{where}: {said(name)} is not among the volumes of the file; a path begins with ./ or /"
+                f"{where}: {said(name)} is not defined in the top-level volumes; a path begins with ./ or /"
             )
         given = as_map(self._volumes[name] or {}, join("volumes", name))
         external = flag(given.get("external") or False, f"volumes.{name}.external")
@@ -418,7 +419,7 @@ class _Conversion:
     def _is_pinned(self, name: str, configuration: Mapping[str, Any], where: str) -> bool:
         """Say whether a named volume's data is on one machine: not a driver's, nor one on every machine."""
         if configuration.get("driver", "local") != "local" or configuration.get("driverOpts"):
-            why = "it has a driver or options, so its data is taken to be reachable from every machine"
+            why = "it has a driver or options, so its data is assumed to be reachable from every machine"
         elif any(
             self._is_global(service)
             and any(m.kind == "volume" and m.source == name for m in self._mounts(service))

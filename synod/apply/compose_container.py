@@ -9,7 +9,7 @@ from typing import Any
 
 from synod.apply.compose_devices import devices_of, gpus_of, tmpfs_of
 from synod.apply.compose_values import cpu_units, mib, pairs, ports, seconds, shell_words
-from synod.apply.shape import Unfit, as_map, flag, integer, join, said, text, unknown
+from synod.apply.shape import Unfit, as_map, flag, integer, items, join, said, text, unknown, unsupported
 
 MEMORY_MIB = 256
 """Reserved for a container that says nothing of its memory: ECS wants a number, Compose does not."""
@@ -23,61 +23,18 @@ _FLAGS = {
 }
 _LISTS = {"dns": "dnsServers", "dns_search": "dnsSearchDomains", "security_opt": "dockerSecurityOptions"}
 _ELSEWHERE = {
-    *(
-        "build",
-        "cap_add",
-        "cap_drop",
-        "container_name",
-        "depends_on",
-        "deploy",
-        "env_file",
-        "environment",
-        "expose",
-        "links",
-    ),
-    *("network_mode", "networks", "ports", "profiles", "restart", "scale", "volumes", "volumes_from"),
-    *("secrets", "configs", "gpus"),
+    *("build", "configs", "container_name", "depends_on", "deploy", "env_file", "environment", "expose"),
+    *("links", "network_mode", "networks", "ports", "profiles", "restart", "scale", "secrets"),
+    *("cap_add", "cap_drop", "cpus", "gpus", "mem_limit", "mem_reservation", "volumes", "volumes_from"),
 }
 """What is read by its name, here or in ``compose``, and ``restart``: services start again what ends."""
 _WITHOUT = {
-    *(
-        "annotations",
-        "attach",
-        "blkio_config",
-        "cgroup",
-        "cgroup_parent",
-        "cpu_count",
-        "cpu_percent",
-    ),
-    *(
-        "cpu_period",
-        "cpu_quota",
-        "cpu_rt_period",
-        "cpu_rt_runtime",
-        "cpu_shares",
-        "cpuset",
-        "credential_spec",
-    ),
-    *(
-        "develop",
-        "device_cgroup_rules",
-        "dns_opt",
-        "domainname",
-        "external_links",
-        "group_add",
-    ),
-    *("ipc", "isolation", "label_file", "mac_address", "mem_swappiness", "memswap_limit", "models"),
-    *(
-        "oom_kill_disable",
-        "oom_score_adj",
-        "pid",
-        "pids_limit",
-        "platform",
-        "post_start",
-        "pre_stop",
-        "provider",
-    ),
-    *("pull_policy", "runtime", "stop_signal", "storage_opt", "use_api_socket"),
+    *("annotations", "attach", "blkio_config", "cgroup", "cgroup_parent", "cpu_count", "cpu_percent"),
+    *("cpu_period", "cpu_quota", "cpu_rt_period", "cpu_rt_runtime", "cpu_shares", "cpuset"),
+    *("credential_spec", "develop", "device_cgroup_rules", "dns_opt", "domainname", "external_links"),
+    *("group_add", "ipc", "isolation", "label_file", "mac_address", "mem_swappiness", "memswap_limit"),
+    *("models", "oom_kill_disable", "oom_score_adj", "pid", "pids_limit", "platform", "post_start"),
+    *("pre_stop", "provider", "pull_policy", "runtime", "stop_signal", "storage_opt", "use_api_socket"),
     *("userns_mode", "uts"),
 }
 _CHECK_BOUNDS = {"interval": (5, 300), "timeout": (2, 120), "start_period": (0, 300)}
@@ -97,12 +54,8 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
     made = Made({"name": name})
     into, linux = made.container, dict[str, Any]()
     if not service.get("image"):
-        built = (
-            "it is built from source here: push what was built, and name it in image"
-            if "build" in service
-            else ""
-        )
-        raise Unfit(f"{join(where, 'image')} is missing{': ' if built else ''}{built}")
+        hint = ": images are not built here; push it to a registry, and name it" if "build" in service else ""
+        raise Unfit(f"{join(where, 'image')} is missing{hint}")
     for key, value in service.items():
         place = join(where, key)
         if value is None or key.startswith("x-") or key in _ELSEWHERE:
@@ -118,7 +71,7 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
         elif key in _LINUX:
             linux.update(_LINUX[key](value, place, made.notes))
         elif key in _WITHOUT:
-            made.notes.append(f"{place} has no counterpart, and is left out")
+            made.notes.append(unsupported(place))
         else:
             raise unknown(key, {*_TEXTS, *_FLAGS, *_LISTS, *_READ, *_LINUX, *_ELSEWHERE, *_WITHOUT}, where)
     capabilities = {
@@ -132,20 +85,14 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
         into["linuxParameters"] = linux
     if variables:
         into["environment"] = [{"name": key, "value": value} for key, value in variables.items()]
-    lines = enumerate(_list(service.get("ports") or [], join(where, "ports")))
-    mappings = [each for n, line in lines for each in ports(line, f"{where}.ports[{n}]", made.notes)]
+    lines = items(service.get("ports") or [], join(where, "ports"))
+    mappings = [each for place, line in lines for each in ports(line, place, made.notes)]
     if mappings:
         into["portMappings"] = mappings
     into.update(_resources(service, where, made.notes))
     if "memory" not in into and "memoryReservation" not in into:
         into["memoryReservation"] = MEMORY_MIB
     return made
-
-
-def _list(value: Any, where: str) -> list[Any]:
-    if not isinstance(value, list):
-        raise Unfit(f"{where}: expected a list, got {said(value)}")
-    return value
 
 
 def _texts(value: Any, where: str) -> list[str]:
@@ -169,9 +116,7 @@ def _health(value: Any, where: str, notes: list[str]) -> dict[str, Any]:
         return {"healthCheck": {"command": ["NONE"]}}
     check: dict[str, Any] = {}
     if test is None:
-        notes.append(
-            f"{where} has no test: the image's own check is not known here, and the rest is left out"
-        )
+        notes.append(f"{where} is ignored: it has no test, and the image's own check is not known here")
         return {}
     check["command"] = ["CMD-SHELL", text(test, where)] if not isinstance(test, list) else _texts(test, where)
     for key, each in given.items():
@@ -181,15 +126,15 @@ def _health(value: Any, where: str, notes: list[str]) -> dict[str, Any]:
             asked = seconds(each, place)
             taken = min(max(asked, low), high)
             if taken != asked:
-                notes.append(f"{place}: {taken} s, for ECS allows {low} to {high}")
+                notes.append(f"{place}: set to {taken} s, because ECS allows {low} to {high}")
             check["startPeriod" if key == "start_period" else key] = taken
         elif key == "retries" and each is not None:
             asked = integer(each, place)
             check["retries"] = min(max(asked, 1), 10)
             if check["retries"] != asked:
-                notes.append(f"{place}: {check['retries']}, for ECS allows 1 to 10")
+                notes.append(f"{place}: set to {check['retries']}, because ECS allows 1 to 10")
         elif key == "start_interval":
-            notes.append(f"{place} has no counterpart, and is left out")
+            notes.append(unsupported(place))
         elif key not in ("test", "disable", *_CHECK_BOUNDS, "retries"):
             raise unknown(key, {"test", "disable", "retries", "start_interval", *_CHECK_BOUNDS}, where)
     return {"healthCheck": check}
@@ -246,10 +191,6 @@ _READ: Mapping[str, Callable[[Any, str, list[str]], dict[str, Any]]] = {
     "stop_grace_period": lambda value, where, _: {"stopTimeout": max(1, seconds(value, where))},
     "sysctls": _sysctls,
     "ulimits": _ulimits,
-    # Read with deploy.resources, which say the same.
-    "cpus": lambda _value, _where, _: {},
-    "mem_limit": lambda _value, _where, _: {},
-    "mem_reservation": lambda _value, _where, _: {},
 }
 
 
@@ -269,7 +210,7 @@ def _resources(service: Mapping[str, Any], where: str, notes: list[str]) -> dict
     reserved = as_map(given.get("reservations") or {}, f"{place}.reservations")
     for part, fields in (("limits", limits), ("reservations", reserved)):
         notes += [
-            f"{place}.{part}.{name} has no counterpart, and is left out"
+            unsupported(f"{place}.{part}.{name}")
             for name in fields
             if name not in ("cpus", "memory") and (part, name) != ("reservations", "devices")
         ]
@@ -282,10 +223,10 @@ def _resources(service: Mapping[str, Any], where: str, notes: list[str]) -> dict
     if least := reserved.get("memory") or service.get("mem_reservation"):
         found["memoryReservation"] = mib(least, f"{where}: memory reservation")
     kinds = f"{place}.reservations.devices"
-    devices = [as_map(each, kinds) for each in _list(reserved.get("devices") or [], kinds)]
+    devices = [as_map(each, kinds) for _, each in items(reserved.get("devices") or [], kinds)]
     gpus = [each for each in devices if "gpu" in _texts(each.get("capabilities") or [], kinds)]
     if len(gpus) < len(devices):
-        notes.append(f"{kinds}: only GPUs have a counterpart")
+        notes.append(f"{kinds}: only GPUs are supported")
     if gpus or service.get("gpus"):
         found["resourceRequirements"] = [*gpus_of(gpus or service["gpus"], f"{where}: gpus")]
     return {name: amount for name, amount in found.items() if amount}

@@ -38,7 +38,7 @@ def _tmpfs(path: str, size: Any, options: list[str], where: str, notes: list[str
     if not path.startswith("/"):
         raise Unfit(f"{where}: {said(path)} does not begin with a slash")
     if size is None:
-        notes.append(f"{where}: {path} gets {TMPFS_MIB} MiB, for ECS wants a size")
+        notes.append(f"{where}: {path} gets {TMPFS_MIB} MiB, because ECS requires a size")
     made = {"containerPath": path, "size": TMPFS_MIB if size is None else mib(size, where)}
     return {**made, "mountOptions": options} if options else made
 
@@ -56,7 +56,7 @@ def devices_of(value: Any, where: str, notes: list[str]) -> list[dict[str, Any]]
             parts = text(each, place).split(":")
         host, container, how = (*parts, "", "")[:3]
         if not host.startswith("/"):
-            notes.append(f"{place}: {said(host)} is not a path, and is left out")
+            notes.append(f"{place}: {said(host)} is not a path, and is ignored")
             continue
         if len(parts) > 3 or not set(how) <= set(_PERMISSIONS):
             raise Unfit(f"{place}: expected a device such as /dev/fuse:/dev/fuse:rwm, got {said(each)}")

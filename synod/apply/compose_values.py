@@ -77,7 +77,7 @@ def ports(value: Any, where: str, notes: list[str]) -> list[dict[str, Any]]:
     inner = _range(found["to"], where)
     outer = _range(found["host"], where) if found["host"] else [0] * len(inner)
     if len(outer) != len(inner):
-        raise Unfit(f"{where}: {said(line)} has not as many ports on both sides")
+        raise Unfit(f"{where}: {said(line)} has a different number of ports on each side")
     return [
         {"containerPort": port, "hostPort": host_port, "protocol": found["protocol"] or "tcp"}
         for port, host_port in zip(inner, outer, strict=True)
@@ -87,9 +87,9 @@ def ports(value: Any, where: str, notes: list[str]) -> list[dict[str, Any]]:
 def _range(given: str, where: str) -> list[int]:
     first, _, last = given.partition("-")
     if len(given) > 11 or not first or not 0 < int(first) <= int(last or first) < 65536:
-        raise Unfit(f"{where}: {said(given)} is not a port, or ports, of 1 to 65535")
+        raise Unfit(f"{where}: {said(given)} is not a port or a port range within 1 to 65535")
     if int(last or first) - int(first) >= PORTS_MAX:
-        raise Unfit(f"{where}: {given} are more than {PORTS_MAX} ports")
+        raise Unfit(f"{where}: {given} has more than {PORTS_MAX} ports")
     return list(range(int(first), int(last or first) + 1))
 
 

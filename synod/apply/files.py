@@ -7,7 +7,8 @@ has is refused, for it is most likely misspelled.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -21,8 +22,9 @@ from cluster.keys import NameInvalid, check_name
 from cluster.records import TaskDefinition
 from journal.text import printable
 from synod.apply.compose import Project, convert
-from synod.apply.read import FileInvalid, read
+from synod.apply.read import read
 from synod.apply.shape import Unfit, as_map, integer, join, said, structure, text
+from synod.json_text import InputInvalid
 
 UNDERSTOOD = (
     "a task definition (containerDefinitions), a service (serviceName) or a docker-compose.yml (services)"
@@ -73,23 +75,23 @@ class Described:
 
 
 def describe(data: bytes, source: str, project: Project) -> Described:
-    """Return what a file describes. Raises ``FileInvalid``, which names the file and the place."""
+    """Return what a file describes. Raises ``InputInvalid``, which names the file and the place."""
     found = _Found(source, project)
     documents = read(data, source)
     if not documents:
-        raise FileInvalid(f"{source}: nothing is in it")
+        raise InputInvalid(f"{source}: it is empty")
     try:
         for number, document in enumerate(documents):
             found.take(document, "" if len(documents) == 1 else f"[{number}]")
     except Unfit as error:
-        raise FileInvalid(f"{source}: {error}") from None
+        raise InputInvalid(f"{source}: {error}") from None
     return Described(tuple(found.definitions), tuple(found.services), tuple(found.notes))
 
 
 def together(each: list[Described], cluster: str | None) -> Described:
     """Return what several files describe, their services in ``cluster`` if it is given.
 
-    Raises ``FileInvalid`` where two describe the same thing.
+    Raises ``InputInvalid`` where two describe the same thing.
     """
     definitions = [one for described in each for one in described.definitions]
     services = [
@@ -103,7 +105,7 @@ def together(each: list[Described], cluster: str | None) -> Described:
     for name, source in named:
         if name in seen:
             also = "" if seen[name] == source else f", and in {seen[name]}"
-            raise FileInvalid(f"{source}: the {name[0]} {name[1]} is there twice{also}")
+            raise InputInvalid(f"{source}: the {name[0]} {name[1]} is defined twice{also}")
         seen[name] = source
     return Described(tuple(definitions), tuple(services), tuple(n for one in each for n in one.notes))
 
@@ -125,7 +127,7 @@ class _Found:
         elif isinstance(value, dict):
             self._take_map(value, where)
         else:
-            raise Unfit(f"{where or 'it'} is {said(value)}, and not {UNDERSTOOD}")
+            raise Unfit(f"{where}{where and ': '}expected {UNDERSTOOD}, got {said(value)}")
 
     def _take_map(self, value: dict[str, Any], where: str) -> None:
         match value:
@@ -137,7 +139,7 @@ class _Found:
                 for number, each in enumerate(services):
                     self._service(each, f"{join(where, 'services')}[{number}]")
                 if value.get("failures") or not services:
-                    raise Unfit(f"{join(where, 'services')}: not all were found when this was written")
+                    raise Unfit(f"{join(where, 'services')}: DescribeServices did not find all of them")
             case {"service": dict(inner)}:
                 self._service(inner, join(where, "service"))
             case {"serviceName": _} | {"service": str()}:
@@ -145,8 +147,8 @@ class _Found:
             case {"services": dict()}:
                 self._compose(value, where)
             case _:
-                names = ", ".join(printable(name[:60]) for name in [*value][:5]) or "nothing in it"
-                raise Unfit(f"{where or 'it'} has {names}, and is none of {UNDERSTOOD}")
+                names = ", ".join(printable(name[:60]) for name in [*value][:5]) or "no fields"
+                raise Unfit(f"{where}{where and ': '}expected {UNDERSTOOD}, got a mapping with {names}")
 
     def _compose(self, value: dict[str, Any], where: str) -> None:
         made = convert(value, self._project)
@@ -162,8 +164,11 @@ class _Found:
             params = dict(value)
         else:
             params = structure(operation.input.members, value, where, ignored={*answered, *OF_A_CALL})
-        _check(operation.input, params, where)
-        _check_definition(params, where)
+        with _at(where):
+            shapes.check(operation.input, params)
+            _check_containers(params, where)
+            _check_constraints(params)
+            settled(params)
         revision = None if value.get("revision") is None else integer(value["revision"], "revision")
         self.definitions.append(Definition(params, revision, self._source))
 
@@ -178,13 +183,11 @@ class _Found:
         cluster = params.pop("cluster", None) or value.get("clusterArn")
         if "serviceArn" in value and params.get("schedulingStrategy") == "DAEMON":
             params.pop("desiredCount", None)  # ECS counts the tasks of a daemon, and takes no number
-        _check(operation.input, params, where)
-        try:
+        with _at(where):
+            shapes.check(operation.input, params)
+            _check_constraints(params)
+        with _at(join(where, "serviceName")):
             check_name(params["serviceName"], "service")
-        except NameInvalid as error:
-            raise Unfit(f"{join(where, 'serviceName')}: {printable(str(error))}") from None
-        for constraint in params.get("placementConstraints", []):
-            _check_constraint(constraint, where)
         if "taskDefinition" in params:
             params["taskDefinition"] = name_of(params["taskDefinition"])
         named = DEFAULT_CLUSTER if cluster is None else name_of(text(cluster, join(where, "cluster")))
@@ -206,15 +209,17 @@ def _of_deployment(service: Mapping[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _check(shape: Any, params: Mapping[str, Any], where: str) -> None:
-    """Raise ``Unfit`` where parameters break a rule of the API's own model."""
+@contextmanager
+def _at(where: str) -> Iterator[None]:
+    """Raise the errors of the API's own checks as ``Unfit``, with their place in the file."""
     try:
-        shapes.check(shape, params)
-    except ApiError as error:
-        raise Unfit(f"{where}: {error.message}" if where else error.message) from None
+        yield
+    except (ApiError, RecordInvalid, NameInvalid) as error:
+        why = error.message if isinstance(error, ApiError) else printable(str(error))
+        raise Unfit(f"{where}: {why}" if where else why) from None
 
 
-def _check_definition(params: Mapping[str, Any], where: str) -> None:
+def _check_containers(params: Mapping[str, Any], where: str) -> None:
     containers = params["containerDefinitions"]
     place = join(where, "containerDefinitions")
     if not 0 < len(containers) <= CONTAINERS_MAX:
@@ -224,22 +229,14 @@ def _check_definition(params: Mapping[str, Any], where: str) -> None:
             if not container.get(name):
                 raise Unfit(f"{place}[{number}]: {name} is missing")
         if not (params.get("memory") or container.get("memory") or container.get("memoryReservation")):
-            raise Unfit(f"{place}[{number}]: memory is missing, or memoryReservation, or the task's memory")
+            raise Unfit(
+                f"{place}[{number}]: memory is missing: set memory, memoryReservation or the task's memory"
+            )
+
+
+def _check_constraints(params: Mapping[str, Any]) -> None:
     for constraint in params.get("placementConstraints", []):
-        _check_constraint(constraint, where)
-    try:
-        settled(params)
-    except RecordInvalid as error:
-        raise Unfit(f"{where}: {printable(str(error))}" if where else printable(str(error))) from None
-    except ApiError as error:
-        raise Unfit(f"{where}: {error.message}" if where else error.message) from None
-
-
-def _check_constraint(constraint: Mapping[str, Any], where: str) -> None:
-    try:
         check_constraint(constraint, invalid)
-    except ApiError as error:
-        raise Unfit(f"{where}: {error.message}" if where else error.message) from None
 
 
 def settled(params: Mapping[str, Any]) -> dict[str, Any]:

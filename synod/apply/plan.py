@@ -154,10 +154,10 @@ def _service(service: Service, there: Mapping[str, Any] | None, definition: str 
     if definition is not None:
         wanted["taskDefinition"] = definition
     if there is not None and there["status"] == "DRAINING":
-        raise PlanInvalid(f"{what}: one of that name is being deleted; apply the file when it is gone")
+        raise PlanInvalid(f"{what}: a service of that name is being deleted; apply the file when it is gone")
     if there is None or there["status"] != "ACTIVE":
         if definition is None:
-            raise PlanInvalid(f"{what}: there is none yet, and taskDefinition is missing")
+            raise PlanInvalid(f"{what}: it does not exist yet, and taskDefinition is missing")
         if wanted.get("schedulingStrategy") != "DAEMON":
             wanted.setdefault("desiredCount", 1)
         found = tuple(changes({}, {name: value for name, value in wanted.items() if name != "serviceName"}))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import operator
 import re
-from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -17,7 +16,7 @@ from typing import Any, NamedTuple
 import yaml
 
 from journal.text import printable
-from synod.cli.offer_json import OfferJsonInvalid, decode
+from synod.json_text import InputInvalid, decode, read_json
 
 FILE_BYTES_MAX = 1 << 20
 DEPTH_MAX = 60
@@ -32,71 +31,37 @@ _STANDARD_TAG = "tag:yaml.org,2002:"
 _FENCE = re.compile(r"^```.*$", re.MULTILINE)
 """Around what was copied from a page in Markdown. Its lines stay, so that errors name the right ones."""
 _COMMENT = re.compile(r"^[ \t]*//.*$", re.MULTILINE)
-_BLANKS = re.compile(r"\s*")
-
-
-class FileInvalid(ValueError):
-    """A file cannot be used; the message names the file and the place."""
 
 
 def read(data: bytes, source: str) -> list[Any]:
-    """Return the documents of a file: maps, lists, text, true or false, None. Raises ``FileInvalid``."""
+    """Return the documents of a file: maps, lists, text, true or false, None. Raises ``InputInvalid``."""
     text = text_of(data, source)
     if not text.strip():
-        raise FileInvalid(f"{source}: it is empty")
+        raise InputInvalid(f"{source}: it is empty")
     text = _FENCE.sub("", text)
     without = _COMMENT.sub("", text)
     if without.lstrip()[:1] not in ("{", "["):
         return _yaml(text, source)
     text = without
     try:
-        return _json(text, source)
+        documents = [document for _line, document in read_json(text, source, number=str)]
     except json.JSONDecodeError as error:
         try:
             return _yaml(text, source)  # which may have comments, and a comma after the last item
-        except FileInvalid:
+        except InputInvalid:
             found = text[error.pos : error.pos + 1]
-            said = f", not {printable(found)!r}" if found else ": the text ends too early"
-            raise FileInvalid(f"{source}:{error.lineno}:{error.colno}: {error.msg}{said}") from None
+            said = f", not {printable(found)!r}" if found else ": the file ends too early"
+            raise InputInvalid(f"{source}:{error.lineno}:{error.colno}: {error.msg}{said}") from None
+    if any(map(_is_too_deep, documents)):
+        raise InputInvalid(f"{source}: it is nested too deeply")
+    return documents
 
 
 def text_of(data: bytes, source: str) -> str:
-    """Return the text of a file in UTF-8, 16 or 32, without its byte-order mark. Raises ``FileInvalid``."""
+    """Return the text of a file in UTF-8, 16 or 32, without its byte-order mark. Raises ``InputInvalid``."""
     if len(data) > FILE_BYTES_MAX:
-        raise FileInvalid(f"{source}: it has more than {FILE_BYTES_MAX >> 20} MiB")
-    try:
-        return decode(data, source)
-    except OfferJsonInvalid as error:
-        raise FileInvalid(f"{error}: save the file as UTF-8") from None
-
-
-def _json(text: str, source: str) -> list[Any]:
-    """Return the JSON texts that follow each other. Raises ``JSONDecodeError`` where it is none."""
-
-    def once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        fields = dict(pairs)
-        if len(fields) < len(pairs):
-            twice = next(name for name, count in Counter(name for name, _ in pairs).items() if count > 1)
-            raise FileInvalid(f"{source}: {printable(twice)!r} is there twice in one object")
-        return fields
-
-    def no_number(name: str) -> str:
-        raise FileInvalid(f"{source}: {name} is not JSON")
-
-    decoder = json.JSONDecoder(
-        object_pairs_hook=once, parse_int=str, parse_float=str, parse_constant=no_number
-    )
-    found, end = [], _after_blanks(text, 0)
-    try:
-        while end < len(text):
-            value, end = decoder.raw_decode(text, end)
-            if _is_too_deep(value):
-                raise FileInvalid(f"{source}: it is nested too deeply")
-            found.append(value)
-            end = _after_blanks(text, end)
-    except RecursionError:
-        raise FileInvalid(f"{source}: it is nested too deeply") from None
-    return found
+        raise InputInvalid(f"{source}: it has more than {FILE_BYTES_MAX >> 20} MiB")
+    return decode(data, source)
 
 
 def _is_too_deep(value: Any) -> bool:
@@ -109,12 +74,6 @@ def _is_too_deep(value: Any) -> bool:
             return False
         level = [item for items in inner for item in items]
     return True
-
-
-def _after_blanks(text: str, position: int) -> int:
-    blanks = _BLANKS.match(text, position)
-    assert blanks is not None
-    return blanks.end()
 
 
 # -- YAML -----------------------------------------------------------------------------
@@ -148,17 +107,17 @@ def _yaml(text: str, source: str) -> list[Any]:
             builder.take(event)
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
-        raise FileInvalid(f"{source}:{line}: a character that no text has: {error.reason}") from None
+        raise InputInvalid(f"{source}:{line}: invalid character: {error.reason}") from None
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         place = f"{source}:{mark.line + 1}:{mark.column + 1}" if mark else source
-        why = printable(error.problem or "it is not YAML")
+        why = printable(error.problem or "invalid YAML")
         begun = "".join(text.split("\n")[mark.line : mark.line + 1]) if mark else ""
         if "\t" in begun[: len(begun) - len(begun.lstrip())]:
             why = "the line begins with a tab: YAML is indented with spaces"
         elif "\u00a0" in "".join(text.split("\n")[max(0, mark.line - 1) : mark.line + 1] if mark else []):
-            why = "there is a no-break space here or in the line before, which is no space in YAML"
-        raise FileInvalid(f"{place}: {why}") from None
+            why = "there is a no-break space here or in the line before, which YAML does not treat as a space"
+        raise InputInvalid(f"{place}: {why}") from None
     return [document for document in builder.documents if document is not None]
 
 
@@ -198,7 +157,7 @@ class _Builder:
                 self._add(value, event)
             case yaml.AliasEvent():
                 if event.anchor not in self._anchors:
-                    raise self._error(event, f"nothing before it has the anchor &{event.anchor}")
+                    raise self._error(event, f"the anchor &{event.anchor} is not defined above")
                 value, count = self._anchors[event.anchor]
                 self._counted(count, event)
                 self._add(value, event)
@@ -214,7 +173,7 @@ class _Builder:
             if not isinstance(value, str):
                 raise self._error(event, "expected a name before the colon")
             if value in top.value:
-                raise self._error(event, f"{printable(value)!r} is there twice")
+                raise self._error(event, f"{printable(value)!r} appears twice")
             top.key, top.merges = value, merges
         elif top.merges:
             self._merge(top, value, event)
@@ -238,7 +197,7 @@ class _Builder:
         self._count = _Size(*map(operator.add, self._count, more))
         if self._count.characters > CHARACTERS_MAX:
             raise self._error(
-                event, f"with its aliases written out, it has more than {CHARACTERS_MAX >> 20} MiB"
+                event, f"with its aliases expanded, it has more than {CHARACTERS_MAX >> 20} MiB"
             )
         if self._count.values > VALUES_MAX:
             raise self._error(event, f"it has more than {VALUES_MAX} values")
@@ -246,8 +205,8 @@ class _Builder:
     def _check_tag(self, event: Any) -> None:
         tag = event.tag
         if tag and tag != "!" and not tag.startswith(_STANDARD_TAG):
-            raise self._error(event, f"the tag {printable(tag)} means nothing here")
+            raise self._error(event, f"the tag {printable(tag)} is not supported")
 
-    def _error(self, event: Any, why: str) -> FileInvalid:
+    def _error(self, event: Any, why: str) -> InputInvalid:
         mark = event.start_mark
-        return FileInvalid(f"{self._source}:{mark.line + 1}:{mark.column + 1}: {why}")
+        return InputInvalid(f"{self._source}:{mark.line + 1}:{mark.column + 1}: {why}")

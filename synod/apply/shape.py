@@ -29,9 +29,7 @@ def fit(shape: Any, value: Any, where: str) -> Any:
             key: fit(shape.value, item, join(where, key)) for key, item in given.items() if item is not None
         }
     if kind == "list":
-        if not isinstance(value, list):
-            raise Unfit(f"{where}: expected a list, got {said(value)}")
-        return [fit(shape.member, item, f"{where}[{n}]") for n, item in enumerate(value) if item is not None]
+        return [fit(shape.member, item, place) for place, item in items(value, where) if item is not None]
     if kind == "boolean":
         return flag(value, where)
     if kind in ("integer", "long"):
@@ -62,7 +60,7 @@ def unknown(name: str, known: Collection[str], where: str) -> Unfit:
     lower = {each.lower(): each for each in known}
     close = difflib.get_close_matches(name.lower(), lower, n=1, cutoff=0.7)
     meant = f"; did you mean {lower[close[0]]}?" if close else ""
-    return Unfit(f"{join(where, name)}: there is no such field{meant}")
+    return Unfit(f"{join(where, name)}: unknown field{meant}")
 
 
 def as_map(value: Any, where: str) -> dict[str, Any]:
@@ -71,11 +69,20 @@ def as_map(value: Any, where: str) -> dict[str, Any]:
     return value
 
 
-def texts(value: Any, where: str) -> list[str]:
-    """Return the texts of a list."""
+def items(value: Any, where: str) -> list[tuple[str, Any]]:
+    """Return each item of a list, after its place."""
     if not isinstance(value, list):
         raise Unfit(f"{where}: expected a list, got {said(value)}")
-    return [text(each, f"{where}[{n}]") for n, each in enumerate(value)]
+    return [(f"{where}[{index}]", item) for index, item in enumerate(value)]
+
+
+def texts(value: Any, where: str) -> list[str]:
+    return [text(item, place) for place, item in items(value, where)]
+
+
+def unsupported(where: str) -> str:
+    """Return the note for a setting that has no equivalent."""
+    return f"{where} is not supported, and is ignored"
 
 
 def text(value: Any, where: str) -> str:
@@ -116,4 +123,4 @@ def said(value: Any) -> str:
         return "true" if value else "false"
     if isinstance(value, str):
         return repr(printable(value if len(value) <= 60 else f"{value[:60]}…"))
-    return "a list" if isinstance(value, list) else "names with values"
+    return "a list" if isinstance(value, list) else "a mapping"

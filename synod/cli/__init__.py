@@ -1,7 +1,8 @@
 """The command line ``synod``.
 
-Each command is in a module named after what it is about, and imports what is heavy (gRPC, trio,
-rich) only when it runs: ``synod --help`` must not wait for them. Programs read standard output
+Each command is in a module named after its subject, which is imported only when the command runs. Those that
+scripts call often (``put``, ``get``, ``status``) import what is heavy (gRPC, trio, botocore) only where they
+need it, and so do the modules that all commands share. Programs read standard output
 (with ``--json``) and the exit code; what is for people only goes to standard error.
 
 Exit codes: 0 done, 1 failed, 2 rejected (an offer's condition did not hold), 3 unavailable (no

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
+import trio
 
-from synod.cli.common import Number, Target, examples, target_options, with_journal
-from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed
-from synod.cli.output import emit_json, progress
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+from journal.client import Journal
+from synod.cli.common import Target, target_options, with_journal
+from synod.cli.failures import rejected, unavailable
+from synod.cli.options import NODE, Seconds, examples, option
+from synod.cli.output import emit, progress
 
 ROUTED_WITHIN_S = 75.0
 """A running API records once a minute how far it has routed events."""
@@ -22,7 +20,7 @@ ASK_AGAIN_S = 0.5
     "transfer-leader", epilog=examples("synod transfer-leader", "synod transfer-leader 2       to node 2")
 )
 @target_options
-@click.argument("node", type=click.IntRange(1, 2**32 - 1), required=False)
+@click.argument("node", type=NODE, required=False)
 def transfer_leader(target: Target, node: int | None) -> None:
     """Transfer leadership to another node.
 
@@ -36,13 +34,13 @@ def transfer_leader(target: Target, node: int | None) -> None:
 
     before, after = with_journal(target, run)
     if node not in (None, after) or (node is None and after == before):
-        raise CommandFailed(f"the transfer did not last: node {after} leads", code=UNAVAILABLE)
-    if target.as_json:
-        emit_json({"transferred": after != before, "to": node, "leader": after})
-    else:
-        click.echo(
-            f"node {after} leads already" if after == before else f"leadership handed over to node {after}"
-        )
+        raise unavailable(f"the transfer did not hold: node {after} is the leader")
+    text = (
+        f"node {after} is already the leader"
+        if after == before
+        else f"leadership transferred to node {after}"
+    )
+    emit(target.as_json, {"transferred": after != before, "to": node, "leader": after}, text)
 
 
 @click.command(
@@ -54,23 +52,20 @@ def transfer_leader(target: Target, node: int | None) -> None:
 )
 @target_options
 @click.argument("revision", type=click.IntRange(1), required=False)
-@click.option("--keep", type=click.IntRange(0), default=0, metavar="REVISIONS", help="Revisions to keep.")
-@click.option(
+@option("--keep", type=click.IntRange(0), default=0, metavar="REVISIONS", help="Revisions to keep.")
+@option(
     "--wait",
     "wait_s",
-    type=Number(min=0),
+    type=Seconds(min=0),
     default=ROUTED_WITHIN_S,
-    show_default=True,
-    metavar="SECONDS",
     help="How long to wait for events that are not routed yet.",
 )
-@click.option("--force", is_flag=True, help="Do not wait for unrouted events: they are lost.")
+@option("--force", is_flag=True, help="Do not wait for unrouted events: they are lost.")
 def compact(target: Target, revision: int | None, keep: int, wait_s: float, force: bool) -> None:
     """Delete old history.
 
     Revisions below REVISION can no longer be read with --at. `synod retention` compacts automatically.
     """
-    import trio
 
     async def run(journal: Journal) -> tuple[int, int]:
         wanted = revision or 0
@@ -87,13 +82,10 @@ def compact(target: Target, revision: int | None, keep: int, wait_s: float, forc
         return wanted, compacted
 
     wanted, compacted = with_journal(target, run, forever=True)
-    if target.as_json:
-        emit_json({"compacted": compacted})
-    else:
-        click.echo(f"history below revision {compacted} is forgotten" if compacted else "nothing to forget")
+    text = f"history below revision {compacted} is deleted" if compacted else "nothing to compact"
+    emit(target.as_json, {"compacted": compacted}, text)
     if compacted < wanted:
-        raise CommandFailed(
+        raise rejected(
             f"revisions {compacted} to {wanted} were kept: event rules have not seen them within"
-            f" {wait_s:g} s. Start an API and run `synod compact {wanted}`, or lose them with --force",
-            code=REJECTED,
+            f" {wait_s:g} s. Start an API and run `synod compact {wanted}`, or lose them with --force"
         )

@@ -1,18 +1,20 @@
-"""``synod agent adopt``: the agents of a cluster that is gone come over to the one in its place."""
+"""``synod agent adopt``: moves the agents of a lost cluster to the one that replaces it."""
 
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 import click
 
-from synod.cli.common import Target, examples, target_options, with_journal
+from cluster import offers
+from cluster.ops import near
+from cluster.records import Succession, UnknownTasks
+from journal.client import Journal
+from journal.status import NodeStatus
+from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed
-from synod.cli.output import emit_json
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+from synod.cli.options import examples, option
+from synod.cli.output import emit, warn
 
 STATUS_TIMEOUT_S = 2.0
 
@@ -25,14 +27,13 @@ STATUS_TIMEOUT_S = 2.0
 )
 @target_options
 @click.argument("old")
-@click.option(
+@option(
     "--unknown-tasks",
     type=click.Choice(["keep", "stop"]),
     default="keep",
-    show_default=True,
     help="What to do with running tasks that this cluster does not know.",
 )
-@click.option("--force", is_flag=True, help="Adopt even if this cluster was not restored from OLD.")
+@option("--force", is_flag=True, help="Adopt even if this cluster was not restored from OLD.")
 def adopt(target: Target, old: str, unknown_tasks: str, force: bool) -> None:
     """Adopt the agents and tasks of a replaced cluster.
 
@@ -40,10 +41,8 @@ def adopt(target: Target, old: str, unknown_tasks: str, force: bool) -> None:
     by themselves. Each agent whose endpoints reach the new cluster joins within seconds, or at its next
     start. Tasks that both clusters know keep running.
     """
-    from cluster import offers
-    from cluster.records import Succession, UnknownTasks
 
-    async def say(journal: Journal) -> str:
+    async def record(journal: Journal) -> str:
         successor = (await journal.status()).cluster
         if not force and old != successor:
             await _check(journal, old, successor)
@@ -53,28 +52,25 @@ def adopt(target: Target, old: str, unknown_tasks: str, force: bool) -> None:
         await journal.offer(offers.succeed(old, said))
         return successor
 
-    successor = with_journal(target, say)
-    if target.as_json:
-        emit_json({"old": old, "successor": successor, "unknown_tasks": unknown_tasks})
-        return
-    become = "run on, as tasks of no service" if unknown_tasks == "keep" else "are stopped"
-    click.echo(f"{successor} takes the place of {old}: its agents may come over with their tasks")
-    click.echo(f"Those that {successor} does not know {become}: see `synod ps`")
-    click.echo("`synod instance list` shows which agents have come.")
+    successor = with_journal(target, record)
+    fate = "keep running, outside any service" if unknown_tasks == "keep" else "are stopped"
+    emit(
+        target.as_json,
+        {"old": old, "successor": successor, "unknown_tasks": unknown_tasks},
+        f"{successor} replaces {old}: its agents can now join with their tasks",
+        f"Tasks that {successor} does not know {fate}: see `synod ps`",
+        "`synod instance list` shows which agents have joined.",
+    )
 
 
 async def _check(journal: Journal, old: str, successor: str) -> None:
     """Refuse an id that this cluster was not restored from, if it knows of which it was."""
-    from cluster.ops import near
-    from journal.status import NodeStatus
-
     statuses = (await journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
     origins = sorted({each.restored_from for each in statuses if isinstance(each, NodeStatus)} - {""})
     if not origins:
-        click.echo(
-            f"synod: {successor} does not know what it replaces, so the id {old} cannot be checked: it must"
-            " be the one that the agents log in agent.waits",
-            err=True,
+        warn(
+            f"{successor} does not know which cluster it replaces, so the id {old} cannot be checked: it must"
+            " be the one that the agents log in agent.waits"
         )
     elif old not in origins:
         raise CommandFailed(

@@ -2,17 +2,36 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import click
 
-from journal.security.access import TLS_CHOICES
 from synod.cli.adopt import adopt
-from synod.cli.common import Number, examples, parse_address, parse_endpoints
-from synod.cli.joining import join, join_token_option, own_identity
-from synod.cli.programs import program_options
-from synod.cli.tasks import numbers, pairs
+from synod.cli.joining import join, join_token_option, own_identity, own_identity_options
+from synod.cli.options import (
+    DIRECTORY,
+    PORT,
+    Hours,
+    Mebibytes,
+    Seconds,
+    docker_socket_option,
+    endpoints_option,
+    examples,
+    option,
+    pairs_option,
+    parse_address,
+    program_options,
+    resource_option,
+)
+
+
+def _off_or_address(text: str) -> str:
+    return text if text in ("", "off") else parse_address(text)
+
+
+def _introspection_address(text: str) -> str:
+    address = text if ":" in text else f"127.0.0.1:{text}"
+    return "off" if text == "off" or address.endswith(":0") else parse_address(address)
 
 
 @click.group(
@@ -23,174 +42,126 @@ from synod.cli.tasks import numbers, pairs
         "synod agent --endpoints 10.0.0.1:7401 --dir /var/lib/synod-agent --confine --runtime docker",
     ),
 )
-@click.option(
-    "--endpoints",
-    envvar="SYNOD_ENDPOINTS",
-    metavar="HOST:PORT,…",
-    help="Addresses of the journal's nodes.  [required]",
-)
-@click.option(
-    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="State directory.  [required]"
-)
-@click.option(
-    "--identity",
-    type=click.Path(path_type=Path, file_okay=False),
-    envvar="SYNOD_IDENTITY",
-    metavar="DIR",
-    help="Certificate directory.  [default: DIR/identity in --dir, if it exists]",
-)
-@click.option(
-    "--tls",
-    type=click.Choice(TLS_CHOICES),
-    envvar="SYNOD_TLS",
-    help="When to allow plaintext: always, without TLS (off); for peers without TLS (allow); for those"
-    " on this machine (local); never (require).  [default: require with an identity, else off]",
-)
+@endpoints_option("[required]")
+@option("--dir", "folder", type=DIRECTORY, help="State directory.  [required]")
+@own_identity_options
 @join_token_option
-@click.option("--cluster-name", default="default", show_default=True, help="ECS cluster to join.")
-@click.option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
-@click.option("--memory", type=click.IntRange(1), help="Memory to offer, in MiB.  [default: all]")
-@click.option(
-    "--resource",
-    "resources",
-    multiple=True,
-    metavar="NAME=NUMBER",
-    help="Custom resource that tasks can claim, such as GPU=2; repeatable.",
-)
-@click.option(
+@option("--cluster-name", "cluster", default="default", help="ECS cluster to join.")
+@option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
+@option("--memory", type=click.IntRange(1), help="Memory to offer, in MiB.  [default: all]")
+@resource_option("Custom resource that tasks can claim, such as GPU=2")
+@option(
     "--reserve-port",
     "reserved_ports",
-    type=click.IntRange(1, 65_535),
+    type=PORT,
     multiple=True,
-    help="TCP port to keep from tasks; repeatable.",
+    help="TCP port that tasks must not use; repeatable.",
 )
-@click.option(
-    "--attributes",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Attribute for placement constraints; repeatable.",
-)
-@click.option(
+@pairs_option("--attributes", help="Attribute for placement constraints")
+@pairs_option(
     "--volume",
-    "volumes",
-    multiple=True,
-    metavar="FILE-SYSTEM=FOLDER",
-    help="Mount point of a shared file system that task definitions name, such as "
-    "fs-0123456789abcdef0=/mnt/shared; repeatable.",
+    "file_systems",
+    metavar="FILE-SYSTEM=DIR",
+    help="Mount point of a shared file system that task definitions name, such as"
+    " fs-0123456789abcdef0=/mnt/shared",
 )
-@click.option(
+@option(
     "--lease-ttl",
-    type=Number(0.5, 3600),
+    "lease_ttl_s",
+    type=Seconds(0.5, 3600),
     default=10.0,
-    show_default=True,
-    metavar="SECONDS",
     help="Time without a heartbeat after which the agent counts as disconnected.",
 )
-@click.option(
+@option(
     "--runtime",
     type=click.Choice(["process", "docker"]),
     default="process",
-    show_default=True,
     help="Run containers as local processes, or on a Docker engine.",
 )
-@click.option(
+@option(
     "--confine/--no-confine",
     default=False,
     help="Refuse tasks that could take over this machine, and run processes as unprivileged users. Use"
     " it if a node or the API shares the machine.  [default: off; on in `synod systemd agent`]",
 )
-@click.option(
+@option(
     "--allow-user",
     "allowed_users",
     multiple=True,
     metavar="USER[:GROUP]",
-    help="With --confine: an account that processes may name as their `user`, besides nobody; repeatable.",
+    help="With --confine: an account that processes may name as their `user`, besides `nobody`; repeatable.",
 )
-@click.option(
-    "--docker-socket",
-    type=click.Path(path_type=Path),
-    default=Path("/var/run/docker.sock"),
-    show_default=True,
-    help="With --runtime docker: the engine's socket.",
-)
-@click.option(
+@docker_socket_option
+@option(
     "--pull",
     type=click.Choice(["default", "always", "once", "prefer-cached"]),
     default="default",
-    show_default=True,
     help="Image pull policy. default: always pull, and use the cached image if that fails.",
 )
-@click.option(
+@option(
     "--cgroup-parent",
     default="synod",
-    show_default=True,
     metavar="NAME",
     help="Parent control group of tasks; '' for no resource limits.",
 )
-@click.option("--log-size-mib", type=click.IntRange(1), default=10, show_default=True, metavar="MIB")
-@click.option(
+@option("--log-size-mib", "log_bytes_max", type=Mebibytes(1), default=10, help="Size of one log file.")
+@option(
     "--log-files",
+    "log_files_max",
     type=click.IntRange(1, 100),
     default=2,
-    show_default=True,
-    help="Files of --log-size-mib to keep of each container that does not use awslogs.",
+    help="Log files to keep for each container that does not use awslogs.",
 )
-@click.option(
+@option(
     "--log-buffer-mib",
-    type=click.IntRange(1),
+    "log_buffer_bytes_max",
+    type=Mebibytes(1),
     default=256,
-    show_default=True,
-    metavar="MIB",
     help="Buffer for a container's awslogs output while the agent is down or behind.",
 )
-@click.option(
+@option(
     "--keep-images-hours",
-    type=Number(0),
+    "keep_images_s",
+    type=Hours(0),
     default=168,
-    show_default=True,
-    metavar="HOURS",
     help="How long to keep Docker images that the agent pulled and nothing uses; 0: no age limit.",
 )
-@click.option(
+@option(
     "--images-disk-percent",
     type=click.IntRange(1, 100),
     default=85,
-    show_default=True,
     metavar="PERCENT",
     help="Remove unused images earlier while Docker's disk usage is above this; 100: never.",
 )
-@click.option(
+@option(
     "--keep-stopped-hours",
-    type=Number(0),
+    "keep_stopped_s",
+    type=Hours(0),
     default=3,
-    show_default=True,
-    metavar="HOURS",
     help="How long tasks can be described after they stopped.",
 )
-@click.option(
+@option(
     "--keep-logs-days",
     type=click.IntRange(0),
     default=30,
-    show_default=True,
     metavar="DAYS",
     help="How long to keep awslogs lines whose group has no retention policy; 0: as long as their task.",
 )
-@click.option(
+@option(
     "--keep-logs-mib",
-    type=click.IntRange(0),
+    "kept_logs_bytes_max",
+    type=Mebibytes(0),
     default=1024,
-    show_default=True,
-    metavar="MIB",
     help="Disk space for all awslogs lines. When it is full, the largest group loses its oldest.",
 )
-@click.option(
+@option(
     "--introspection",
+    type=_introspection_address,
     default="127.0.0.1:51678",
-    show_default=True,
     metavar="HOST:PORT",
     help="Address for /v1/metadata and /v1/tasks; 'off' (or port 0) for several agents on one machine.",
 )
-@click.option(
+@option(
     "--task-subnet",
     default="",
     metavar="SUBNET",
@@ -198,23 +169,23 @@ from synod.cli.tasks import numbers, pairs
     " the cluster; 'off': tasks share this machine's address.  [default: a subnet local to this "
     "machine]",
 )
-@click.option(
+@option(
     "--dns",
     default="off",
-    show_default=True,
     metavar="[ADDRESS:]PORT",
     help="Serve service discovery by DNS here (default address: 127.0.0.1), as the containers' resolver.",
 )
-@click.option(
+@option(
     "--dns-upstream",
     "dns_upstreams",
     multiple=True,
     metavar="ADDRESS[:PORT]",
     help="Upstream DNS server for all other names; repeatable.  [default: those of /etc/resolv.conf]",
 )
-@click.option(
+@option(
     "--logs",
     "logs_listen",
+    type=_off_or_address,
     default="",
     metavar="HOST:PORT",
     help="Address at which task logs are served, or 'off'.  [default: any port, on the interface that "
@@ -225,39 +196,10 @@ from synod.cli.tasks import numbers, pairs
 def agent(
     context: click.Context,
     /,
-    endpoints: str | None,
-    folder: Path | None,
-    identity: Path | None,
-    tls: str | None,
     join_token: str | None,
-    cluster_name: str,
-    cpu: int | None,
-    memory: int | None,
-    resources: tuple[str, ...],
-    reserved_ports: tuple[int, ...],
-    attributes: tuple[str, ...],
-    volumes: tuple[str, ...],
-    lease_ttl: float,
-    runtime: str,
-    confine: bool,
-    allowed_users: tuple[str, ...],
-    docker_socket: Path,
-    pull: str,
-    cgroup_parent: str,
-    log_size_mib: int,
-    log_files: int,
-    keep_stopped_hours: float,
-    log_buffer_mib: int,
-    keep_images_hours: float,
+    keep_images_s: float,
     images_disk_percent: int,
-    keep_logs_days: int,
-    keep_logs_mib: int,
-    introspection: str,
-    task_subnet: str,
-    dns: str,
-    dns_upstreams: tuple[str, ...],
-    logs_listen: str,
-    **common: Any,
+    **given: Any,
 ) -> int | None:
     """Run an agent, which runs tasks on this machine.
 
@@ -266,62 +208,34 @@ def agent(
     """
     if context.invoked_subcommand is not None:
         return None
-    if endpoints is None or folder is None:  # a command of the group does without them
-        missing = "endpoints" if endpoints is None else "folder"
-        [param] = [param for param in context.command.params if param.name == missing]
-        raise click.MissingParameter(ctx=context, param=param)
+    for param in context.command.params:  # not declared as required, because subcommands do without them
+        if param.name in ("endpoints", "folder") and given[param.name] is None:
+            raise click.MissingParameter(ctx=context, param=param)
 
     from agent.docker import Pull
     from agent.docker.images import ImageLimits
+    from agent.host.folder import read_identity
     from agent.main import AgentOptions, RuntimeKind, run
-    from agent.serve.introspection import OFF
 
-    if introspection != OFF:
-        listen = introspection if ":" in introspection else f"127.0.0.1:{introspection}"
-        introspection = OFF if listen.endswith(":0") else parse_address(listen, "--introspection")
-
-    nodes = parse_endpoints(endpoints)
-    identity = own_identity(identity, "agent", folder, join_token)
+    folder = given["folder"]
+    identity = own_identity(given["identity"], "agent", folder, join_token)
     if join_token:
-        from agent.host.folder import read_identity
-
         known = read_identity(folder)
-        join(join_token, "agent", identity or folder / "identity", nodes, known.instance if known else "")
-    return run(
-        AgentOptions(
-            endpoints=nodes,
-            folder=folder,
-            identity=identity,
-            tls=tls,
-            cluster=cluster_name,
-            cpu=cpu,
-            memory=memory,
-            resources=numbers(resources, "--resource"),
-            reserved_ports=tuple(sorted(set(reserved_ports))),
-            attributes=pairs(attributes, "--attributes"),
-            file_systems=pairs(volumes, "--volume"),
-            lease_ttl_s=lease_ttl,
-            runtime=RuntimeKind(runtime),
-            confine=confine,
-            allowed_users=allowed_users,
-            docker_socket=docker_socket,
-            pull=Pull(pull),
-            cgroup_parent=cgroup_parent,
-            log_bytes_max=log_size_mib << 20,
-            log_files_max=log_files,
-            keep_stopped_s=keep_stopped_hours * 3600,
-            images=ImageLimits(keep_images_hours * 3600, images_disk_percent),
-            log_buffer_bytes_max=log_buffer_mib << 20,
-            keep_logs_days=keep_logs_days,
-            kept_logs_bytes_max=keep_logs_mib << 20,
-            introspection=introspection,
-            task_subnet=task_subnet,
-            dns=dns,
-            dns_upstreams=dns_upstreams,
-            logs_listen=logs_listen if logs_listen in ("", OFF) else parse_address(logs_listen, "--logs"),
-            **common,
+        join(
+            join_token,
+            "agent",
+            identity or folder / "identity",
+            given["endpoints"],
+            known.instance if known else "",
         )
+    given.update(
+        identity=identity,
+        reserved_ports=tuple(sorted(set(given["reserved_ports"]))),
+        runtime=RuntimeKind(given["runtime"]),
+        pull=Pull(given["pull"]),
+        images=ImageLimits(keep_images_s, images_disk_percent),
     )
+    return run(AgentOptions(**given))
 
 
 agent.add_command(adopt)

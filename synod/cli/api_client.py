@@ -10,10 +10,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-import click
-
 from synod.cli.common import Target, load_local, target_options
-from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
+from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.options import cluster_name_option, option, options
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
@@ -35,10 +34,8 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """
     direct = target_options(command)
 
-    @click.option("--profile", metavar="NAME", help="Use the API, with this AWS profile's access key.")
-    @click.option(
-        "--endpoint-url", "url", metavar="URL", help="Use the API at this URL.  [default: the profile's]"
-    )
+    @option("--profile", metavar="NAME", help="Use the API, with this AWS profile's access key.")
+    @option("--endpoint-url", "url", metavar="URL", help="Use the API at this URL.  [default: the profile's]")
     @functools.wraps(direct)
     def with_either(profile: str | None, url: str | None, **options: Any) -> Any:
         if not (profile or url) and (options["endpoints"] or options["folder"].exists()):
@@ -47,9 +44,7 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
         url = url or settings.get("endpoint_url") or os.environ.get("AWS_ENDPOINT_URL")
         if not url:
             if profile:
-                raise misuse(
-                    f"the profile {profile} has no endpoint_url: add --endpoint-url https://HOST:8400"
-                )
+                raise misuse(f"profile {profile} has no endpoint_url: add --endpoint-url https://HOST:8400")
             return direct(**options)
         target = KeyTarget(check_url(url).rstrip("/"), settings, options["timeout_s"], options["as_json"])
         return command(
@@ -57,6 +52,10 @@ def target_or_key_options(command: Callable[..., Any]) -> Callable[..., Any]:
         )
 
     return with_either
+
+
+workload_options = options(target_or_key_options, cluster_name_option)
+"""Of a command on one ECS cluster that teams can use with an access key."""
 
 
 def local_url(folder: Path) -> str | None:
@@ -94,7 +93,7 @@ def api_client(
     url = url or settings.get("endpoint_url") or local_url(folder)
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."
-        raise CommandFailed(f"the cluster in {folder} has no ECS API", code=UNAVAILABLE, hint=hint)
+        raise unavailable(f"the cluster in {folder} has no ECS API", hint)
     options: dict[str, Any] = {"connect_timeout": timeout_s, "read_timeout": timeout_s}
     if urlsplit(check_url(url)).hostname in LOOPBACK:
         options["proxies"] = {}

@@ -1,6 +1,6 @@
 """The group of all commands, and the one place that turns faults into words and exit codes.
 
-A command's module is imported when it is run, or when all are listed.
+A command's module is imported only when it is run. So its summary is repeated here, which a test compares.
 """
 
 from __future__ import annotations
@@ -15,73 +15,77 @@ import click
 from synod import __version__
 from synod.cli import failures
 
-SECTIONS: dict[str, dict[str, str]] = {
+SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
-        "apply": "apply",
-        "run": "tasks",
-        "plan": "plan",
-        "ps": "tasks",
-        "logs": "logs_exec",
-        "exec": "logs_exec",
-        "stop": "tasks",
-        "queue": "queue",
-        "unqueue": "queue",
-        "cron": "cron",
-        "service": "service",
-        "expose": "expose",
-        "lb": "expose",
-        "instance": "instance",
-        "volume": "volume",
-        "secret": "secret",
-        "sql": "sql",
+        "apply": ("apply", "Create or update services and task definitions from files."),
+        "run": ("tasks", "Run a command as one or more tasks."),
+        "plan": ("plan", "Preview where tasks would be placed."),
+        "ps": ("tasks", "List tasks."),
+        "logs": ("logs_exec", "Print the logs of a task or a service."),
+        "exec": ("logs_exec", "Run a command in a running task."),
+        "stop": ("tasks", "Stop tasks."),
+        "queue": ("queue", "List the runs that are waiting for capacity."),
+        "unqueue": ("queue", "Remove runs from the queue."),
+        "cron": ("cron", "Run tasks on a schedule."),
+        "service": ("service", "List, scale, restart and roll back services."),
+        "expose": ("expose", "Put a service behind the load balancers."),
+        "lb": ("expose", "List routes and load balancers."),
+        "instance": ("instance", "List, drain and remove container instances."),
+        "volume": ("volume", "List, move and remove pinned volumes."),
+        "secret": ("secret", "Manage secrets for tasks."),
+        "sql": ("sql", "Query the cluster's state with SQL."),
     },
-    "Events": {"events": "events", "webhook": "webhook", "undelivered": "undelivered"},
+    "Events": {
+        "events": ("events", "Show events of tasks, instances, services and deployments."),
+        "webhook": ("webhook", "Manage the webhooks that rules can send events to."),
+        "undelivered": ("undelivered", "List, retry or drop undelivered events."),
+    },
     "Cluster": {
-        "up": "cluster",
-        "down": "cluster",
-        "status": "status",
-        "kill": "kill",
-        "console": "console",
+        "up": ("cluster", "Start a local cluster."),
+        "down": ("cluster", "Stop a local cluster, keeping its data."),
+        "status": ("status", "Show the health of nodes and other processes."),
+        "kill": ("kill", "Kill a process of a local cluster, to test failures."),
+        "console": ("console", "Open the web console in a browser."),
     },
     "Journal": {
-        "put": "data",
-        "get": "data",
-        "scan": "data",
-        "del": "data",
-        "offer": "offer",
-        "tail": "tail",
-        "diff": "diff",
-        "blame": "blame",
-        "lease": "lease",
+        "put": ("data", "Set a key."),
+        "get": ("data", "Read keys."),
+        "scan": ("data", "List keys and values in order, at one revision."),
+        "del": ("data", "Delete a key."),
+        "offer": ("offer", "Submit transactions (offers) from JSON."),
+        "tail": ("tail", "Follow the journal's commits."),
+        "diff": ("diff", "Show which keys differ between two revisions."),
+        "blame": ("blame", "Show who wrote or deleted a key."),
+        "lease": ("lease", "Grant, renew and revoke leases."),
     },
     "Journal administration": {
-        "member": "member",
-        "quorum": "quorum",
-        "transfer-leader": "admin",
-        "compact": "admin",
-        "retention": "retention",
-        "snapshot": "snapshot",
-        "verify": "snapshot",
+        "member": ("member", "List and change the journal's members."),
+        "quorum": ("quorum", "Diagnose connectivity and leader election."),
+        "transfer-leader": ("admin", "Transfer leadership to another node."),
+        "compact": ("admin", "Delete old history."),
+        "retention": ("retention", "Show or change how much history is kept."),
+        "snapshot": ("snapshot", "Back up and restore the journal."),
+        "verify": ("snapshot", "Check snapshots and data directories for corruption."),
     },
     "Security": {
-        "init": "identities",
-        "ca": "identities",
-        "token": "tokens",
-        "join": "tokens",
-        "revoke": "tokens",
-        "user": "user",
+        "init": ("identities", "Initialize a secure cluster."),
+        "ca": ("identities", "Manage certificates and the CA."),
+        "token": ("tokens", "Create join tokens for new processes and people."),
+        "join": ("tokens", "Exchange a join token for a certificate."),
+        "revoke": ("tokens", "Revoke an identity."),
+        "user": ("user", "Manage API users, access keys and task roles."),
     },
     "Programs": {
-        "node": "programs",
-        "agent": "agent",
-        "scheduler": "programs",
-        "api": "api",
-        "balancer": "balancer",
-        "blox": "blox",
-        "systemd": "systemd",
+        "node": ("programs", "Run a journal node."),
+        "agent": ("agent", "Run an agent, which runs tasks on this machine."),
+        "scheduler": ("programs", "Run a scheduler for services, queued runs and schedules."),
+        "api": ("api", "Run the AWS-compatible API server."),
+        "balancer": ("balancer", "Run a load balancer (HAProxy) on this machine."),
+        "blox": ("blox", "Serve Blox's cluster-state and daemon scheduler APIs."),
+        "systemd": ("systemd", "Print a systemd unit for a Synod program."),
     },
 }
-"""Each command, and its module in ``synod.cli``."""
+"""Each command, with its module in ``synod.cli`` and its summary."""
 
 
 class Commands(UserDict[str, click.Command]):
@@ -89,7 +93,7 @@ class Commands(UserDict[str, click.Command]):
 
     def __init__(self) -> None:
         super().__init__()
-        self._modules = {name: module for section in SECTIONS.values() for name, module in section.items()}
+        self._modules = {name: row[0] for section in SECTIONS.values() for name, row in section.items()}
 
     def __getitem__(self, name: str) -> click.Command:
         if name not in self.data:
@@ -113,8 +117,8 @@ class Sections(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(len(name) for name in self.commands)
-        for title, names in SECTIONS.items():
-            rows = [(f"{name:<{width}}", self.commands[name].get_short_help_str(80)) for name in names]
+        for title, section in SECTIONS.items():
+            rows = [(f"{name:<{width}}", summary) for name, (_module, summary) in section.items()]
             with formatter.section(title):
                 formatter.write_dl(rows)
 

@@ -4,33 +4,34 @@ from __future__ import annotations
 
 import json
 import os
-import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+from botocore import xform_name
+from botocore.exceptions import BotoCoreError, ClientError
 
 from journal.security.access import IDENTITY_VARIABLE
 from journal.text import printable
+from synod.apply.compose import Project, service_name
+from synod.apply.difference import Change
+from synod.apply.files import Described, describe, name_of, together
+from synod.apply.plan import Step, There, lost_volumes, needed, plan
+from synod.apply.read import FILE_BYTES_MAX, text_of
+from synod.apply.regroup import writers
 from synod.cli.api_client import api_client
-from synod.cli.common import DEFAULT_TIMEOUT_S, dir_option, examples, json_option, timeout_option
-from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, misuse
-from synod.cli.output import emit_json
+from synod.cli.common import DEFAULT_TIMEOUT_S, read_input
+from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, validating
+from synod.cli.options import dir_option, examples, identity_option, json_option, option, timeout_option
+from synod.cli.output import emit
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from synod.apply.difference import Change
-    from synod.apply.files import Described
-    from synod.apply.plan import Step, There
-
+UNCHANGED = "Nothing was changed."
 DESCRIBED_MAX = 10
 """Services that one call of DescribeServices takes."""
 LISTED_MAX = 100
 """Services on one page of ListServices."""
-STANDARD_INPUT = "standard input"
 
 
 @click.command(
@@ -44,24 +45,18 @@ STANDARD_INPUT = "standard input"
 @click.argument(
     "files", nargs=-1, required=True, metavar="FILE…", type=click.Path(allow_dash=True, dir_okay=False)
 )
-@click.option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
-@click.option(
+@option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
+@option(
     "--cluster-name", metavar="NAME", help="ECS cluster of the services.  [default: the file's, or default]"
 )
-@click.option(
+@option(
     "--endpoint-url",
     envvar=["AWS_ENDPOINT_URL_ECS", "AWS_ENDPOINT_URL"],
     metavar="URL",
     help="URL of the API (env AWS_ENDPOINT_URL).  [default: that of the cluster in --dir]",
 )
-@click.option("--profile", metavar="NAME", help="AWS profile from `synod user create` (env AWS_PROFILE).")
-@click.option(
-    "--identity",
-    type=click.Path(path_type=Path, file_okay=False),
-    envvar=IDENTITY_VARIABLE,
-    metavar="DIR",
-    help=f"Operator's certificate directory, in place of an access key (env {IDENTITY_VARIABLE}).",
-)
+@option("--profile", metavar="NAME", help="AWS profile from `synod user create` (env AWS_PROFILE).")
+@identity_option(f"Operator's certificate directory, in place of an access key (env {IDENTITY_VARIABLE}).")
 @dir_option
 @timeout_option(DEFAULT_TIMEOUT_S)
 @json_option
@@ -81,15 +76,12 @@ def apply(
     Each FILE is a task definition, a service or a docker-compose.yml, in JSON or YAML; "-" is standard
     input. Prints what changed. Applying the same files again changes nothing.
     """
-    from synod.apply.plan import PlanInvalid, lost_volumes, plan
-
-    described = _read_all(files, cluster_name)
+    with validating(hint=UNCHANGED):
+        described = together([_describe(file) for file in files], cluster_name)
     with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
-        try:
+        with validating(hint=UNCHANGED):
             steps = plan(described, there)
-        except PlanInvalid as error:
-            raise misuse(str(error), "Nothing was changed.") from None
         notes = [*described.notes, *lost_volumes(described, there)]
         if not as_json:
             for note in notes:
@@ -101,78 +93,39 @@ def apply(
                 click.echo(f"warning: {printable(warning)}", err=True)
 
         done: list[dict[str, Any]] = []
+        document = {"dry_run": dry_run, "steps": done, "notes": notes}
         registered: dict[str, str] = {}
         try:
             for step in steps:
                 name = step.name if dry_run else _do(api, step, registered, warn)
                 changes = _changes(step, registered)
-                done.append(
-                    {
-                        "kind": step.kind,
-                        "name": name,
-                        "action": step.action,
-                        "source": step.source,
-                        "changes": [each._asdict() for each in changes],
-                    }
-                )
+                facts = {"kind": step.kind, "name": name, "action": step.action, "source": step.source}
+                done.append({**facts, "changes": [each._asdict() for each in changes]})
                 if not as_json:
                     _show(step, name, changes, dry_run)
         except CommandFailed as error:
-            if as_json:
-                emit_json({"dry_run": dry_run, "steps": done, "notes": notes})
-            if any(each["action"] != "keep" for each in done):
-                error.hint = "The changes above were made. Apply the same files again to continue."
-            else:
-                error.hint = "Nothing was changed."
+            emit(as_json, document)
+            is_partial = any(each["action"] != "keep" for each in done)
+            error.hint = (
+                "The changes above were made. Apply the same files again to continue."
+                if is_partial
+                else UNCHANGED
+            )
             raise
-    if as_json:
-        emit_json({"dry_run": dry_run, "steps": done, "notes": notes})
-    elif not any(step.calls for step in steps):
-        click.echo("nothing to change")
+    emit(as_json, document, "" if any(step.calls for step in steps) else "nothing to change")
 
 
 # -- files ----------------------------------------------------------------------------
 
 
-def _read_all(files: Sequence[str], cluster_name: str | None) -> Described:
-    """Return what all files describe together, before anything is asked or changed."""
-    from synod.apply.compose import Project
-    from synod.apply.files import describe, together
-    from synod.apply.read import FILE_BYTES_MAX, FileInvalid
-
-    try:
-        found = []
-        for file in files:
-            if file == "-" and sys.stdin.isatty():
-                click.echo("reading standard input; end with Ctrl-D", err=True)
-            source = STANDARD_INPUT if file == "-" else printable(file)
-            folder = Path.cwd() if file == "-" else Path(file).absolute().parent
-            project = Project(str(folder), os.environ, _text_of)
-            found.append(describe(_bytes_of(file, FILE_BYTES_MAX + 1), source, project))
-        return together(found, cluster_name)
-    except FileInvalid as error:
-        raise misuse(str(error), "Nothing was changed.") from None
+def _describe(file: str) -> Described:
+    folder = Path.cwd() if file == "-" else Path(file).absolute().parent
+    return describe(*read_input(file, FILE_BYTES_MAX + 1), Project(str(folder), os.environ, _env_file))
 
 
-def _bytes_of(file: str, most: int) -> bytes:
-    try:
-        with click.open_file(file, "rb") as stream:
-            data: bytes = stream.read(most)
-            return data
-    except OSError as error:
-        raise misuse(f"cannot read {printable(file)}: {error.strerror}") from None
-
-
-def _text_of(path: str) -> str | None:
-    """Return the text of a file of variables; None where there is none."""
-    from synod.apply.read import FILE_BYTES_MAX, FileInvalid, text_of
-
-    if not Path(path).exists():
-        return None
-    data = _bytes_of(path, FILE_BYTES_MAX + 1)
-    if len(data) > FILE_BYTES_MAX:
-        raise FileInvalid(f"{printable(path)}: it has more than {FILE_BYTES_MAX >> 20} MiB")
-    return text_of(data, printable(path))
+def _env_file(path: str) -> str | None:
+    """Return the text of an env file; None if it does not exist."""
+    return text_of(*read_input(path, FILE_BYTES_MAX + 1)) if Path(path).exists() else None
 
 
 # -- the API --------------------------------------------------------------------------
@@ -181,8 +134,6 @@ def _text_of(path: str) -> str | None:
 @contextmanager
 def _faults(operation: str, source: str = "") -> Iterator[None]:
     """Have a call that fails raise ``CommandFailed``, which says what it was for."""
-    from botocore.exceptions import BotoCoreError, ClientError
-
     before = f"{source}: " if source else ""
     try:
         yield
@@ -198,8 +149,6 @@ def _faults(operation: str, source: str = "") -> Iterator[None]:
 
 def _look(api: Any, described: Described) -> There:
     """Ask what is there of all that the plan depends on."""
-    from synod.apply.plan import There, needed
-
     definitions = {name: _definition(api, name) for name in needed(described)}
     related = _of_projects(api, described)
     services: dict[tuple[str, str], Any] = dict.fromkeys(
@@ -208,13 +157,9 @@ def _look(api: Any, described: Described) -> There:
     for cluster in {cluster: None for cluster, _ in services}:
         names = [name for other, name in services if other == cluster]
         for start in range(0, len(names), DESCRIBED_MAX):
-            asked = {
-                "cluster": cluster,
-                "services": names[start : start + DESCRIBED_MAX],
-                "include": ["TAGS"],
-            }
+            some = names[start : start + DESCRIBED_MAX]
             with _faults("DescribeServices"):
-                answer = api.describe_services(**asked)
+                answer = api.describe_services(cluster=cluster, services=some, include=["TAGS"])
             for each in answer["services"]:
                 services[cluster, each["serviceName"]] = each
     deployed = {key: _deployed(api, services[key]) for key in related if services[key]}
@@ -226,10 +171,6 @@ def _of_projects(api: Any, described: Described) -> list[tuple[str, str]]:
 
     A list has those that the file no longer names. It lacks those being deleted, and may be denied.
     """
-    from synod.apply.compose import service_name
-    from synod.apply.files import name_of
-    from synod.apply.regroup import writers
-
     found = [
         (one.cluster, service_name(one.project, container["name"]))
         for one, definition in writers(described)
@@ -262,8 +203,6 @@ def _definition(api: Any, name: str) -> Any:
 
 def _do(api: Any, step: Step, registered: dict[str, str], warn: Callable[[str], None]) -> str:
     """Make a step's calls; return the name of what it made. ``registered``: revisions by their family."""
-    from botocore import xform_name
-
     name = step.name
     for operation, given in step.calls:
         params = dict(given)

@@ -8,17 +8,23 @@ from typing import Any
 
 import click
 
-from synod.cli.common import (
-    DEFAULT_TIMEOUT_S,
-    Target,
+from balancer.haproxy import HaproxyError
+from balancer.main import NAME, BalancerOptions, release, retire, run
+from journal.program.skeleton import Refused
+from journal.security.credentials import Credentials
+from synod.cli.common import DEFAULT_TIMEOUT_S, Target, with_journal
+from synod.cli.failures import misuse, rejected
+from synod.cli.joining import join, join_token_option, own_identity
+from synod.cli.options import (
+    DIRECTORY,
+    cluster_id_option,
+    endpoints_option,
     examples,
     identity_options,
-    parse_endpoints,
-    with_journal,
+    option,
+    program_options,
 )
-from synod.cli.failures import REJECTED, CommandFailed, misuse
-from synod.cli.joining import join, join_token_option, own_identity
-from synod.cli.programs import program_options
+from synod.cli.output import warn
 
 
 @click.command(
@@ -27,28 +33,26 @@ from synod.cli.programs import program_options
         "synod balancer --dir /var/lib/synod-balancer --stop       stops HAProxy too",
     )
 )
-@click.option(
-    "--endpoints", envvar="SYNOD_ENDPOINTS", metavar="HOST:PORT,…", help="Addresses of the journal's nodes."
-)
-@click.option(
+@endpoints_option()
+@option(
     "--dir",
     "folder",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=DIRECTORY,
     required=True,
     help="Directory for HAProxy's configuration and sockets, and the balancer's certificate.",
 )
-@click.option("--cluster", metavar="ID", help="Expected id of the journal's cluster.")
-@click.option(
+@cluster_id_option
+@option(
     "--stop",
     is_flag=True,
-    help="Stop the HAProxy that a balancer left running; with --endpoints, also release its holds.",
+    help="Stop the HAProxy that a balancer left running; with --endpoints, also deregister the balancer.",
 )
-@click.option("--bind", default="", metavar="ADDRESS", help="IP address to listen on.  [default: all]")
+@option("--bind", default="", metavar="ADDRESS", help="IP address to listen on.  [default: all]")
 @join_token_option
 @identity_options
 @program_options
 def balancer(
-    endpoints: str | None,
+    endpoints: tuple[str, ...] | None,
     folder: Path,
     cluster: str | None,
     stop: bool,
@@ -56,21 +60,18 @@ def balancer(
     join_token: str | None,
     identity: Path | None,
     tls: str | None,
-    **common: Any,
+    **given: Any,
 ) -> int | None:
     """Run a load balancer (HAProxy) on this machine.
 
     All balancers serve the same listeners. When this process exits, HAProxy keeps its last configuration,
     and the next balancer with the same directory takes it over.
     """
-    from balancer.main import BalancerOptions, run
-
     identity = own_identity(identity, "balancer", folder, join_token)
     if identity is None and (join_token or (folder / "identity").exists()):
         identity = folder / "identity"
     if stop:
-        nodes = parse_endpoints(endpoints) if endpoints else ()
-        _retire(folder, Target(nodes, cluster, DEFAULT_TIMEOUT_S, False, None, identity, tls))
+        _retire(folder, Target(endpoints or (), cluster, DEFAULT_TIMEOUT_S, False, None, identity, tls))
         return None
     if endpoints is None:
         raise misuse("--endpoints is required: the addresses of the journal's nodes")
@@ -79,46 +80,28 @@ def balancer(
     except ValueError:
         raise misuse(f"--bind {bind!r} is not an IP address") from None
     if join_token:
-        _join(join_token, folder, identity, parse_endpoints(endpoints))
-    return run(
-        BalancerOptions(
-            endpoints=parse_endpoints(endpoints),
-            folder=folder,
-            bind=bind,
-            journal=cluster,
-            identity=identity,
-            tls=tls,
-            **common,
-        )
-    )
+        _join(join_token, folder, identity, endpoints)
+    given.update(endpoints=endpoints, folder=folder, bind=bind, journal=cluster, identity=identity, tls=tls)
+    return run(BalancerOptions(**given))
 
 
 def _join(token: str, folder: Path, identity: Path | None, endpoints: tuple[str, ...]) -> None:
     """Join under the name that this folder's holds are under, unless the token gives another."""
-    from balancer.main import NAME
-    from journal.security.credentials import Credentials
-
     before = (folder / NAME).read_text() if (folder / NAME).exists() else ""
     if join(token, "balancer", identity, endpoints, before) and identity is not None:
         now = Credentials(identity).identity.name
         if before not in ("", now):
-            click.echo(
-                f"synod: this balancer was {before} and is now {now}: `synod lb forget {before}` releases"
-                " the holds of the old name",
-                err=True,
+            warn(
+                f"this balancer was {before} and is now {now}: `synod lb forget {before}` removes the old one"
             )
 
 
 def _retire(folder: Path, target: Target) -> None:
 
-    from balancer.haproxy import HaproxyError
-    from balancer.main import release, retire
-    from journal.program.skeleton import Refused
-
     try:
         name = retire(folder)
     except (HaproxyError, Refused) as error:
-        raise CommandFailed(str(error), code=REJECTED) from None
+        raise rejected(str(error)) from None
     if target.endpoints:
         with_journal(target, lambda journal: release(journal, name))
     else:

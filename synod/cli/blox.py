@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from synod.cli.api import access_options, arn_options
-from synod.cli.common import Target, examples, target_options
-from synod.cli.failures import misuse
-from synod.cli.joining import join, join_token_option
-from synod.cli.programs import program_options
+from synod.cli.api import access_options, api_options, arn_options
+from synod.cli.common import Target, target_options
+from synod.cli.failures import validating
+from synod.cli.joining import join_token_option
+from synod.cli.options import examples, option, program_options
 
 
 @click.command(
@@ -22,17 +22,15 @@ from synod.cli.programs import program_options
     )
 )
 @target_options
-@click.option(
+@option(
     "--state-listen",
     default="127.0.0.1:3000",
-    show_default=True,
     metavar="HOST:PORT",
     help="Address of the cluster-state service.",
 )
-@click.option(
+@option(
     "--scheduler-listen",
     default="127.0.0.1:2000",
-    show_default=True,
     metavar="HOST:PORT",
     help="Address of the daemon scheduler.",
 )
@@ -40,17 +38,7 @@ from synod.cli.programs import program_options
 @access_options
 @join_token_option
 @program_options
-def blox(
-    target: Target,
-    state_listen: str,
-    scheduler_listen: str,
-    region: str,
-    account: str,
-    auth: str | None,
-    user_rate: float,
-    join_token: str | None,
-    **common: Any,
-) -> int:
+def blox(target: Target, state_listen: str, scheduler_listen: str, **given: Any) -> int:
     """Serve Blox's cluster-state and daemon scheduler APIs.
 
     It needs an identity of the role api, and authenticates callers as `synod api` does. It is stateless,
@@ -58,24 +46,9 @@ def blox(
     """
     from api.blox.main import serve
     from api.core.settings import ApiSettings
-    from api.main import ApiOptions, run
+    from api.main import run
 
-    try:
-        for listen in (state_listen, scheduler_listen):
-            settings = ApiSettings(
-                listen=listen, region=region, account=account, auth=auth, user_requests_per_s=user_rate
-            )
-            settings.validate()
-    except ValueError as error:
-        raise misuse(str(error)) from None
-    if join_token:
-        join(join_token, "api", target.identity, target.endpoints)
-    options = ApiOptions(
-        endpoints=target.endpoints,
-        journal=target.cluster,
-        identity=target.identity,
-        tls=target.tls,
-        settings=settings,
-        **common,
-    )
+    with validating():
+        ApiSettings(listen=state_listen).validate()
+    options = api_options(target, listen=scheduler_listen, **given)
     return run(options, "blox", partial(serve, state_listen, scheduler_listen))

@@ -8,8 +8,8 @@ import os
 import ssl
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -24,14 +24,23 @@ from api.aws.errors import UNKNOWN
 from api.commands import PATH, READS
 from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
-from synod.cli.common import PATIENCE_S
-from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, RemoteFailure, api_failure, misuse
+from synod.cli.common import GRACE_S
+from synod.cli.failures import (
+    FAILED,
+    UNAVAILABLE,
+    CommandFailed,
+    RemoteFailure,
+    api_failure,
+    misuse,
+    unavailable,
+)
 from synod.cli.reader import check_read
 
 if TYPE_CHECKING:
     from agent.client.follow import Selection
     from agent.sessions.command import Wanted
 
+ENDED_EARLY = "ended the response early: it stopped, or your permissions changed"
 SILENT_S_MAX = 120.0
 """The API says something after each round of asking agents."""
 
@@ -49,30 +58,36 @@ def call_api(
     """The transport of ``synod.cli.client.call``. ``api.commands.route`` describes the protocol."""
     text, is_read = json.dumps(params), operation.startswith(READS)
     method, query, body = ("GET", {"params": text}, b"") if is_read else ("POST", {}, text.encode())
-    path, headers = _signed(api, method, f"{PATH}{service}/{operation}", query, body)
-    patience_s = SILENT_S_MAX if forever else api.timeout_s + PATIENCE_S
-    deadline = math.inf if forever else time.monotonic() + patience_s
-    options: dict[str, Any] = {
-        "verify": _trust(api),
-        "timeout": httpx.Timeout(api.timeout_s, read=patience_s),
-    }
+    timeout_s = SILENT_S_MAX if forever else api.timeout_s + GRACE_S
+    deadline = math.inf if forever else time.monotonic() + timeout_s
+    with _request(api, method, f"{PATH}{service}/{operation}", query, body, timeout_s) as reply:
+        for line in reply.iter_lines():
+            if (result := _received(api, reply.status_code, line, on_part)) is not None:
+                return result
+            if prints:
+                check_read()
+            if time.monotonic() > deadline:
+                raise httpx.ReadTimeout(f"timed out after {api.timeout_s:g} s")
+    raise unavailable(f"the API at {api.url} {ENDED_EARLY}", "")
+
+
+@contextmanager
+def _request(
+    api: KeyTarget, method: str, path: str, query: Mapping[str, object], body: bytes, silent_s: float
+) -> Iterator[httpx.Response]:
+    """Send a signed request. If its response is cut off, the block ends without an error."""
+    path, headers = _signed(api, method, path, query, body)
+    headers["accept-encoding"] = "identity"  # gzip would hold lines back
+    timeout = httpx.Timeout(api.timeout_s, read=silent_s)
     try:
-        with httpx.stream(
-            method, api.url + path, headers=headers, content=body, trust_env=False, **options
-        ) as reply:
-            for line in reply.iter_lines():
-                if (result := _received(api, reply.status_code, line, on_part)) is not None:
-                    return result
-                if prints:
-                    check_read()
-                if time.monotonic() > deadline:
-                    raise httpx.ReadTimeout(f"not done within {api.timeout_s:g} s")
-    except httpx.RemoteProtocolError:
-        pass
+        with (
+            suppress(httpx.RemoteProtocolError),
+            httpx.Client(verify=_trust(api), timeout=timeout, trust_env=False) as client,
+            client.stream(method, api.url + path, headers=headers, content=body) as reply,
+        ):
+            yield reply
     except httpx.HTTPError as error:
         raise _away(api, error) from None
-    why = f"the API at {api.url} ended the response early: it stopped, or your permissions changed"
-    raise CommandFailed(why, code=UNAVAILABLE)
 
 
 def _received(
@@ -152,25 +167,17 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
         "lines": selection.lines,
         "follow": int(selection.follow),
     }
-    path, headers = _signed(api, "GET", LOGS_PATH, query, b"")
-    headers["accept-encoding"] = "identity"  # gzip would hold lines back
-    timeout = httpx.Timeout(api.timeout_s, read=SILENT_S_MAX)
-    try:
-        with httpx.stream(
-            "GET", api.url + path, headers=headers, verify=_trust(api), timeout=timeout, trust_env=False
-        ) as reply:
-            for line in reply.iter_lines():
-                try:
-                    said = json.loads(line)
-                    if said == {"end": True}:
-                        return
-                    piece = Piece(**{**said, "data": said["data"].encode("latin-1")})
-                except (ValueError, TypeError, KeyError, AttributeError):
-                    raise _refused(line) from None
-                print_piece(piece)
-    except httpx.HTTPError as error:
-        raise _away(api, error) from None
-    raise CommandFailed(f"the API at {api.url} ended the log early: have your permissions changed?")
+    with _request(api, "GET", LOGS_PATH, query, b"", SILENT_S_MAX) as reply:
+        for line in reply.iter_lines():
+            try:
+                message = json.loads(line)
+                if message == {"end": True}:
+                    return
+                piece = Piece(**{**message, "data": message["data"].encode("latin-1")})
+            except (ValueError, TypeError, KeyError, AttributeError):
+                raise _refused(line) from None
+            print_piece(piece)
+    raise CommandFailed(f"the API at {api.url} {ENDED_EARLY}")
 
 
 def _signed(
@@ -204,4 +211,4 @@ def _refused(text: str) -> CommandFailed:
 
 
 def _away(api: KeyTarget, error: Exception) -> CommandFailed:
-    return CommandFailed(f"the API at {api.url}: {str(error) or 'no answer'}", code=UNAVAILABLE)
+    return unavailable(f"the API at {api.url}: {str(error) or 'no response'}", "")

@@ -6,7 +6,7 @@ process, so no API process is needed; with an access key it is a signed request 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from synod.cli.api_client import KeyTarget
@@ -37,14 +37,10 @@ def call(
         from synod.cli.by_key import call_api
 
         return call_api(target, service, operation, plain, receive, forever=waits or prints, prints=prints)
+    from api.commands.session import Session
     from synod.cli.in_process import with_session
 
-    return dict(
-        with_session(
-            target,
-            lambda session: session.call(service, operation, plain),
-            receive,
-            forever=waits,
-            prints=prints,
-        )
-    )
+    def run(session: Session) -> Awaitable[Mapping[str, Any]]:
+        return session.call(service, operation, plain)
+
+    return dict(with_session(target, run, receive, forever=waits, prints=prints))

@@ -3,32 +3,42 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import shlex
 import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 import click
 
-from synod.cli.common import (
-    Number,
+from synod.admin.words import enumerated
+from synod.cli.common import load_local, shown_path
+from synod.cli.failures import CommandFailed, misuse
+from synod.cli.options import (
+    PORT,
+    Seconds,
     dir_option,
+    docker_socket_option,
     examples,
     json_option,
-    load_local,
-    shown_path,
+    option,
     timeout_option,
 )
-from synod.cli.failures import CommandFailed, misuse
-from synod.cli.output import emit_json, progress
+from synod.cli.output import emit, progress, warn
 from synod.cli.status import show_views
+from synod.local import LocalCluster
+from synod.local.api import view_api, wait_api
+from synod.local.balancers import balancer_plan
+from synod.local.blox import blox_endpoints, plan_blox, wait_blox
+from synod.local.cluster import NoCluster
+from synod.local.instances import forget_removed
 from synod.local.kinds import KINDS, kind_of
-
-if TYPE_CHECKING:
-    from synod.local import LocalCluster
+from synod.local.programs import view_programs
+from synod.local.size import share
 
 NODES = 3
 AGENTS = 2
@@ -36,6 +46,17 @@ SCHEDULERS = 1
 BASE_PORT = 7400
 API_PORT_ABOVE = 1000
 WATCH_INTERVAL_S = 0.25
+KILLED = "did not exit in time and were killed"
+
+
+class Layout(NamedTuple):
+    """The processes and ports that were asked for. None: as before, or the default."""
+
+    nodes: int | None
+    agents: int | None
+    schedulers: int | None
+    base_port: int | None
+    api_port: int | None
 
 
 @click.command(
@@ -52,84 +73,70 @@ WATCH_INTERVAL_S = 0.25
         "synod up --chaos                   inject faults under load, and check consistency",
     )
 )
-@click.option("--nodes", type=click.IntRange(1, 9), help=f"Number of nodes.  [default: {NODES}]")
-@click.option("--agents", type=click.IntRange(0, 64), help=f"Number of agents.  [default: {AGENTS}]")
-@click.option(
+@option("--nodes", type=click.IntRange(1, 9), help=f"Number of nodes.  [default: {NODES}]")
+@option("--agents", type=click.IntRange(0, 64), help=f"Number of agents.  [default: {AGENTS}]")
+@option(
     "--schedulers", type=click.IntRange(0, 9), help="Number of schedulers.  [default: 1; 0 without agents]"
 )
 @dir_option
-@click.option(
+@option(
     "--base-port",
     type=click.IntRange(1, 65_500),
     help=f"Node N listens on BASE_PORT + N, and on the ports 100 and 200 above.  [default: {BASE_PORT}]",
 )
-@click.option(
+@option(
     "--api-port",
     type=click.IntRange(0, 65_535),
     metavar="PORT",
     help=f"Port of the API; 0: no API.  [default: --base-port + {API_PORT_ABOVE}; 0 without agents]",
 )
-@click.option(
+@option(
     "--runtime",
     type=click.Choice(["process", "docker"]),
     help="Container runtime of new agents.  [default: process]",
 )
-@click.option(
-    "--docker-socket",
-    type=click.Path(path_type=Path),
-    default=Path("/var/run/docker.sock"),
-    show_default=True,
-    help="With --runtime docker: the engine's socket.",
-)
-@click.option(
+@docker_socket_option
+@option(
     "--rejoin",
     type=click.Choice(["learner", "voter"]),
     help="Let a node that lost its data rejoin under a new number, as a learner, or as a voter once it"
-    " has caught up. Remembered.  [default: it prints instructions and exits]",
+    " has caught up. Kept across restarts.  [default: it prints instructions and exits]",
 )
-@click.option(
+@option(
     "--dns",
     type=click.IntRange(0, 65_000),
     metavar="PORT",
-    help="First DNS port for service discovery; further agents use the next ports; 0: off. Remembered."
-    "  [default: 0]",
+    help="First DNS port for service discovery; further agents use the next ports; 0: off. Kept across"
+    " restarts.  [default: 0]",
 )
-@click.option(
+@option(
     "--healthy-after",
-    type=Number(0, 3_600),
-    metavar="SECONDS",
+    type=Seconds(0, 3_600),
     help="Time after which a service's running task without a health check counts as healthy. "
-    "Remembered.  [default: 40]",
+    "Kept across restarts.  [default: 40]",
 )
-@click.option(
+@option(
     "--tls",
     type=click.Choice(["off", "local", "require"]),
     help="local: processes use TLS, and clients on this machine may use plaintext. require: TLS only. "
-    "off: no certificates. Remembered.  [default: local]",
+    "off: no certificates. Kept across restarts.  [default: local]",
 )
-@click.option("--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Remembered.")
-@click.option("--blox/--no-blox", default=None, help="Serve Blox's two APIs. Remembered.")
-@click.option(
+@option("--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Kept across restarts.")
+@option("--blox/--no-blox", default=None, help="Serve Blox's two APIs. Kept across restarts.")
+@option(
     "--blox-ports",
-    type=click.IntRange(1, 65_535),
+    type=PORT,
     nargs=2,
     metavar="STATE SCHEDULER",
     help="Serve Blox on these ports.  [default: 3000 2000]",
 )
-@click.option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
+@option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
 @timeout_option(30.0, "How long to wait until the cluster is ready.")
-@click.option(
-    "--chaos", is_flag=True, help="Kill, pause and restart nodes under load, and check the results."
-)
-@click.option("--seed", type=click.IntRange(0), help="With --chaos: the random seed.  [default: a new one]")
+@option("--chaos", is_flag=True, help="Kill, pause and restart nodes under load, and check the results.")
+@option("--seed", type=click.IntRange(0), help="With --chaos: the random seed.  [default: a new one]")
 @json_option
 def up(
-    nodes: int | None,
-    agents: int | None,
-    schedulers: int | None,
     folder: Path,
-    base_port: int | None,
-    api_port: int | None,
     runtime: str | None,
     docker_socket: Path,
     rejoin: str | None,
@@ -144,6 +151,7 @@ def up(
     chaos: bool,
     seed: int | None,
     as_json: bool,
+    **sizes: int | None,
 ) -> None:
     """Start a local cluster.
 
@@ -154,15 +162,12 @@ def up(
     With --chaos, nodes are killed, paused and restarted under load, and every response is checked. Exit
     code 1 if a guarantee was violated.
     """
-    from synod.local.blox import plan_blox
-
     if detach and chaos:
         raise misuse("--chaos cannot be combined with --detach")
-    cluster = _plan(folder, nodes, agents, base_port, schedulers, api_port)
+    layout = Layout(**sizes)
+    cluster = _plan(folder, layout)
     cluster.set_tls(tls)
     if balancer:
-        from synod.local.balancers import balancer_plan
-
         cluster.set_extra(*balancer_plan(cluster.folder))
     plan_blox(cluster, blox, blox_ports)
     if rejoin:
@@ -172,14 +177,15 @@ def up(
     if healthy_after is not None:
         cluster.set_healthy_after(healthy_after)
     engine = None if runtime is None else str(docker_socket.absolute()) if runtime == "docker" else ""
+    start = partial(_start, cluster, layout, engine, timeout_s, as_json)
     with _signals_as_interrupts():
         if detach:
-            _start(cluster, agents, timeout_s, as_json, nodes, schedulers, api_port, engine)
+            start()
             _show(cluster, as_json)
             return
         cluster.adopt_supervisor()
         try:
-            _start(cluster, agents, timeout_s, as_json, nodes, schedulers, api_port, engine)
+            start()
             try:
                 _show(cluster, as_json)
                 if chaos:
@@ -209,32 +215,26 @@ def down(folder: Path, as_json: bool) -> None:
     tasks = len(cluster.tasks())
     with progress(f"stopping {_count(running, tasks)}", quiet=as_json or not (running or tasks)):
         killed = cluster.stop()
-    if as_json:
-        emit_json({"stopped": sorted(running), "killed": sorted(killed), "tasks": tasks})
-    elif not (running or tasks):
-        click.echo(f"nothing runs in {shown_path(cluster.folder)}")
-    else:
-        click.echo(f"stopped {_count(running, tasks)}; the data stays in {shown_path(cluster.folder)}")
-        if killed:
-            click.echo(f"  did not end by themselves and were killed: {', '.join(sorted(killed))}", err=True)
+    text = (
+        _stopped(cluster, running, tasks)
+        if running or tasks
+        else f"nothing is running in {shown_path(cluster.folder)}"
+    )
+    emit(as_json, {"stopped": sorted(running), "killed": sorted(killed), "tasks": tasks}, text)
+    if killed and not as_json:
+        warn(f"{KILLED}: {', '.join(sorted(killed))}")
 
 
-def _plan(
-    folder: Path,
-    nodes: int | None,
-    agents: int | None,
-    base_port: int | None,
-    schedulers: int | None,
-    api_port: int | None,
-) -> LocalCluster:
+def _stopped(cluster: LocalCluster, running: Iterable[str], tasks: int) -> str:
+    return f"stopped {_count(running, tasks)}; the data stays in {shown_path(cluster.folder)}"
+
+
+def _plan(folder: Path, layout: Layout) -> LocalCluster:
     """Return the cluster of ``folder``, made if there is none; refuse what contradicts its plan.
 
     A plan that was never used, because the first start failed, contradicts nobody.
     """
-    from synod.local import LocalCluster
-    from synod.local.cluster import NoCluster
-    from synod.local.size import share
-
+    nodes, agents, schedulers, base_port, api_port = layout
     try:
         cluster = LocalCluster.load(folder)
         contradiction, hint = _contradiction(cluster, nodes, base_port)
@@ -276,7 +276,7 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
             f"To shrink it, remove nodes while it runs, such as with {', '.join(leaving)}.",
         )
     if nodes is not None and nodes != len(present) and cluster.unused:
-        return f"the plan in {there} is of {len(present)} nodes", ""
+        return f"the cluster in {there} was configured with {len(present)} nodes", ""
     first = cluster.nodes[0]
     if base_port is not None and cluster.endpoint(first) != f"127.0.0.1:{base_port + first}":
         return (
@@ -286,16 +286,7 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
     return "", ""
 
 
-def _start(
-    cluster: LocalCluster,
-    agents: int | None,
-    timeout_s: float,
-    quiet: bool,
-    nodes: int | None = None,
-    schedulers: int | None = None,
-    api_port: int | None = None,
-    engine: str | None = None,
-) -> None:
+def _start(cluster: LocalCluster, layout: Layout, engine: str | None, timeout_s: float, quiet: bool) -> None:
     """Start what does not run (of the agents: the first ``agents``) and wait until it is ready; then
     let the cluster grow to ``nodes``. The API is served on ``api_port``, or where it was before.
     ``engine``: the Docker socket of the agents, "" for processes, None for as before.
@@ -303,10 +294,7 @@ def _start(
     What was started by a start that fails or is interrupted is stopped again; what ran before is
     not touched.
     """
-    from synod.local.api import wait_api
-    from synod.local.blox import wait_blox
-    from synod.local.instances import forget_removed
-
+    nodes, agents, schedulers, _base_port, api_port = layout
     before, planned = cluster.running(), {f"node-{node}" for node in cluster.nodes}
     try:
         cluster.require_api_port(api_port)
@@ -324,7 +312,7 @@ def _start(
                 cluster.drop_api()
             elif api_port or cluster.api_endpoint:
                 cluster.start_api(api_port)
-            tell("agents connect")
+            tell("waiting for the agents")
             cluster.wait_agents(timeout_s)
             cluster.start_schedulers(schedulers)
             cluster.start_extras()
@@ -341,10 +329,6 @@ def _start(
 
 
 def _show(cluster: LocalCluster, as_json: bool) -> None:
-    from synod.local.api import view_api
-    from synod.local.blox import blox_endpoints
-    from synod.local.programs import view_programs
-
     api, programs = view_api(cluster), view_programs(cluster)
     show_views(cluster.status(), cluster.cluster_id, as_json, api, programs)
     if not as_json and (
@@ -363,16 +347,14 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
     )
     click.echo(f"Try in another terminal:  synod put greeting hello{where} && synod tail --after 0{where}")
     click.echo(f"                          synod run{where} -- sh -c 'echo hello; sleep 60'")
-    click.echo(
-        f"For calls of plain gRPC clients that take one request: {', '.join(cluster.direct_endpoints)}"
-    )
+    click.echo(f"Faster ports for unary gRPC calls: {', '.join(cluster.direct_endpoints)}")
     if cluster.tls == "require":
         click.echo(
             f"Programs need an identity:  export SYNOD_IDENTITY={shlex.quote(str(cluster.identity()))}"
         )
     region = "AWS_REGION=us-east-1 AWS_DEFAULT_REGION=us-east-1"  # SDKs differ in which they read
     if cluster.api_endpoint and cluster.tls == "require":
-        click.echo(f"The ECS API takes the keys of its users:  synod user create me --admin{where}")
+        click.echo(f"The ECS API needs an access key:  synod user create me --admin{where}")
         click.echo(f"  export AWS_ENDPOINT_URL=https://{cluster.api_endpoint} {region}")
         click.echo(f"  export AWS_CA_BUNDLE={shlex.quote(str(cluster.trusted))}")
     elif cluster.api_endpoint:
@@ -387,8 +369,6 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
 
 def _harm(cluster: LocalCluster, seed: int | None) -> None:
     """Harm the cluster until interrupted; fail where it breaks a promise."""
-    import random
-
     from synod.chaos.live import Violated, harm
 
     seed = random.SystemRandom().randrange(10**6) if seed is None else seed
@@ -396,7 +376,7 @@ def _harm(cluster: LocalCluster, seed: int | None) -> None:
         with cluster.as_operator():
             harm(cluster, seed, tell=click.echo, is_tty=sys.stdout.isatty())
     except Violated as violated:
-        raise CommandFailed(str(violated), hint=f"Again: synod up --chaos --seed {seed}") from None
+        raise CommandFailed(str(violated), hint=f"To repeat it: synod up --chaos --seed {seed}") from None
 
 
 def _watch(cluster: LocalCluster, quiet: bool) -> None:
@@ -408,14 +388,14 @@ def _watch(cluster: LocalCluster, quiet: bool) -> None:
         for name in sorted(before - now):
             code = cluster.exit_code(name)
             how = "" if code is None else f" (signal {-code})" if code < 0 else f" (exit code {code})"
-            click.echo(f"{name} ended{how}; log: {shown_path(cluster.log(name))}", err=True)
+            click.echo(f"{name} exited{how}; log: {shown_path(cluster.log(name))}", err=True)
             if now:
-                click.echo("  bring it back with `synod up --detach`", err=True)
+                click.echo("  restart it with `synod up --detach`", err=True)
         for name in sorted(now - before):
-            click.echo(f"{name} runs", err=True)
+            click.echo(f"{name} is running", err=True)
         before = now
     if not quiet:
-        click.echo("nothing runs any more")
+        click.echo("all processes have exited")
 
 
 def _stop_in_order(cluster: LocalCluster, quiet: bool) -> None:
@@ -431,9 +411,9 @@ def _stop_in_order(cluster: LocalCluster, quiet: bool) -> None:
         killed = list(cluster.running())
         cluster.kill_all()
     if not quiet:
-        click.echo(f"stopped {_count(running, tasks)}; the data stays in {shown_path(cluster.folder)}")
+        click.echo(_stopped(cluster, running, tasks))
     if killed:
-        raise CommandFailed(f"did not end by themselves and were killed: {', '.join(sorted(killed))}")
+        raise CommandFailed(f"{KILLED}: {', '.join(sorted(killed))}")
 
 
 def _count(names: Iterable[str], tasks: int = 0) -> str:
@@ -441,7 +421,7 @@ def _count(names: Iterable[str], tasks: int = 0) -> str:
     kinds = [kind_of(name) for name in names] + ["task"] * tasks
     counts = [(kinds.count(kind), kind) for kind in ("node", *reversed(KINDS), "task")]
     parts = [f"{number} {kind}{'s' if number > 1 else ''}" for number, kind in counts if number]
-    return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]])) or "nothing"
+    return enumerated(parts) or "nothing"
 
 
 @contextlib.contextmanager

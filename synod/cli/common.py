@@ -4,88 +4,42 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import math
 import os
+import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from synod.cli.failures import UNAVAILABLE, CommandFailed, unwrap
+from journal.security.access import Access, find_access
+from journal.text import printable
+from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse, unavailable, unwrap
+from synod.cli.options import (
+    cluster_id_option,
+    cluster_name_option,
+    identity_options,
+    json_option,
+    nodes_options,
+    options,
+    timeout_option,
+)
+from synod.cli.output import warn
 
 if TYPE_CHECKING:
     from cluster.feed import ClusterFeed
+    from cluster.state import ClusterState
     from journal.client import Journal
     from journal.once import Once
     from synod.local import LocalCluster
 
 T = TypeVar("T")
 
-DEFAULT_DIR = ".synod"
 DEFAULT_TIMEOUT_S = 10.0
-PATIENCE_S = 5.0
-"""How much longer than one call's timeout a whole command may take."""
-
-
-class Number(click.FloatRange):
-    """A range of numbers. "nan" is in none: Python finds it neither below a minimum nor above a maximum."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        number = float(super().convert(value, param, ctx))
-        if math.isnan(number):
-            self.fail(f"{value!r} is not a number.", param, ctx)
-        return number
-
-
-def timeout_option(
-    default_s: float, text: str = "How long to wait for a response."
-) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return the option that says how long a command waits."""
-    return click.option(
-        "--timeout",
-        "timeout_s",
-        type=Number(min=0, min_open=True),
-        default=default_s,
-        show_default=True,
-        metavar="SECONDS",
-        help=text,
-    )
-
-
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-wait_option = click.option("--wait", is_flag=True, help="Wait until the change is complete.")
-dir_option = click.option(
-    "--dir",
-    "folder",
-    type=click.Path(path_type=Path, file_okay=False),
-    envvar="SYNOD_DIR",
-    default=DEFAULT_DIR,
-    show_default=True,
-    help="Directory of a local cluster (env SYNOD_DIR).",
-)
-
-
-def identity_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options that say as whom it speaks to nodes: ``identity`` and ``tls``."""
-    from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
-
-    as_whom = click.option(
-        "--identity",
-        type=click.Path(path_type=Path, file_okay=False),
-        envvar=IDENTITY_VARIABLE,
-        metavar="DIR",
-        help=f"Client certificate directory (env {IDENTITY_VARIABLE}).",
-    )
-    how = click.option(
-        "--tls",
-        type=click.Choice(TLS_CHOICES),
-        envvar=TLS_VARIABLE,
-        help="When to allow plaintext: always (off), to nodes without TLS (allow), to such nodes on this "
-        f"machine (local), never (require). Env {TLS_VARIABLE}.  [default: require]",
-    )
-    return as_whom(how(command))
+GRACE_S = 5.0
+"""How much longer than one call's timeout a whole command may wait."""
+TICK_S = 0.1
 
 
 class Target(NamedTuple):
@@ -102,31 +56,13 @@ class Target(NamedTuple):
     """The folder of the identity to speak by; None: as the environment says."""
     tls: str | None = None
 
-
-def parse_endpoints(text: str, option: str = "--endpoints") -> tuple[str, ...]:
-    """Return the ``host:port`` of each address in a list. Raises BadParameter naming the wrong one."""
-    from journal import endpoints as addresses
-    from journal.errors import InvalidRequest
-
-    try:
-        endpoints = addresses.parse_endpoints(text)
-    except InvalidRequest as error:
-        raise click.BadParameter(error.why, param_hint=f"'{option}'") from None
-    if not endpoints:
-        raise click.BadParameter("expected at least one endpoint", param_hint=f"'{option}'")
-    return endpoints
-
-
-def parse_address(text: str, option: str) -> str:
-    """Return the one ``host:port`` that ``text`` is. Raises BadParameter."""
-    found = parse_endpoints(text, option)
-    if len(found) > 1:
-        raise click.BadParameter(f"{text!r} is more than one address", param_hint=f"'{option}'")
-    return found[0]
+    def access(self) -> Access | None:
+        """Return the identity that the command authenticates with, if any."""
+        return find_access(self.identity, self.tls)
 
 
 def find_target(
-    endpoints: str | None,
+    endpoints: tuple[str, ...] | None,
     folder: Path,
     cluster: str | None,
     timeout_s: float,
@@ -136,7 +72,7 @@ def find_target(
 ) -> Target:
     """Return the target: the named endpoints, else those of the cluster in ``folder``."""
     if endpoints is not None:
-        return Target(parse_endpoints(endpoints), cluster, timeout_s, as_json, None, identity, tls)
+        return Target(endpoints, cluster, timeout_s, as_json, None, identity, tls)
     from synod.local.running import find_running, identity_folder
 
     there = folder.absolute()
@@ -167,38 +103,22 @@ def _not_running(folder: Path) -> Exception:
 def target_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command the options that say where the cluster is; it gets a ``Target`` first."""
 
-    @click.option(
-        "--endpoints",
-        envvar="SYNOD_ENDPOINTS",
-        metavar="HOST:PORT,…",
-        help="Addresses of the nodes (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
-    )
-    @dir_option
-    @click.option(
-        "--cluster",
-        metavar="ID",
-        help="Expected id of the journal's cluster.",
-    )
+    @nodes_options
+    @cluster_id_option
     @identity_options
     @timeout_option(DEFAULT_TIMEOUT_S)
     @json_option
     @functools.wraps(command)
-    def with_target(
-        *args: Any,
-        endpoints: str | None,
-        folder: Path,
-        cluster: str | None,
-        timeout_s: float,
-        as_json: bool,
-        identity: Path | None,
-        tls: str | None,
-        **options: Any,
-    ) -> Any:
-        target = find_target(endpoints, folder, cluster, timeout_s, as_json, identity, tls)
+    def with_target(**given: Any) -> Any:
+        target = find_target(**{name: given.pop(name) for name in Target._fields})
         _keep_identity(target)
-        return command(target, *args, **options)
+        return command(target, **given)
 
     return with_target
+
+
+cluster_options = options(target_options, cluster_name_option)
+"""Of an operator's command on one ECS cluster."""
 
 
 def _keep_identity(target: Target) -> None:
@@ -229,7 +149,7 @@ def _keep_identity(target: Target) -> None:
         update_bundle(own)
     except (JournalError, OSError) as error:
         if alarm := own.life.alarm(own.identity.short, time.time()):
-            click.echo(f"synod: {alarm}: {error}", err=True)
+            warn(f"{alarm}: {error}")
 
 
 def once(target: Target) -> Once:
@@ -266,12 +186,15 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
 
     from journal.client import ClientConfig, connect
 
-    config = ClientConfig(timeout_s=target.timeout_s)
+    async def expire() -> None:
+        await wait_idle(target.timeout_s + GRACE_S)
+        raise unavailable(f"{', '.join(target.endpoints)}: timed out after {target.timeout_s:g} s")
 
     async def main() -> T:
-        with trio.CancelScope() as scope:
+        config = ClientConfig(timeout_s=target.timeout_s)
+        async with trio.open_nursery() as nursery:
             if not forever:
-                scope.deadline = trio.current_time() + target.timeout_s + PATIENCE_S
+                nursery.start_soon(expire)
             async with connect(
                 target.endpoints,
                 cluster=target.cluster,
@@ -279,17 +202,26 @@ def with_journal(target: Target, use: Callable[[Journal], Awaitable[T]], *, fore
                 identity=target.identity,
                 tls=target.tls,
             ) as journal:
-                return await use(journal)
-        raise CommandFailed(
-            f"not done within {target.timeout_s:g} s by {', '.join(target.endpoints)}",
-            code=UNAVAILABLE,
-            hint="`synod status` shows which nodes run and whether they have a leader.",
-        )
+                result = await use(journal)
+            nursery.cancel_scope.cancel()
+        return result
 
     try:
         return trio.run(main)
     except BaseExceptionGroup as group:
         raise unwrap(group) from None
+
+
+async def wait_idle(seconds: float) -> None:
+    """Sleep, not counting the time in which this process is busy, such as importing the API's code.
+
+    A timeout is for the cluster, not for a slow machine. However long the loop is blocked, it costs one tick.
+    """
+    import trio
+
+    while seconds > 0:
+        await trio.sleep(min(seconds, TICK_S))
+        seconds -= TICK_S
 
 
 @contextlib.asynccontextmanager
@@ -303,21 +235,35 @@ async def open_feed(journal: Journal, target: Target) -> AsyncIterator[ClusterFe
         with trio.move_on_after(target.timeout_s) as scope:
             feed = await stack.enter_async_context(follow(journal))
         if scope.cancelled_caught:
-            raise CommandFailed(
-                f"the journal did not respond within {target.timeout_s:g} s",
-                code=UNAVAILABLE,
-                hint="`synod status` shows which nodes run and whether they have a leader.",
-            )
+            raise unavailable(f"the journal did not respond within {target.timeout_s:g} s")
         yield feed
 
 
-@contextlib.contextmanager
-def until_interrupted() -> Iterator[None]:
-    """Let Ctrl-C be the ordinary end of what goes on for ever."""
+def load_state(target: Target) -> ClusterState:
+    """Return the cluster's current state."""
+
+    async def load(journal: Journal) -> ClusterState:
+        async with open_feed(journal, target) as feed:
+            return feed.state
+
+    return with_journal(target, load)
+
+
+def until_interrupted(follows: bool = True) -> contextlib.AbstractContextManager[None]:
+    """Make Ctrl-C the normal end of a command that ``follows`` something."""
+    return contextlib.suppress(KeyboardInterrupt) if follows else contextlib.nullcontext()
+
+
+def read_input(file: str, bytes_max: int = -1) -> tuple[bytes, str]:
+    """Return the content of a file ("-": standard input), and its name for errors."""
+    source = "standard input" if file == "-" else printable(file)
+    if file == "-" and sys.stdin.isatty():
+        click.echo("reading standard input; end with Ctrl-D", err=True)
     try:
-        yield
-    except KeyboardInterrupt:
-        pass
+        with click.open_file(file, "rb") as stream:
+            return stream.read(bytes_max), source
+    except OSError as error:
+        raise misuse(f"cannot read {source}: {error.strerror}") from None
 
 
 def load_local(folder: Path) -> LocalCluster:
@@ -330,8 +276,3 @@ def shown_path(path: Path) -> str:
     """Return a path as short as it can be said from here, if it is below here."""
     relative = os.path.relpath(path)
     return str(path) if relative.startswith(os.pardir) else relative
-
-
-def examples(*lines: str) -> str:
-    """Return the epilog of a command's help: the examples, line by line."""
-    return "\b\nExamples:\n" + "\n".join(f"  {line}" for line in lines)

@@ -12,8 +12,10 @@ from urllib.parse import urlencode, urlsplit
 import click
 
 from synod.cli.api_client import check_url, settings_of
-from synod.cli.common import dir_option, examples, load_local
-from synod.cli.failures import UNAVAILABLE, CommandFailed
+from synod.cli.common import load_local
+from synod.cli.failures import unavailable
+from synod.cli.options import dir_option, examples, option
+from synod.cli.output import warn
 
 CONNECT_S = 3.0
 DAY_S = 24 * 3_600
@@ -26,15 +28,15 @@ DAY_S = 24 * 3_600
     )
 )
 @dir_option
-@click.option(
+@option(
     "--endpoint-url",
     "url",
     envvar="AWS_ENDPOINT_URL",
     metavar="URL",
     help="URL of the API (env AWS_ENDPOINT_URL).  [default: the profile's, else that of --dir]",
 )
-@click.option("--profile", metavar="NAME", help="AWS profile to sign in with.")
-@click.option("--print", "prints", is_flag=True, help="Only print the link. Anyone who has it is signed in.")
+@option("--profile", metavar="NAME", help="AWS profile to sign in with.")
+@option("--print", "prints", is_flag=True, help="Only print the link. Anyone who has it is signed in.")
 def console(folder: Path, url: str | None, profile: str | None, prints: bool) -> None:
     """Open the web console in a browser.
 
@@ -61,16 +63,16 @@ def _check_listening(url: str) -> None:
     try:
         socket.create_connection((parts.hostname, port), CONNECT_S).close()
     except ConnectionRefusedError:
-        raise CommandFailed(f"no API listens at {parts.netloc}", code=UNAVAILABLE) from None
+        raise unavailable(f"no API listens at {parts.netloc}", "") from None
     except OSError as error:  # the browser may have a proxy
-        click.echo(f"synod: {parts.netloc} cannot be reached from here: {error}", err=True)
+        warn(f"{parts.netloc} cannot be reached from here: {error}")
 
 
 def _local(folder: Path) -> str:
     local = load_local(folder)
     if "api" not in local.running():
         hint = "Start it with `synod up`, or name another with --endpoint-url."
-        raise CommandFailed(f"no API process of the cluster in {folder} runs", code=UNAVAILABLE, hint=hint)
+        raise unavailable(f"the cluster in {folder} has no running API", hint)
     return f"{local.scheme}://{local.api_endpoint}"
 
 

@@ -2,41 +2,34 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from synod.cli.common import Target, examples, once, print_from, target_options
-from synod.cli.failures import FAILED, misuse
-from synod.cli.output import emit_bytes, emit_json, json_list, table
+from synod.cli.common import Target, once, print_from, target_options
+from synod.cli.failures import DONE, FAILED, misuse
+from synod.cli.options import examples, key_bytes, option
+from synod.cli.output import Listing, emit, emit_bytes, emit_json, emit_value, table, warn
+from synod.cli.values import pack_map, to_json, to_text
 
 if TYPE_CHECKING:
     from journal.client import Journal
-    from journal.client.reads import Pages
     from journal.connection import Consistency
-    from journal.offers import Mutation
+    from journal.offers import Mutation, Offer
     from journal.versions import Record
 
-consistency_option = click.option(
-    "--consistency",
-    default="linearizable",
-    show_default=True,
-    metavar="LEVEL",
-    help="linearizable, local, or a minimum revision for the responding node.",
-)
-at_option = click.option("--at", type=click.IntRange(0), metavar="REVISION", help="Read as of this revision.")
-expect_option = click.option(
+at_option = option("--at", type=click.IntRange(0), metavar="REVISION", help="Read as of this revision.")
+expect_option = option(
     "--expect",
     type=click.IntRange(0),
     metavar="REVISION",
     help="Only if the key's modification revision is this (0: only if it does not exist).",
 )
-label_option = click.option(
-    "--label", default="", help="Label of the commit, shown in tails and in others' receipts."
+label_option = option(
+    "--label", default="", help="Label of the commit, shown by `synod tail` and in conflict errors."
 )
 
 
@@ -49,9 +42,16 @@ def parse_consistency(text: str) -> Consistency:
         return LOCAL
     if text.isascii() and text.isdigit():
         return at_least(int(text))
-    raise click.BadParameter(
-        f"expected linearizable, local or a revision, got {text!r}", param_hint="'--consistency'"
-    )
+    raise click.BadParameter(f"expected linearizable, local or a revision, got {text!r}")
+
+
+consistency_option = option(
+    "--consistency",
+    type=parse_consistency,
+    default="linearizable",
+    metavar="LEVEL",
+    help="linearizable, local, or a minimum revision for the responding node.",
+)
 
 
 @click.command(
@@ -64,14 +64,14 @@ def parse_consistency(text: str) -> Consistency:
     )
 )
 @target_options
-@click.argument("key")
-@click.argument("value")
-@click.option("--map", "as_map", is_flag=True, help="VALUE is a JSON object; store it as a msgpack map.")
-@click.option("--lease", type=click.IntRange(0), default=0, help="Attach the key to this lease.")
+@click.argument("key", type=key_bytes)
+@click.argument("value", type=key_bytes)
+@option("--map", "as_map", is_flag=True, help="VALUE is a JSON object; store it as a msgpack map.")
+@option("--lease", type=click.IntRange(0), default=0, help="Attach the key to this lease.")
 @expect_option
 @label_option
 def put(
-    target: Target, key: str, value: str, as_map: bool, lease: int, expect: int | None, label: str
+    target: Target, key: bytes, value: bytes, as_map: bool, lease: int, expect: int | None, label: str
 ) -> None:
     """Set a key.
 
@@ -79,10 +79,8 @@ def put(
     """
     from journal.offers import Put
 
-    data = sys.stdin.buffer.read() if value == "-" else value.encode("utf-8", "surrogateescape")
-    if as_map:
-        data = _map(data)
-    _offer_one(target, Put(key_bytes(key), data, lease), expect, label)
+    data = sys.stdin.buffer.read() if value == b"-" else value
+    _offer_one(target, Put(key, _map(data) if as_map else data, lease), expect, label)
 
 
 @click.command(
@@ -90,11 +88,11 @@ def put(
     epilog=examples("synod del greeting", "synod del jobs/ --prefix", "synod del greeting --expect 41"),
 )
 @target_options
-@click.argument("key")
-@click.option("--prefix", is_flag=True, help="Delete every key that begins with KEY.")
+@click.argument("key", type=key_bytes)
+@option("--prefix", is_flag=True, help="Delete every key that begins with KEY.")
 @expect_option
 @label_option
-def delete(target: Target, key: str, prefix: bool, expect: int | None, label: str) -> None:
+def delete(target: Target, key: bytes, prefix: bool, expect: int | None, label: str) -> None:
     """Delete a key.
 
     Prints the revision. Deleting a missing key is not an error.
@@ -103,8 +101,7 @@ def delete(target: Target, key: str, prefix: bool, expect: int | None, label: st
 
     if prefix and expect is not None:
         raise click.UsageError("--expect applies to one key: it cannot be combined with --prefix.")
-    name = key_bytes(key)
-    _offer_one(target, DeleteRange(*prefix_range(name)) if prefix else Delete(name), expect, label)
+    _offer_one(target, DeleteRange(*prefix_range(key)) if prefix else Delete(key), expect, label)
 
 
 @click.command(
@@ -116,32 +113,27 @@ def delete(target: Target, key: str, prefix: bool, expect: int | None, label: st
     )
 )
 @target_options
-@click.argument("keys", nargs=-1, required=True)
+@click.argument("keys", type=key_bytes, nargs=-1, required=True)
 @at_option
 @consistency_option
-def get(target: Target, keys: tuple[str, ...], at: int | None, consistency: str) -> int:
+def get(target: Target, keys: tuple[bytes, ...], at: int | None, consistency: Consistency) -> int:
     """Read keys.
 
     Prints only the value for one key, and a table for several. Exit code 1 if a key does not exist.
     """
-    level = parse_consistency(consistency)
-    from synod.cli.values import to_text
-
-    names = [key_bytes(key) for key in keys]
-    revision, records = once(target).get_many(names, at=at, consistency=level)
-    missing = [key for key, record in zip(keys, records, strict=True) if record is None]
+    revision, records = once(target).get_many(keys, at=at, consistency=consistency)
+    items = list(zip(keys, records, strict=True))
+    present = [(key, record) for key, record in items if record is not None]
     if target.as_json:
-        shown = [_record_json(name, record) for name, record in zip(names, records, strict=True)]
-        emit_json({"revision": revision, "records": shown})
-    elif len(keys) == 1 and records[0] is not None:
-        value = records[0].value or b""
-        emit_bytes(value + b"\n" if sys.stdout.isatty() and not value.endswith(b"\n") else value)
-    elif not missing or len(missing) < len(keys):
-        found = [(name, record) for name, record in zip(names, records, strict=True) if record is not None]
-        table(RECORD_COLUMNS, [_record_row(*each) for each in found], right=RECORD_COLUMNS[2:])
-    for key in missing:
-        click.echo(f"synod: {to_text(key_bytes(key))} does not exist at revision {revision}", err=True)
-    return FAILED if missing else 0
+        emit_json({"revision": revision, "records": [_record_json(item) for item in items]})
+    elif present and len(keys) == 1:
+        emit_value(present[0][1].value or b"")
+    elif present:
+        table(RECORD_COLUMNS, map(_record_row, present), right=RECORD_COLUMNS[2:])
+    for key, record in items:
+        if record is None:
+            warn(f"{to_text(key)} does not exist at revision {revision}")
+    return FAILED if len(present) < len(keys) else DONE
 
 
 @click.command(
@@ -155,10 +147,10 @@ def get(target: Target, keys: tuple[str, ...], at: int | None, consistency: str)
 )
 @target_options
 @click.argument("prefix", default="")
-@click.option("--start", help="First key, inclusive; not with PREFIX.")
-@click.option("--end", help="Last key, exclusive; not with PREFIX.")
-@click.option("--limit", type=click.IntRange(1), metavar="KEYS", help="Maximum number of keys.")
-@click.option("--keys", "keys_only", is_flag=True, help="Print only the keys, one per line.")
+@option("--start", help="First key, inclusive; not with PREFIX.")
+@option("--end", help="Last key, exclusive; not with PREFIX.")
+@option("--limit", type=click.IntRange(1), metavar="KEYS", help="Maximum number of keys.")
+@option("--keys", "keys_only", is_flag=True, help="Print only the keys, one per line.")
 @at_option
 @consistency_option
 def scan(
@@ -169,71 +161,58 @@ def scan(
     limit: int | None,
     keys_only: bool,
     at: int | None,
-    consistency: str,
+    consistency: Consistency,
 ) -> None:
     """List keys and values in order, at one revision."""
     from journal.offers import prefix_range
-    from synod.cli.tables import Table
 
     if prefix and (start is not None or end is not None):
         raise click.UsageError("Give PREFIX, or --start and --end, not both.")
     bounds = prefix_range(key_bytes(prefix)) if prefix else (key_bytes(start or ""), key_bytes(end or ""))
-    level = parse_consistency(consistency)
+    listing = Listing("records", _record_json, RECORD_COLUMNS, _record_row, RECORD_COLUMNS[2:])
 
     async def show(journal: Journal) -> None:
-        pages = journal.scan_pages(*bounds, at=at, consistency=level, limit=limit)
-        if target.as_json:
-            await _print_json(pages)
-        elif keys_only:
+        pages = journal.scan_pages(*bounds, at=at, consistency=consistency, limit=limit)
+        if keys_only and not target.as_json:
             async for page in pages:
                 _print_keys(key for key, _ in page.items)
-        else:
-            rows = Table(RECORD_COLUMNS, right=RECORD_COLUMNS[2:])
+            return
+        head: dict[str, int] = {}
+        with listing.open(target.as_json, head) as add:
             async for page in pages:
-                rows.add(_record_row(key, record) for key, record in page.items)
-            rows.end()
+                head.setdefault("revision", page.revision)
+                add(page.items)
 
     print_from(target, show)
 
 
-async def _print_json(pages: Pages) -> None:
-    with contextlib.ExitStack() as document:
-        add: Callable[[Iterable[Any]], None] | None = None
-        async for page in pages:
-            add = add or document.enter_context(json_list({"revision": page.revision}, "records"))
-            add(_record_json(key, record) for key, record in page.items)
-
-
 def _print_keys(keys: Iterable[bytes]) -> None:
-    from synod.cli.values import to_text
-
     if sys.stdout.isatty():
         click.echo("".join(to_text(key) + "\n" for key in keys), nl=False)
     else:
         emit_bytes(b"".join(key + b"\n" for key in keys))
 
 
+def submit(target: Target, offer: Offer) -> int:
+    """Submit one offer; return its revision. Raises ``CommandFailed`` with its receipt if it is rejected."""
+    verdict = once(target).offer(offer)
+    if isinstance(verdict, int):
+        return verdict
+    from synod.cli.offer import failed
+
+    raise failed(verdict)
+
+
 def _offer_one(target: Target, mutation: Mutation, expect: int | None, label: str) -> None:
     from journal.offers import Offer
-    from synod.cli.offer import submit
 
     key = getattr(mutation, "key", b"")
     conditions = () if expect is None else ((key, expect),)
     revision = submit(target, Offer((mutation,), expect=conditions, label=label))
-    if target.as_json:
-        emit_json({"revision": revision})
-    else:
-        click.echo(f"revision {revision}")
-
-
-def key_bytes(text: str) -> bytes:
-    """Return an argument's bytes, also of one that was not UTF-8."""
-    return text.encode("utf-8", "surrogateescape")
+    emit(target.as_json, {"revision": revision}, f"revision {revision}")
 
 
 def _map(data: bytes) -> bytes:
-    from synod.cli.values import pack_map
-
     try:
         fields = json.loads(data)
         if isinstance(fields, dict):
@@ -243,9 +222,8 @@ def _map(data: bytes) -> bytes:
         raise misuse(f"VALUE: is not valid JSON: {error}") from None
 
 
-def _record_json(key: bytes, record: Record | None) -> dict[str, Any]:
-    from synod.cli.values import to_json
-
+def _record_json(item: tuple[bytes, Record | None]) -> dict[str, Any]:
+    key, record = item
     if record is None:
         return {"key": to_json(key), "value": None}
     return {
@@ -261,8 +239,7 @@ def _record_json(key: bytes, record: Record | None) -> dict[str, Any]:
 RECORD_COLUMNS = ("key", "value", "created", "modified", "version", "lease")
 
 
-def _record_row(key: bytes, record: Record) -> tuple[object, ...]:
-    from synod.cli.values import to_text
-
+def _record_row(item: tuple[bytes, Record]) -> tuple[object, ...]:
+    key, record = item
     facts = (record.create, record.mod, record.version, record.lease or "-")
     return (to_text(key), to_text(record.value or b""), *facts)

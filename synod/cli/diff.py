@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, print_from, target_options
-from synod.cli.data import key_bytes
-from synod.cli.output import json_list
-from synod.cli.tables import Table
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from synod.admin.diff import Difference
+from journal.client import Journal
+from journal.versions import Record
+from synod.admin.diff import Difference, check_reached, differences
+from synod.cli.common import Target, print_from, target_options
+from synod.cli.options import examples, key_bytes, option
+from synod.cli.output import Listing, shortened
+from synod.cli.values import to_json, to_text
 
 
 @click.command(
@@ -26,57 +25,35 @@ if TYPE_CHECKING:
 @target_options
 @click.argument("first", metavar="R1", type=click.IntRange(0))
 @click.argument("second", metavar="R2", type=click.IntRange(0))
-@click.option("--prefix", default="", help="Filter by key prefix.")
-def diff(target: Target, first: int, second: int, prefix: str) -> None:
+@option("--prefix", type=key_bytes, default="", help="Filter by key prefix.")
+def diff(target: Target, first: int, second: int, prefix: bytes) -> None:
     """Show which keys differ between two revisions.
 
     + created, - deleted, ~ changed. A change that was reverted in between is not shown; `synod tail` shows
     every commit.
     """
-    from synod.admin.diff import check_reached, differences
+    columns = ("", "key", f"at {first}", f"at {second}")
+    listing = Listing(
+        "changes", _json, columns, _row, empty=f"nothing differs between revisions {first} and {second}"
+    )
 
     async def show(journal: Journal) -> None:
         await check_reached(journal, max(first, second))
-        async with aclosing(differences(journal, first, second, key_bytes(prefix))) as found:
-            if target.as_json:
-                with json_list({"from": first, "to": second}, "changes") as add:
-                    async for some in found:
-                        add(map(_json, some))
-                return
-            rows: Table | None = None
-            async for some in found:
-                rows = rows or Table(("", "key", f"at {first}", f"at {second}"))
-                rows.add(map(_row, some))
-            if rows is None:
-                click.echo(f"nothing differs between revisions {first} and {second}")
+        with listing.open(target.as_json, {"from": first, "to": second}) as add:
+            async with aclosing(differences(journal, first, second, prefix)) as pages:
+                async for page in pages:
+                    add(page)
 
     print_from(target, show)
 
 
 def _row(each: Difference) -> tuple[str, ...]:
-    from synod.cli.values import to_text
-
-    values = ("" if one is None else _short(to_text(one.value)) for one in (each.before, each.after))
+    values = ("" if one is None else shortened(to_text(one.value)) for one in (each.before, each.after))
     return (each.sign, to_text(each.key), *values)
 
 
 def _json(each: Difference) -> dict[str, Any]:
-    from synod.cli.values import to_json
+    def side(it: Record | None) -> dict[str, Any] | None:
+        return it and {"value": to_json(it.value), "mod": it.mod, "version": it.version, "lease": it.lease}
 
-    shown: dict[str, Any] = {"key": to_json(each.key)}
-    for name, record in (("before", each.before), ("after", each.after)):
-        shown[name] = (
-            None
-            if record is None
-            else {
-                "value": to_json(record.value),
-                "mod": record.mod,
-                "version": record.version,
-                "lease": record.lease,
-            }
-        )
-    return shown
-
-
-def _short(text: str, most: int = 60) -> str:
-    return text if len(text) <= most else f"{text[:most]}…"
+    return {"key": to_json(each.key), "before": side(each.before), "after": side(each.after)}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import datetime
 import json
 from typing import Any
 
@@ -14,8 +12,10 @@ from api.stream.event import Position, Type
 from journal.text import printable
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import examples, until_interrupted
-from synod.cli.failures import misuse
+from synod.cli.common import until_interrupted
+from synod.cli.failures import misuse, validating
+from synod.cli.options import examples, option, parse_since, since_option
+from synod.cli.output import clock
 
 
 @click.command(
@@ -27,76 +27,59 @@ from synod.cli.failures import misuse
     )
 )
 @target_or_key_options
-@click.option("--follow", "-f", is_flag=True, help="Follow new events until Ctrl-C.")
-@click.option(
-    "--since", metavar="TIME", help="Start time: 10m, 2h, or 2026-01-31T12:00.  [default: 1h; with -f: now]"
-)
-@click.option("--after", metavar="POSITION", help="Start after this revision, or this event's position.")
-@click.option("--service", default="", metavar="NAME", help="Filter by service, including its tasks.")
-@click.option(
+@option("--follow", "-f", is_flag=True, help="Follow new events until Ctrl-C.")
+@since_option("[default: 1h; with -f: now]")
+@option("--after", metavar="POSITION", help="Start after this revision, or this event's position.")
+@option("--service", default="", metavar="NAME", help="Filter by service, including its tasks.")
+@option(
     "--type",
     "types",
     multiple=True,
     type=click.Choice([*map(str, Type)]),
     help="Filter by event type; repeatable.",
 )
-@click.option("--cluster-name", default="", metavar="NAME", help="Filter by ECS cluster.  [default: all]")
-@click.option(
+@option("--cluster-name", default="", metavar="NAME", help="Filter by ECS cluster.  [default: all]")
+@option(
     "--region",
     default=REGION_DEFAULT,
-    show_default=True,
     help="Region in the ARNs of --json. With an access key, the API's applies.",
 )
-@click.option(
+@option(
     "--account",
     default=ACCOUNT_DEFAULT,
-    show_default=True,
     help="Account in the ARNs of --json. With an access key, the API's applies.",
 )
 def events(
     target: AnyTarget,
     follow: bool,
-    since: str | None,
+    since_ms: int | None,
     after: str | None,
-    service: str,
-    types: tuple[str, ...],
     cluster_name: str,
-    region: str,
-    account: str,
+    **filters: Any,
 ) -> None:
     """Show events of tasks, instances, services and deployments.
 
     With --json, each line is an event in EventBridge's format.
     """
-    from synod.cli.merged_logs import since_ms
-
-    if since is not None and after is not None:
+    if since_ms is not None and after is not None:
         raise misuse("--since and --after cannot be combined")
-    try:
+    with validating("--after"):
         Position.read("0" if after is None else after)
-    except ValueError as error:
-        raise misuse(f"--after: {error}") from None
-    time_ms = since_ms(since) if since is not None else None if follow else since_ms("1h")
-    params: Json = {
-        "cluster": cluster_name,
-        "service": service,
-        "types": types,
-        "region": region,
-        "account": account,
-    }
-    params |= {"after": after, "since_ms": time_ms, "follow": follow}
+    if since_ms is None and not follow:
+        since_ms = parse_since("1h")
+    params = {"cluster": cluster_name, "after": after, "since_ms": since_ms, "follow": follow, **filters}
 
     def show(part: Json) -> None:
         for row in part["events"]:
             click.echo(row["json"] if target.as_json else line(row))
 
-    with until_interrupted() if follow else contextlib.nullcontext():
+    with until_interrupted(follow):
         call(target, "synod", "ListEvents", params, on_part=show, prints=True)
 
 
 def line(event: Json) -> str:
     """Format an event of ``ListEvents``."""
-    when = datetime.datetime.fromtimestamp(event["time_ms"] / 1000).strftime("%Y-%m-%d %H:%M:%S")
+    when = clock(event["time_ms"] / 1000, "%F %T")
     name = event["resource"].rpartition("/")[2]
     name = name[:8] if event["type"] in (Type.TASK, Type.INSTANCE) else name
     subject = f"{event['cluster']}/{name}" if event["cluster"] else name

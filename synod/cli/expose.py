@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from synod.cli.api_client import target_or_key_options
+from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import Target, examples, open_feed, target_options, with_journal
-from synod.cli.failures import REJECTED, CommandFailed
+from synod.cli.common import Target, open_feed, target_options, with_journal
+from synod.cli.failures import rejected
+from synod.cli.options import PORT, examples, option
 from synod.cli.output import emit_json, table
-from synod.cli.tasks import cluster_name_option
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -28,37 +28,32 @@ if TYPE_CHECKING:
         "synod expose web --port 8080 --remove",
     )
 )
-@target_or_key_options
+@workload_options
 @click.argument("name", metavar="SERVICE")
-@click.option("--port", type=click.IntRange(1, 65_535), required=True, help="Listener port.")
-@click.option("--host", help="Only requests for this host; * and ? are wildcards.")
-@click.option("--path", help="Only requests for this path; * and ? are wildcards.")
-@click.option(
-    "--container-port",
-    type=click.IntRange(1, 65_535),
-    help="Container port; required if the task has several.",
-)
-@click.option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests.")
-@click.option("--grpc", is_flag=True, help="The service uses gRPC; --health-path is then a method to call.")
-@click.option(
+@option("--port", type=PORT, required=True, help="Listener port.")
+@option("--host", help="Only requests for this host; * and ? are wildcards.")
+@option("--path", help="Only requests for this path; * and ? are wildcards.")
+@option("--container-port", type=PORT, help="Container port; required if the task has several.")
+@option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests.")
+@option("--grpc", is_flag=True, help="The service uses gRPC; --health-path is then a method to call.")
+@option(
     "--certificate", metavar="SECRET", help="Terminate TLS with the PEM certificate and key in this secret."
 )
-@click.option(
+@option(
     "--health-path",
     metavar="PATH",
     help="Health check path; must return 2xx or 3xx.  [default: / with anything but 5xx]",
 )
-@click.option(
+@option(
     "--drain",
     "drain_s",
     type=click.IntRange(0, 3_600),
     metavar="SECONDS",
     help="How long a stopping task may finish its requests.  [default: 30]",
 )
-@click.option("--sticky/--no-sticky", default=None, help="Enable sticky sessions.")
-@click.option("--remove", is_flag=True, help="Remove this route.")
-@click.option("--wait", is_flag=True, help="Wait until the port is served and a task is healthy.")
-@cluster_name_option
+@option("--sticky/--no-sticky", default=None, help="Enable sticky sessions.")
+@option("--remove", is_flag=True, help="Remove this route.")
+@option("--wait", is_flag=True, help="Wait until the port is served and a task is healthy.")
 def expose(target: AnyTarget, cluster_name: str, **options: Any) -> None:
     """Put a service behind the load balancers.
 
@@ -84,7 +79,7 @@ def list_(target: AnyTarget) -> None:
 @target_options
 @click.argument("name")
 def forget(target: Target, name: str) -> None:
-    """Release the holds of a dead balancer.
+    """Deregister a balancer that is permanently gone.
 
     Stopping tasks no longer wait for it, and its targets' ports are reused. Make sure that its HAProxy is
     gone too, or it would keep sending requests to those ports.
@@ -95,12 +90,10 @@ def forget(target: Target, name: str) -> None:
     async def run(journal: Journal) -> None:
         async with open_feed(journal, target) as feed:
             if name in feed.state.balancer_processes:
-                raise CommandFailed(f"balancer {name} is running", code=REJECTED)
+                raise rejected(f"balancer {name} is running")
             if name not in feed.state.holds:
-                raise CommandFailed(
-                    f"no balancer {name} holds anything{near(name, feed.state.holds)}",
-                    code=REJECTED,
-                    hint="See `synod lb list`.",
+                raise rejected(
+                    f"no balancer {name} holds anything{near(name, feed.state.holds)}", "See `synod lb list`."
                 )
             for offer in releases(feed.state, name):
                 await feed.reached(await journal.offer(offer))
@@ -116,8 +109,8 @@ def _show(result: Json, as_json: bool) -> None:
     routes, balancers = result["routes"], result["balancers"]
     for route in routes:
         route["targets"] = ", ".join(f"{count} {health}" for health, count in route["targets"].items())
-    columns = ("port", "protocol", "requests", "go to", "targets", "health", "reason")
+    columns = ("port", "protocol", "requests", "target group", "targets", "health", "reason")
     table(columns, [tuple(row.values()) for row in routes])
     click.echo()
     cells = itemgetter("name", "health", "at", "holds", "trouble")
-    table(("balancer", "state", "at", "holds", "trouble"), map(cells, balancers))
+    table(("balancer", "state", "address", "holds", "reason"), map(cells, balancers))

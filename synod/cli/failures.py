@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import sys
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import click
@@ -16,6 +17,10 @@ REJECTED = 2
 UNAVAILABLE = 3
 MISUSE = 64
 INTERRUPTED = 130
+
+
+SEE_STATUS = "`synod status` shows which nodes are running and whether they have a leader."
+_OUR_PACKAGES = ("journal", "cluster", "schedulers", "agent", "api", "synod", "trio")
 
 
 class CommandFailed(Exception):
@@ -30,6 +35,24 @@ class CommandFailed(Exception):
 def misuse(message: str, hint: str = "") -> CommandFailed:
     """Return the fault of malformed input: its message names the place."""
     return CommandFailed(message, code=MISUSE, hint=hint)
+
+
+@contextlib.contextmanager
+def validating(place: str = "", hint: str = "") -> Iterator[None]:
+    """Raise a ``ValueError`` as ``misuse``. ``place`` names the input, unless the error does."""
+    try:
+        yield
+    except ValueError as error:
+        raise misuse(f"{place}: {error}" if place else str(error), hint) from None
+
+
+def rejected(message: str, hint: str = "") -> CommandFailed:
+    """Return the error for a change that the cluster's state does not allow."""
+    return CommandFailed(message, code=REJECTED, hint=hint)
+
+
+def unavailable(message: str, hint: str = SEE_STATUS) -> CommandFailed:
+    return CommandFailed(message, code=UNAVAILABLE, hint=hint)
 
 
 def api_failure(code: str, message: str, status: int) -> CommandFailed:
@@ -54,7 +77,7 @@ class RemoteFailure(CommandFailed):
     def __init__(self, classes: list[str], message: str, hint: str) -> None:
         code = next((_CODES[name] for name in classes if name in _CODES), FAILED)
         if code != UNAVAILABLE:  # those hints are for operators
-            hint = hint or next((_HINTS[name] for name in classes if name in _HINTS), "")
+            hint = hint or _hint(classes)
         super().__init__(message, code=code, hint=hint)
         self.kind = classes[0]
 
@@ -70,24 +93,9 @@ def code_of(error: BaseException) -> int | None:
             return FAILED
         case KeyboardInterrupt() | click.Abort():
             return INTERRUPTED
-    return _code_of_library_error(error)
-
-
-def _code_of_library_error(error: BaseException) -> int | None:
-    """Look an error up by the names of its class and bases: finding out must not import anything."""
-    for kind in type(error).__mro__:
-        if kind.__module__.partition(".")[0] in (
-            "journal",
-            "cluster",
-            "schedulers",
-            "agent",
-            "api",
-            "synod",
-            "trio",
-        ):
-            code = _CODES.get(kind.__name__)
-            if code is not None:
-                return code
+    for kind in type(error).__mro__:  # by name, because finding out must not import anything
+        if kind.__module__.partition(".")[0] in _OUR_PACKAGES and kind.__name__ in _CODES:
+            return _CODES[kind.__name__]
     return FAILED if isinstance(error, OSError) else None
 
 
@@ -131,7 +139,7 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
     message = error.format_message() if isinstance(error, click.ClickException) else str(error)
     if isinstance(error, (KeyboardInterrupt, click.Abort)):
         message = "interrupted"
-    hint = getattr(error, "hint", "") or _hint(error)
+    hint = getattr(error, "hint", "") or _hint(kind.__name__ for kind in type(error).__mro__)
     if as_json:
         kind = error.kind if isinstance(error, RemoteFailure) else type(error).__name__
         kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # as released
@@ -150,29 +158,26 @@ _HINTS = {
     " access key, set AWS_PROFILE or AWS_ENDPOINT_URL (docs/users.md lists the commands that take one).",
     "ChangeRefused": "Nothing was changed. `synod member list` shows the members and their status.",
     "NotCaughtUp": "Run the command again to resume.",
-    "Unavailable": "`synod status` shows which nodes run and whether they have a leader.",
-    "NotLeader": "`synod status` shows which nodes run and whether they have a leader.",
-    "TooSlowError": "`synod status` shows which nodes run and whether they have a leader.",
+    "Unavailable": SEE_STATUS,
+    "NotLeader": SEE_STATUS,
+    "TooSlowError": SEE_STATUS,
     "Overloaded": "Try again a little later.",
     "SpaceFull": "Delete keys and compact, or give the disk more space; `synod status` shows the alarm.",
     "NotTrusted": "",
-    "WrongCluster": "The endpoints belong to another cluster than the one that was named.",
+    "WrongCluster": "The endpoints belong to a different cluster than the one you named.",
     "RevisionInFuture": "`synod status` shows each node's current revision.",
     "TaskNotFound": "`synod ps --all` lists the tasks.",
     "TaskAmbiguous": "Give a longer prefix of its id; `synod ps --all` lists the tasks.",
     "InstanceNotFound": "`synod instance list` lists the instances.",
     "InstanceAmbiguous": "Give a longer prefix of its id; `synod instance list` lists the instances.",
-    "IdentityNotFound": "Nothing was revoked. See `synod ca list`; --unlisted revokes one that is not there.",
+    "IdentityNotFound": "Nothing was revoked. See `synod ca list`; --unlisted revokes an unknown one.",
     "ServiceNotFound": "`synod service list` lists the services.",
     "LeaseNotFound": "Grant a new one with `synod lease grant TTL`.",
 }
 
 
-def _hint(error: BaseException) -> str:
-    for kind in type(error).__mro__:
-        if kind.__name__ in _HINTS:
-            return _HINTS[kind.__name__]
-    return ""
+def _hint(classes: Iterable[str]) -> str:
+    return next((_HINTS[name] for name in classes if name in _HINTS), "")
 
 
 def silence_standard_output() -> None:

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, load_local, target_options, wait_option
-from synod.cli.failures import REJECTED, CommandFailed
-from synod.cli.output import emit_json, table
-from synod.cli.tasks import SHOWN_INSTANCE, SHOWN_TASK, away, cluster_name_option
-
-if TYPE_CHECKING:
-    from api.commands.session import Session
-    from cluster.state import ClusterState, InstanceView
-
-T = TypeVar("T")
+from api.commands.session import Session
+from cluster.ops import find_cluster, find_instance
+from cluster.state import ClusterState, InstanceView
+from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
+from synod.cli.common import Target, cluster_options, load_local, load_state
+from synod.cli.failures import rejected
+from synod.cli.in_process import with_session
+from synod.cli.options import examples, option, wait_option
+from synod.cli.output import emit_table, warn
+from synod.cli.tasks import SHOWN_INSTANCE, SHOWN_TASK, away
 
 
 @click.group(
@@ -34,24 +34,20 @@ def instance() -> None:
 
 
 @instance.command("list", epilog=examples("synod instance list --json | jq -r '.instances[] | .instance'"))
-@target_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Include removed instances.")
-@cluster_name_option
+@cluster_options
+@option("--all", "-a", "everything", is_flag=True, help="Include removed instances.")
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
     """List instances, with their status and free capacity."""
-
-    async def show(_session: Session, state: ClusterState) -> None:
-        views = [view for view in state.instances(cluster_name) if everything or view.status != "INACTIVE"]
-        _show(state, cluster_name, views, target.as_json)
-
-    _with_state(target, cluster_name, show)
+    state = load_state(target)
+    find_cluster(state, cluster_name)
+    views = [view for view in state.instances(cluster_name) if everything or view.status != "INACTIVE"]
+    _show(state, cluster_name, views, target.as_json)
 
 
 @instance.command(epilog=examples("synod instance drain 3f2a 77b0 --wait"))
-@target_options
+@cluster_options
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
 @wait_option
-@cluster_name_option
 def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: str) -> None:
     """Drain instances: move their services' tasks elsewhere.
 
@@ -61,16 +57,14 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
     """
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
-        from synod.admin.volume_rows import cannot_leave
-
         await _set_status(session, cluster_name, ids, "DRAINING")
         await session.warn_no_scheduler()
         tasks = [task for each in ids for task in state.tasks(cluster_name, instance=each)]
         if lone := [task for task in tasks if not task.stopped and not task.task.service]:
             named = " ".join(task.id[:SHOWN_TASK] for task in lone)
-            click.echo(f"synod: no service moves these: synod stop {named}", err=True)
+            warn(f"standalone tasks are not moved; to stop them: synod stop {named}")
         for line in (line for each in ids for line in cannot_leave(state, cluster_name, each)):
-            click.echo(f"synod: {line}", err=True)
+            warn(line)
         if wait:
             await _until_drained(session, cluster_name, ids)
 
@@ -78,26 +72,22 @@ def drain(target: Target, instances: tuple[str, ...], wait: bool, cluster_name: 
 
 
 @instance.command(epilog=examples("synod instance activate 3f2a"))
-@target_options
+@cluster_options
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
-@cluster_name_option
 def activate(target: Target, instances: tuple[str, ...], cluster_name: str) -> None:
     """Allow new tasks on drained instances."""
 
-    _change(
-        target,
-        cluster_name,
-        instances,
-        lambda session, _, ids: _set_status(session, cluster_name, ids, "ACTIVE"),
-    )
+    async def act(session: Session, _state: ClusterState, ids: Sequence[str]) -> None:
+        await _set_status(session, cluster_name, ids, "ACTIVE")
+
+    _change(target, cluster_name, instances, act)
 
 
 @instance.command(epilog=examples("synod instance drain 3f2a --wait && synod instance remove 3f2a"))
-@target_options
+@cluster_options
 @click.argument("instances", nargs=-1, required=True, metavar="INSTANCE…")
-@click.option("--force", is_flag=True, help="Remove even with tasks or pinned volumes; tasks are stopped.")
+@option("--force", is_flag=True, help="Remove even with tasks or pinned volumes; tasks are stopped.")
 @wait_option
-@cluster_name_option
 def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
     """Remove instances permanently.
 
@@ -106,24 +96,21 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
     """
 
     async def act(session: Session, state: ClusterState, ids: Sequence[str]) -> None:
-        from synod.admin.volume_rows import volume_rows
-
         for each in ids:
             tasks = state.counts(cluster_name, instance=each).live
             if tasks and not force:
-                raise CommandFailed(
+                raise rejected(
                     f"container instance {each[:SHOWN_INSTANCE]} has {tasks} task{'s' if tasks > 1 else ''}",
-                    code=REJECTED,
-                    hint=f"`synod instance drain {each[:SHOWN_INSTANCE]} --wait` first; --force stops them.",
+                    f"Run `synod instance drain {each[:SHOWN_INSTANCE]} --wait` first; --force stops them.",
                 )
         for each in ids:
             names = [row.name for row in volume_rows(state, cluster_name) if row.instance == each]
             held = f"container instance {each[:SHOWN_INSTANCE]} has the data of volume {', '.join(names)}"
             if names and not force:
                 hint = "`synod volume move` or `synod volume rm` first; --force leaves the data behind."
-                raise CommandFailed(held, code=REJECTED, hint=hint)
+                raise rejected(held, hint)
             if names:
-                click.echo(f"synod: {held}; tasks that need it will wait", err=True)
+                warn(f"{held}; tasks that need it will wait")
         for each in ids:
             params = {"cluster": cluster_name, "containerInstance": each, "force": force}
             await session.call("ecs", "DeregisterContainerInstance", params)
@@ -149,35 +136,17 @@ def _change(
 ) -> list[str]:
     """Find the instances, all of them before any is touched; change them, and show them as they are then."""
 
-    async def run(session: Session, state: ClusterState) -> list[str]:
-        from cluster.ops import find_instance
-
+    async def run(session: Session) -> list[str]:
+        state = (await session.feed()).state
+        find_cluster(state, cluster_name)
         views = {view.id: view for view in (find_instance(state, cluster_name, name) for name in names)}
         for view in views.values():
             if view.status == "INACTIVE":
-                raise CommandFailed(f"container instance {view.id} was removed permanently", code=REJECTED)
+                raise rejected(f"container instance {view.id} was removed permanently")
         await act(session, state, list(views))
         changed = [now for each in views if (now := state.instance(cluster_name, each))]
         _show(state, cluster_name, changed, target.as_json)
         return list(views)
-
-    return _with_state(target, cluster_name, run, forever=forever)
-
-
-def _with_state(
-    target: Target,
-    cluster: str,
-    use: Callable[[Session, ClusterState], Awaitable[T]],
-    *,
-    forever: bool = False,
-) -> T:
-    from cluster.ops import find_cluster
-    from synod.cli.in_process import with_session
-
-    async def run(session: Session) -> T:
-        state = (await session.feed()).state
-        find_cluster(state, cluster)
-        return await use(session, state)
 
     return with_session(target, run, forever=forever)
 
@@ -190,25 +159,17 @@ async def _set_status(session: Session, cluster: str, ids: Sequence[str], status
 
 async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
     """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
-    from synod.admin.volume_rows import is_drained
-
     state = await (await session.feed()).until(
         lambda now: all(is_drained(now, cluster, each) for each in ids)
     )
     for each in ids:
         if state.counts(cluster, instance=each).live:
-            raise CommandFailed(
-                f"container instance {each[:SHOWN_INSTANCE]} still runs tasks with pinned volumes",
-                code=REJECTED,
-                hint="`synod volume move` takes them to another instance.",
-            )
+            why = f"container instance {each[:SHOWN_INSTANCE]} still runs tasks with pinned volumes"
+            raise rejected(why, "`synod volume move` moves them to another instance.")
 
 
 def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:
     rows = [_row(state, view) for view in views]
-    if as_json:
-        emit_json({"cluster": cluster, "revision": state.revision, "instances": rows})
-        return
     columns = ("instance", "host", "status", "agent", "tasks", "cpu left", "memory left")
     cells = [
         (
@@ -222,7 +183,8 @@ def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_j
         )
         for row in rows
     ]
-    table(columns, cells, right=("tasks", "cpu left", "memory left"))
+    document = {"cluster": cluster, "revision": state.revision, "instances": rows}
+    emit_table(as_json, document, columns, cells, right=columns[-3:])
 
 
 def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:

@@ -3,28 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from synod.cli.common import Number
+from journal.errors import JournalError, Unavailable
+from journal.security.credentials import Credentials, CredentialsUnusable
 from synod.cli.failures import misuse
+from synod.cli.options import Hours, identity_option, option, options, tls_option
 
 if TYPE_CHECKING:
     from journal.security.tokens import JoinToken
 
 NEEDS_IDENTITY = "--join-token needs --identity, the directory to store the certificate in"
 
-certificate_hours_option = click.option(
+own_identity_options = options(
+    identity_option("Certificate directory.  [default: identity/ in --dir, if it exists]"), tls_option
+)
+certificate_hours_option = option(
     "--certificate-hours",
-    type=Number(min=0, max=87_600, min_open=True),
+    "certificate_life",
+    type=Hours(0, 87_600, min_open=True),
+    callback=lambda _context, _option, seconds: timedelta(seconds=seconds),
     default=2160.0,
-    show_default=True,
-    metavar="HOURS",
     help="Lifetime of the certificates issued here. They are renewed automatically.",
 )
-join_token_option = click.option(
+join_token_option = option(
     "--join-token",
     metavar="TOKEN",
     envvar="SYNOD_JOIN_TOKEN",
@@ -47,8 +53,6 @@ def own_identity(identity: Path | None, role: str, folder: Path, token: str | No
 
 
 def _role_in(folder: Path) -> str | None:
-    from journal.security.credentials import Credentials, CredentialsUnusable
-
     try:
         return Credentials(folder).identity.role
     except CredentialsUnusable:
@@ -76,10 +80,8 @@ def join(
     ``role``: of the process; empty: any. ``name``: what it is called already. ``cluster``: a node's. Raises
     ``NotJoined``, and what a node refuses it with.
     """
-    from journal.errors import JournalError, Unavailable
     from journal.rpc.client.identity import PATIENCE_S, finish_with
     from journal.rpc.client.identity import join as join_cluster
-    from journal.security.credentials import Credentials
 
     if folder is None:
         raise misuse(NEEDS_IDENTITY)
@@ -119,7 +121,6 @@ def join(
 def _is_signed_on_disk(folder: Path, cluster: str) -> bool:
     """Whether a folder holds a node's identity and keys of this cluster, and not by a token."""
     from journal.rpc.client.identity import JOINED
-    from journal.security.credentials import Credentials, CredentialsUnusable
     from journal.security.keyring import Keyring
 
     try:

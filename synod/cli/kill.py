@@ -6,9 +6,10 @@ from pathlib import Path
 
 import click
 
-from synod.cli.common import dir_option, examples, json_option, load_local, timeout_option
-from synod.cli.failures import UNAVAILABLE, CommandFailed
-from synod.cli.output import emit_json
+from synod.cli.common import load_local
+from synod.cli.failures import CommandFailed, unavailable
+from synod.cli.options import dir_option, examples, json_option, timeout_option
+from synod.cli.output import emit
 
 
 @click.command(
@@ -33,14 +34,14 @@ def kill(folder: Path, timeout_s: float, as_json: bool, process: str) -> None:
     cluster = load_local(folder)
     number = cluster.leader(timeout_s) if process == "leader" else process
     if number is None:
-        raise CommandFailed("no node leads", code=UNAVAILABLE, hint="`synod quorum` says why.")
+        raise unavailable("there is no leader", "`synod quorum` shows why.")
     name = f"node-{number}" if str(number).isdecimal() else process
     running = cluster.running()
     if name not in running:
-        there = f"These run: {', '.join(sorted(running))}." if running else "Nothing runs: see `synod up`."
-        raise CommandFailed(f"{name} does not run in this cluster", hint=there)
+        there = (
+            f"Running: {', '.join(sorted(running))}." if running else "Nothing is running: see `synod up`."
+        )
+        raise CommandFailed(f"{name} is not running in this cluster", hint=there)
     cluster.kill(name)
-    if as_json:
-        emit_json({"killed": name, "pid": running[name]})
-    else:
-        click.echo(f"killed {name} (pid {running[name]}); `synod up --detach` starts it again")
+    text = f"killed {name} (pid {running[name]}); `synod up --detach` starts it again"
+    emit(as_json, {"killed": name, "pid": running[name]}, text)

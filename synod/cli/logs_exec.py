@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
+import trio
 
-from synod.cli.api_client import KeyTarget, target_or_key_options
-from synod.cli.common import Target, examples, open_feed, print_from, until_interrupted, with_journal
-from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
+from agent.client.attach import run_at, run_in
+from agent.client.deletions import Deletions
+from agent.client.fallback import has_files
+from agent.client.follow import Selection
+from agent.client.local_logs import LocalLog
+from agent.client.logs import LogsAway
+from agent.client.places import Place, TaskElsewhere, definition_of, find_place, only_container
+from agent.client.terminal import is_terminal, wanted_here
+from cluster.feed import ClusterFeed
+from cluster.ops import ClusterError, find_task
+from cluster.records.tasks import SERVICE_GROUP
+from cluster.state import ClusterState, TaskView
+from journal.client import Journal
+from synod.cli.api_client import KeyTarget, workload_options
+from synod.cli.common import Target, load_state, open_feed, print_from, until_interrupted
+from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.merged_logs import print_merged
+from synod.cli.options import examples, option, since_option
 from synod.cli.output import emit_bytes
-from synod.cli.tasks import cluster_name_option
-
-if TYPE_CHECKING:
-    from agent.client.places import Place
-    from cluster.feed import ClusterFeed
-    from cluster.state import ClusterState, TaskView
-    from journal.client import Journal
 
 FOLLOW_INTERVAL_S = 0.2
 
@@ -32,22 +39,19 @@ FOLLOW_INTERVAL_S = 0.2
         "synod logs --service web -f      all tasks of a service, as they write",
     )
 )
-@target_or_key_options
+@workload_options
 @click.argument("task", required=False)
-@click.option("--service", metavar="NAME", help="Show all tasks of this service, merged by time.")
-@click.option(
-    "--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C."
-)
-@click.option("--since", metavar="TIME", help="Start time: 10m, 2h, or 2026-01-31T12:00.")
-@click.option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
-@click.option("--container", help="Filter by container.")
-@cluster_name_option
+@option("--service", metavar="NAME", help="Show all tasks of this service, merged by time.")
+@option("--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C.")
+@since_option()
+@option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
+@option("--container", help="Filter by container.")
 def logs(
     target: Target | KeyTarget,
     task: str | None,
     service: str | None,
     follow: bool,
-    since: str | None,
+    since_ms: int | None,
     lines: int | None,
     container: str | None,
     cluster_name: str,
@@ -58,39 +62,20 @@ def logs(
     """
     if (task is None) is (service is None):
         raise misuse("name a task, or a service with --service")
-    from agent.client.follow import Selection
-    from journal.security.access import find_access
-    from synod.cli.merged_logs import print_merged, since_ms
-
-    begin = since_ms(since) if since is not None else 0
-    selection = Selection(container, begin, lines, follow, is_one_task=service is None)
-    if isinstance(target, KeyTarget):
-        from synod.cli.by_key import print_logs
-
-        with until_interrupted() if follow else contextlib.nullcontext():
-            print_logs(target, cluster_name, task or service or "", selection)
-        return
-    access = find_access(target.identity, target.tls)
+    selection = Selection(container, since_ms or 0, lines, follow, is_one_task=service is None)
+    name = task or service or ""
 
     async def show(journal: Journal) -> None:
-        from agent.client.deletions import Deletions
-        from agent.client.fallback import has_files
-        from agent.client.logs import LogsAway
-        from agent.client.places import TaskElsewhere, definition_of, find_place
-        from cluster.ops import ClusterError, find_task
-        from cluster.records.tasks import SERVICE_GROUP
-
+        assert isinstance(target, Target)
         async with open_feed(journal, target) as feed:
             deletions = Deletions(journal)
-            merged = partial(print_merged, feed, access, selection=selection, deletions=deletions)
+            merged = partial(print_merged, feed, target.access(), selection=selection, deletions=deletions)
             if service is not None:
-                if feed.state.service(cluster_name, service) is None:
-                    raise ClusterError(f"there is no service {service} in cluster {cluster_name}")
-                group = SERVICE_GROUP + service
-                await merged(lambda state: state.tasks(cluster_name, group=group))
+                if feed.state.service(cluster_name, name) is None:
+                    raise ClusterError(f"there is no service {name} in cluster {cluster_name}")
+                await merged(lambda state: state.tasks(cluster_name, group=SERVICE_GROUP + name))
                 return
-            assert task is not None
-            view = find_task(feed.state, cluster_name, task)
+            view = find_task(feed.state, cluster_name, name)
             try:
                 place = find_place(feed.state, view, container)
             except TaskElsewhere:
@@ -100,22 +85,26 @@ def logs(
                 return [state.task(cluster_name, view.id) or view]
 
             async def has_deleted_lines(names: tuple[str, ...]) -> bool:
-                try:
-                    return any(
-                        await deletions.times_ms([definition_of(feed.state, view, each) for each in names])
-                    )
-                except LogsAway as error:
-                    raise CommandFailed(str(error), code=UNAVAILABLE) from None
+                containers = [definition_of(feed.state, view, each) for each in names]
+                return any(await deletions.times_ms(containers))
 
-            if place is None or since is not None or (view.stopped and not has_files(place)):
+            if place is None or since_ms is not None or (view.stopped and not has_files(place)):
                 await merged(choose)
             elif place.is_docker or await has_deleted_lines(place.containers):
                 await merged(choose, has_names=False)
             else:
                 await _process_logs(feed, view, place, follow, lines)
 
-    with until_interrupted() if follow else contextlib.nullcontext():
-        print_from(target, show)
+    try:
+        with until_interrupted(follow):
+            if isinstance(target, KeyTarget):
+                from synod.cli.by_key import print_logs
+
+                print_logs(target, cluster_name, name, selection)
+            else:
+                print_from(target, show)
+    except LogsAway as error:
+        raise unavailable(str(error), "") from None
 
 
 @click.command(
@@ -129,12 +118,11 @@ def logs(
         "synod exec --profile ci --cluster-name web 3f2a91 -- sh    with an access key",
     ),
 )
-@target_or_key_options
+@workload_options
 @click.argument("task")
 @click.argument("command", nargs=-1, required=True)
-@click.option("--container", help="Container to run in.  [default: the only one]")
-@click.option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
-@cluster_name_option
+@option("--container", help="Container to run in.  [default: the only one]")
+@option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
 def exec_in(
     target: Target | KeyTarget,
     task: str,
@@ -149,39 +137,24 @@ def exec_in(
     From another machine it needs an operator's identity, or an access key that is allowed
     ecs:ExecuteCommand. The exit code is the command's.
     """
-    import trio
-
-    from agent.client.terminal import is_terminal, wanted_here
-
     has_terminal = is_terminal() if tty is None else tty
     if isinstance(target, KeyTarget):
         from synod.cli.by_key import run_command
 
         wanted = wanted_here(task, container or "", command, has_terminal=has_terminal)
         return trio.run(run_command, target, cluster_name, wanted)
-
-    async def find(journal: Journal) -> Callable[[bool], Awaitable[int]]:
-        from cluster.ops import find_task
-
-        async with open_feed(journal, target) as feed:
-            return _way_into(
-                target, feed.state, find_task(feed.state, cluster_name, task), container, command
-            )
-
-    run = with_journal(target, find)
-    return trio.run(run, has_terminal)
+    state = load_state(target)
+    return trio.run(
+        _way_into(target, state, find_task(state, cluster_name, task), container, command), has_terminal
+    )
 
 
 def _way_into(
     target: Target, state: ClusterState, view: TaskView, container: str | None, command: tuple[str, ...]
 ) -> Callable[[bool], Awaitable[int]]:
     """Return what runs a command in a task, given whether it gets a terminal."""
-    from agent.client.attach import run_at, run_in
-    from agent.client.places import TaskElsewhere, find_place, only_container
-    from journal.security.access import find_access
-
     name = only_container(state, view, container)
-    access = find_access(target.identity, target.tls)
+    access = target.access()
     try:
         place = find_place(state, view, container)
     except TaskElsewhere as elsewhere:
@@ -189,11 +162,8 @@ def _way_into(
         if instance is None or not instance.record.logs:
             raise
         if access is None:
-            raise CommandFailed(
-                str(elsewhere),
-                hint="From another machine it needs an operator's identity: name its directory with "
-                "--identity.",
-            ) from None
+            hint = "From another machine, exec needs an operator's certificate: pass --identity."
+            raise CommandFailed(str(elsewhere), hint=hint) from None
         return partial(run_at, access.credentials, instance, view.id, name, command)
     return partial(run_in, place, access.credentials.identity if access else None, name, command)
 
@@ -201,10 +171,6 @@ def _way_into(
 async def _process_logs(
     feed: ClusterFeed, view: TaskView, place: Place, follow: bool, lines: int | None
 ) -> None:
-    import trio
-
-    from agent.client.local_logs import LocalLog
-
     logs = [LocalLog(place.folder, place.task, name) for name in place.containers]
     try:
         for log in logs if lines is not None else ():

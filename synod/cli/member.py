@@ -4,43 +4,42 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 import click
 
-from synod.cli.common import (
-    Number,
-    Target,
-    examples,
-    parse_address,
-    shown_path,
-    target_options,
-    with_journal,
-)
+from journal.client import Journal
+from journal.client.members import is_made
+from journal.endpoints import host_of
+from journal.paxos.changes import AddLearner, Move, Promote, Remove
+from journal.security.identity import Role
+from journal.status import NodeMember, NodeStatus
+from journal.types import NodeId
+from synod.admin import members as steps
+from synod.admin.identities import create_token
+from synod.cli.common import Target, shown_path, target_options, with_journal
 from synod.cli.failures import misuse
-from synod.cli.output import emit_json, progress, table
+from synod.cli.options import NODE, Seconds, examples, option, parse_address, parse_members
+from synod.cli.output import emit, emit_table, progress
+from synod.local import LocalCluster
+from synod.local.state import HOST
 
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.status import NodeMember, NodeStatus
-    from synod.local import LocalCluster
-
-number = click.IntRange(1, 2**32 - 1)
 PATIENCE_S = 600.0
 
+node_dir_option = option(
+    "--node-dir",
+    metavar="DIR",
+    help="The new node's data directory, for the printed command.  [default: node-N]",
+)
 
-def _patience_option(text: str, least_s: float | None = None) -> Callable[[Callable[..., Any]], Any]:
-    """Return the option that says how long a learner may take; ``least_s`` None: some time."""
-    return click.option(
-        "--patience",
-        "patience_s",
-        type=Number(min=least_s or 0, min_open=least_s is None),
-        default=PATIENCE_S,
-        show_default=True,
-        metavar="SECONDS",
-        help=text,
-    )
+
+def _new_member(text: str) -> tuple[int, str]:
+    members = parse_members(text)
+    if len(members) != 1:
+        raise click.BadParameter(f"expected one NODE=HOST:PORT, got {text!r}")
+    return members.popitem()
 
 
 @click.group(
@@ -67,37 +66,13 @@ def list_(target: Target) -> None:
     """List the members and their status."""
 
     async def ask(journal: Journal) -> list[tuple[NodeMember, NodeStatus | str]]:
-        import trio
+        return await steps.statuses_of(journal, await journal.members(), min(2.0, target.timeout_s))
 
-        from journal.errors import JournalError
-
-        found: dict[int, NodeStatus | str] = {}
-        members = await journal.members()
-
-        async def look(node: int, endpoint: str) -> None:
-            try:
-                found[node] = await journal.status(endpoint, timeout_s=min(2.0, target.timeout_s))
-            except JournalError as error:
-                found[node] = str(error)
-
-        async with trio.open_nursery() as nursery:
-            for each in members:
-                nursery.start_soon(look, each.node, each.endpoint)
-        return [(each, found[each.node]) for each in sorted(members)]
-
-    rows = with_journal(target, ask)
-    if target.as_json:
-        emit_json({"members": [_row_json(*row) for row in rows]})
-        return
+    rows = [_row(each, status) for each, status in with_journal(target, ask)]
     columns = ("node", "endpoint", "member", "role", "applied", "lag", "health")
-    cells: list[tuple[object, ...]] = []
-    for each, said in rows:
-        kind = _kind(each)
-        if isinstance(said, str):
-            cells.append((each.node, each.endpoint, kind, "unreachable", "-", "-", said))
-        else:
-            cells.append((each.node, each.endpoint, kind, said.role, said.applied, said.lag, said.health))
-    table(columns, cells, right=("node", "applied", "lag"))
+    named = (row | {"member": "voter" if row["voter"] else "learner"} for row in rows)
+    cells = ([row.get(column, "-") for column in columns] for row in named)
+    emit_table(target.as_json, {"members": rows}, columns, cells, right=("node", "applied", "lag"))
 
 
 @member.command(
@@ -109,42 +84,29 @@ def list_(target: Target) -> None:
     )
 )
 @target_options
-@click.argument("new", metavar="NODE=HOST:PORT")
-@click.option(
-    "--node-dir",
-    metavar="DIR",
-    help="The new node's data directory, for the printed command.  [default: node-N]",
-)
-def add(target: Target, new: str, node_dir: str | None) -> None:
+@click.argument("new", type=_new_member, metavar="NODE=HOST:PORT")
+@node_dir_option
+def add(target: Target, new: tuple[int, str], node_dir: str | None) -> None:
     """Add a node as a learner, with an unused number."""
-    node, endpoint = _parse_new(new)
-    local = _local(target, endpoint)
+    node, endpoint = new
+    local, change = _local(target, endpoint), AddLearner(NodeId(node), endpoint)
 
     async def run(journal: Journal) -> tuple[bool, str, tuple[NodeMember, ...]]:
-        from journal.paxos.changes import AddLearner
-        from journal.types import NodeId
-        from synod.admin.members import ensure, settled
-
-        change = AddLearner(NodeId(node), endpoint)
-        made = await ensure(journal, change)
-        members = await settled(journal, change)
-        return made, await _command(target, journal, node, endpoint, members, node_dir, local), members
+        made = await steps.ensure(journal, change)
+        members = await steps.settled(journal, change)
+        return made, await _command(journal, node, endpoint, members, node_dir, local), members
 
     made, command, members = with_journal(target, run)
-    if local is not None:
-        local.add_joiner(node, endpoint)
-        local.start_node(node)
-    if not target.as_json and any(each.node == node and each.voter for each in members):
-        click.echo(f"node {node} at {endpoint} is already a member, and votes")
-        return
-    if target.as_json:
-        emit_json(
-            {"added": made, "members": _json(members), "command": command, "started": local is not None}
-        )
-        return
-    click.echo(f"node {node} at {endpoint} is {'now' if made else 'already'} a member; it does not vote yet")
-    _say_start(node, command, local)
-    click.echo(f"Then, and it waits until the node has caught up:  synod member promote {node}")
+    started = _start(node, endpoint, command, local)
+    lines = [
+        f"node {node} at {endpoint} is {'now' if made else 'already'} a member; it does not vote yet",
+        started,
+        f"Then promote it, which waits until it has caught up:  synod member promote {node}",
+    ]
+    if any(each.node == node and each.voter for each in members):
+        lines = [f"node {node} at {endpoint} is already a voter"]
+    document = {"added": made, "members": _json(members), "command": command, "started": local is not None}
+    emit(target.as_json, document, *lines)
 
 
 @member.command(
@@ -153,30 +115,33 @@ def add(target: Target, new: str, node_dir: str | None) -> None:
     )
 )
 @target_options
-@click.argument("node", type=number)
-@_patience_option("How long to wait until it has caught up; 0: do not wait.", 0)
+@click.argument("node", type=NODE)
+@option(
+    "--patience",
+    "patience_s",
+    type=Seconds(0),
+    default=PATIENCE_S,
+    help="How long to wait until it has caught up; 0: do not wait.",
+)
 def promote(target: Target, node: int, patience_s: float) -> None:
     """Promote a learner to voter once it has caught up."""
-    from journal.paxos.changes import Promote
-    from journal.types import NodeId
-
     change = Promote(NodeId(node))
 
     async def run(journal: Journal, tell: Callable[[str], None]) -> tuple[bool, tuple[NodeMember, ...]]:
-        from journal.client.members import is_made
-        from synod.admin.members import promote as promote_node
-        from synod.admin.members import settled
-
         members = await journal.members()
         if is_made(change, members):
             return False, members
         endpoint = next((each.endpoint for each in members if each.node == node), "")
-        await promote_node(journal, node, endpoint, patience_s, tell)
-        return True, await settled(journal, change)
+        await steps.promote(journal, node, endpoint, patience_s, tell)
+        return True, await steps.settled(journal, change)
 
     with _steps(f"promoting node {node}", target.as_json) as tell:
         made, members = with_journal(target, lambda journal: run(journal, tell), forever=True)
-    _say_change(target, made, members, f"node {node} votes", f"node {node} voted already")
+    emit(
+        target.as_json,
+        {"changed": made, "members": _json(members)},
+        f"node {node} is {'now' if made else 'already'} a voter",
+    )
 
 
 @member.command(
@@ -188,46 +153,37 @@ def promote(target: Target, node: int, patience_s: float) -> None:
     )
 )
 @target_options
-@click.argument("node", type=number)
-@click.argument("endpoint", metavar="HOST:PORT")
+@click.argument("node", type=NODE)
+@click.argument("endpoint", type=parse_address, metavar="HOST:PORT")
 def move(target: Target, node: int, endpoint: str) -> None:
     """Change a member's address.
 
     It keeps its number, data and vote. Move it before or after this command: until it runs at the new
     address, the old one is used. A node of `synod up` is restarted.
     """
-    endpoint = parse_address(endpoint, "HOST:PORT")
     local = _local(target, endpoint)
 
     async def run(journal: Journal) -> tuple[str, bool, str, tuple[NodeMember, ...]]:
-        from journal.paxos.changes import Move
-        from journal.types import NodeId
-        from synod.admin.members import move as move_node
-        from synod.admin.members import other_ports, settled, start_words
-
-        was, answers = await move_node(journal, node, endpoint)
-        status = await journal.status()
-        words = start_words(node, endpoint, status.cluster, "DIR", other_ports(endpoint, status))
-        members = await settled(journal, Move(NodeId(node), endpoint))
+        was, answers = await steps.move(journal, node, endpoint)
+        words = steps.start_words(node, endpoint, "DIR", await journal.status())
+        members = await steps.settled(journal, Move(NodeId(node), endpoint))
         return was, answers, shlex.join(words), members
 
     was, answers, command, members = with_journal(target, run)
     if local is not None and was != endpoint:
         local.move_node(was, endpoint)
         answers = True
-    if target.as_json:
-        facts = {"moved": was != endpoint, "from": was, "answers": answers, "command": command}
-        emit_json({**facts, "members": _json(members)})
-        return
-    if was == endpoint:
-        click.echo(f"node {node} is at {endpoint} for the cluster already")
-    else:
-        click.echo(f"node {node} is at {endpoint} for the cluster now, and no more at {was}")
-    if not answers:
-        click.echo(
-            f"It does not run there yet. Stop it where it runs, and start it there on its folder, DIR:\n\n"
-            f"  {command}\n"
-        )
+    facts = {"moved": was != endpoint, "from": was, "answers": answers, "command": command}
+    start = (
+        f"It is not running there yet. Stop it, and start it there with its data directory:\n\n  {command}\n"
+    )
+    emit(
+        target.as_json,
+        {**facts, "members": _json(members)},
+        f"the address of node {node} "
+        + (f"is already {was}" if was == endpoint else f"changed from {was} to {endpoint}"),
+        "" if answers else start,
+    )
 
 
 @member.command(
@@ -237,33 +193,25 @@ def move(target: Target, node: int, endpoint: str) -> None:
     )
 )
 @target_options
-@click.argument("node", type=number)
+@click.argument("node", type=NODE)
 def remove(target: Target, node: int) -> None:
     """Remove a voter or learner permanently.
 
     Its process stays idle until you stop it; a node of `synod up` is stopped. To rejoin, it needs an empty
     directory and a new number.
     """
-    from journal.paxos.changes import Remove
-    from journal.types import NodeId
-
     change = Remove(NodeId(node))
 
     async def run(journal: Journal) -> tuple[bool, tuple[NodeMember, ...]]:
-        from synod.admin.members import ensure, settled
-
-        made = await ensure(journal, change)
-        return made, await settled(journal, change)
+        made = await steps.ensure(journal, change)
+        return made, await steps.settled(journal, change)
 
     made, members = with_journal(target, run)
-    _say_change(target, made, members, f"node {node} was removed", f"node {node} was removed before")
-    local = _local(target)
-    if local is not None and node in local.nodes:
+    lines = [f"node {node} was {'removed' if made else 'already removed'}"]
+    if (local := _local(target)) and node in local.nodes:
         local.forget_node(node)
-        if not target.as_json:
-            click.echo(
-                f"it is stopped; its data in {shown_path(local.node_folder(node))} is not needed any more"
-            )
+        lines.append(f"it is stopped; its data in {shown_path(local.node_folder(node))} is no longer needed")
+    emit(target.as_json, {"changed": made, "members": _json(members)}, *lines)
 
 
 @member.command(
@@ -274,80 +222,56 @@ def remove(target: Target, node: int) -> None:
     )
 )
 @target_options
-@click.argument("old", type=number)
-@click.argument("new", metavar="NEW=HOST:PORT")
-@click.option(
-    "--node-dir",
-    metavar="DIR",
-    help="The new node's data directory, for the printed command.  [default: node-N]",
+@click.argument("old", type=NODE)
+@click.argument("new", type=_new_member, metavar="NEW=HOST:PORT")
+@node_dir_option
+@option(
+    "--patience",
+    "patience_s",
+    type=Seconds(0, min_open=True),
+    default=PATIENCE_S,
+    help="How long to wait until the new node has caught up.",
 )
-@_patience_option("How long to wait until the new node has caught up.")
-def replace(target: Target, old: int, new: str, node_dir: str | None, patience_s: float) -> None:
+def replace(target: Target, old: int, new: tuple[int, str], node_dir: str | None, patience_s: float) -> None:
     """Replace a node whose disk or machine is lost.
 
     The new node is added, catches up and is promoted; then OLD is removed.
     """
-    node, endpoint = _parse_new(new)
+    node, endpoint = new
     local = _local(target, endpoint)
 
     async def run(journal: Journal, tell: Callable[[str], None]) -> tuple[NodeMember, ...]:
-        from synod.admin.members import replace as replace_node
-
-        command = await _command(target, journal, node, endpoint, await journal.members(), node_dir, local)
+        command = await _command(journal, node, endpoint, await journal.members(), node_dir, local)
 
         def start() -> None:
-            if local is not None:
-                local.add_joiner(node, endpoint)
-                local.start_node(node)
+            started = _start(node, endpoint, command, local)
             if not target.as_json:
-                _say_start(node, command, local)
+                click.echo(started)
 
-        return await replace_node(journal, old, node, endpoint, patience_s, tell, start)
+        return await steps.replace(journal, old, node, endpoint, patience_s, tell, start)
 
     with _steps(f"replacing node {old} with node {node}", target.as_json) as tell:
         members = with_journal(target, lambda journal: run(journal, tell), forever=True)
     here = _local(target)
     if here is not None and old in here.nodes:
         here.forget_node(old)
-    if target.as_json:
-        emit_json({"replaced": old, "by": node, "members": _json(members)})
-    else:
-        click.echo(f"node {node} votes in the place of node {old}, which is removed")
-
-
-def _say_change(target: Target, made: bool, members: Sequence[NodeMember], done: str, already: str) -> None:
-    if target.as_json:
-        emit_json({"changed": made, "members": _json(members)})
-    else:
-        click.echo(done if made else already)
-
-
-def _parse_new(text: str) -> tuple[int, str]:
-    from synod.cli.programs import parse_members
-
-    found = parse_members(text, "NODE=HOST:PORT")
-    if len(found) != 1:
-        raise click.BadParameter(f"expected one NODE=HOST:PORT, got {text!r}", param_hint="'NODE=HOST:PORT'")
-    return found[0]
+    text = f"node {node} is now a voter in place of node {old}, which was removed"
+    emit(target.as_json, {"replaced": old, "by": node, "members": _json(members)}, text)
 
 
 def _local(target: Target, endpoint: str | None = None) -> LocalCluster | None:
     """Return the cluster of `synod up` that is spoken to, if it is one (and ``endpoint`` is of its host)."""
     if target.folder is None:
         return None
-    from synod.local import LocalCluster
-    from synod.local.state import HOST
-
     if endpoint is not None and endpoint.rpartition(":")[0] != HOST:
         raise misuse(
             f"the cluster in {shown_path(target.folder)} is on this machine only, at {HOST}",
-            "Name the nodes with --endpoints to add one of another machine.",
+            "Name the nodes with --endpoints to add a node on another machine.",
         )
     return LocalCluster.load(target.folder)
 
 
 async def _command(
-    target: Target,
     journal: Journal,
     node: int,
     endpoint: str,
@@ -355,37 +279,35 @@ async def _command(
     node_dir: str | None,
     local: LocalCluster | None,
 ) -> str:
-    """Return how a new node is started: like the others, told those of them that answer, and let in where
-    nobody gets in unasked."""
-    from synod.admin.members import alive, join_command, other_ports
-    from synod.cli.identities import access_of, node_token
-
+    """Return the command that starts a new node: with the members that respond, and a token if needed."""
     folder = node_dir or (f"node-{node}" if local is None else shown_path(local.node_folder(node)))
-    status = await journal.status()
-    contacts = await alive(journal, [each for each in members if each.node != node]) or members
-    command = join_command(node, endpoint, status.cluster, contacts, folder, other_ports(endpoint, status))
-    access = access_of(target) if local is None else None
-    return (
-        command
-        if access is None
-        else f"{command} --join-token {await node_token(journal, access, node, endpoint)}"
-    )
+    others = [each for each in members if each.node != node]
+    responding = [
+        each for each, status in await steps.statuses_of(journal, others) if not isinstance(status, str)
+    ]
+    words = steps.start_words(node, endpoint, folder, await journal.status())
+    words += [
+        "--members",
+        ",".join(f"{each.node}={each.endpoint}" for each in responding or others),
+        "--join",
+    ]
+    if local is None and journal.credentials is not None:
+        words += ["--join-token", str(await create_token(journal, Role.NODE, str(node), [host_of(endpoint)]))]
+    return shlex.join(words)
 
 
-def _say_start(node: int, command: str, local: LocalCluster | None) -> None:
+def _start(node: int, endpoint: str, command: str, local: LocalCluster | None) -> str:
+    """Start a new node if the cluster is a local one; return what to tell the user."""
     if local is None:
-        click.echo(
-            f"Start it on its machine (later starts need neither --members nor --join):\n\n  {command}\n"
-        )
-    else:
-        click.echo(f"node {node} is started; its log: {shown_path(local.log(f'node-{node}'))}")
+        return f"Start it on its machine (later starts need neither --members nor --join):\n\n  {command}\n"
+    local.add_joiner(node, endpoint)
+    local.start_node(node)
+    return f"node {node} is started; its log: {shown_path(local.log(f'node-{node}'))}"
 
 
 @contextlib.contextmanager
-def _steps(text: str, quiet: bool) -> Any:
+def _steps(text: str, quiet: bool) -> Iterator[Callable[[str], None]]:
     """Show each step once where nobody sees a spinner: what a long command waits for must be known."""
-    import sys
-
     with progress(text, quiet=quiet) as tell:
         if quiet or sys.stderr.isatty():
             yield tell
@@ -401,15 +323,11 @@ def _steps(text: str, quiet: bool) -> Any:
         yield say
 
 
-def _kind(each: NodeMember) -> str:
-    return "voter" if each.voter else "learner"
-
-
 def _json(members: Sequence[NodeMember]) -> list[dict[str, Any]]:
     return [each._asdict() for each in sorted(members)]
 
 
-def _row_json(each: NodeMember, said: NodeStatus | str) -> dict[str, Any]:
+def _row(each: NodeMember, said: NodeStatus | str) -> dict[str, Any]:
     row: dict[str, Any] = each._asdict()
     if isinstance(said, str):
         return {**row, "role": "unreachable", "health": said}

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, once, target_options, with_journal
-from synod.cli.failures import DONE, MISUSE, REJECTED, UNAVAILABLE, CommandFailed, misuse
+from journal.client import Journal, OffersUnresolved, OfferUnknown
+from journal.connection import NotTrusted
+from journal.errors import InvalidRequest, JournalError, PermissionDenied, Unavailable
+from journal.offers import Delete, Offer, Put, Rejected, Verdict
+from synod.cli.common import Target, read_input, target_options, with_journal
+from synod.cli.failures import DONE, UNAVAILABLE, CommandFailed, misuse, rejected, unavailable, validating
+from synod.cli.offer_json import parse_offers
+from synod.cli.options import examples
 from synod.cli.output import json_list
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.errors import JournalError
-    from journal.offers import Offer, Rejected, Verdict
-
+from synod.cli.values import to_json
+from synod.json_text import decode
 
 TOGETHER_MAX = 1_000
 """Offers whose verdicts are waited for, and printed, at once."""
@@ -43,8 +44,8 @@ TOGETHER_MAX = 1_000
         "",
         'Bytes that are not text: {"base64": "…"}; a map for adjust: {"msgpack": {"cpu": 4}}.',
         "",
-        "synod tail jobs/ --after 0 --limit 9 --json > nine.jsonl    commits are offers, too:",
-        "synod offer nine.jsonl --endpoints 10.0.1.1:7401            the same changes, once more",
+        "synod tail jobs/ --after 0 --limit 9 --json > nine.jsonl    commits can be replayed as offers:",
+        "synod offer nine.jsonl --endpoints 10.0.1.1:7401            apply the same changes elsewhere",
     )
 )
 @target_options
@@ -55,14 +56,14 @@ def offer(target: Target, file: str) -> int:
     FILE "-", the default, is standard input. Exit code 2 if any is rejected; its receipt names the failed
     condition and the conflicting commit.
     """
-    offers = _read(file)
+    data, source = read_input(file)
+    with validating(hint="See `synod offer --help` for the format."):
+        offers = parse_offers(decode(data, source), source)
     return with_journal(target, lambda journal: _submit_all(journal, offers, target.as_json), forever=True)
 
 
 async def _submit_all(journal: Journal, offers: Sequence[Offer], as_json: bool) -> int:
     """Submit offers in their order, print each verdict when it is known, and return the exit code."""
-    from journal.errors import Unavailable
-
     index, codes = 0, {DONE}
     with json_list({}, "verdicts") if as_json else contextlib.nullcontext() as add:
         for together in in_order(offers):
@@ -87,8 +88,6 @@ def in_order(offers: Sequence[Offer]) -> Iterator[Sequence[Offer]]:
     When a leader fails, offers that are on their way may be decided in another order. Conditions see to
     themselves; of two plain writes of one key the later one waits until the earlier one is decided.
     """
-    from journal.offers import Delete, Put
-
     together: list[Offer] = []
     written: set[bytes] = set()
     for offer in offers:
@@ -103,52 +102,31 @@ def in_order(offers: Sequence[Offer]) -> Iterator[Sequence[Offer]]:
     yield together
 
 
-def submit(target: Target, one: Offer) -> int:
-    """Submit one offer; return its revision. Raises ``CommandFailed`` with its receipt if it is rejected."""
-    verdict = once(target).offer(one)
-    if isinstance(verdict, int):
-        return verdict
-    raise failed(verdict)
-
-
 def failed(verdict: Verdict | JournalError) -> CommandFailed:
     """Return the fault that stands for a verdict which is not a revision."""
-    from journal.client import OfferUnknown
-    from journal.connection import NotTrusted
-    from journal.errors import InvalidRequest, PermissionDenied
-    from journal.offers import Rejected
-
     if isinstance(verdict, Rejected):
-        return CommandFailed(
-            f"rejected: {verdict}", code=REJECTED, hint="Nothing was changed. Read again, and decide again."
-        )
+        return rejected(f"rejected: {verdict}", "Nothing was changed. Read the current values and retry.")
     if isinstance(verdict, InvalidRequest):
-        return CommandFailed(str(verdict), code=MISUSE)
+        return misuse(str(verdict))
     if isinstance(verdict, (PermissionDenied, NotTrusted)):
         return CommandFailed(str(verdict))
     if isinstance(verdict, OfferUnknown):
         hint = "It may or may not have taken effect: read before you repeat it."
-        return CommandFailed(str(verdict), code=UNAVAILABLE, hint=hint)
-    return CommandFailed(str(verdict), code=UNAVAILABLE, hint="`synod status` shows which nodes run.")
+        return unavailable(str(verdict), hint)
+    return unavailable(str(verdict))
 
 
 def verdict_json(verdict: Verdict | JournalError) -> dict[str, Any]:
     """Return a verdict for programs: accepted, rejected, unknown, or not_submitted (and never will be)."""
-    from journal.offers import Rejected
-
     if isinstance(verdict, int):
         return {"verdict": "accepted", "revision": verdict}
     if isinstance(verdict, Rejected):
         return {"verdict": "rejected", **_receipt_json(verdict)}
-    from journal.client import OfferUnknown
-
     kind = "unknown" if isinstance(verdict, OfferUnknown) else "not_submitted"
     return {"verdict": kind, "why": str(verdict)}
 
 
 def _receipt_json(receipt: Rejected) -> dict[str, Any]:
-    from synod.cli.values import to_json
-
     facts: dict[str, Any] = {
         "reason": receipt.reason.value,
         "where": receipt.where,
@@ -170,28 +148,7 @@ def _verdict_text(verdict: Verdict | JournalError) -> str:
 
 
 async def _submit(journal: Journal, offers: Sequence[Offer]) -> Sequence[Verdict | JournalError]:
-    from journal.client import OffersUnresolved
-
     try:
         return await journal.offer_many(offers)
     except OffersUnresolved as unresolved:
         return unresolved.verdicts
-
-
-def _read(file: str) -> list[Offer]:
-    from synod.cli.offer_json import OfferJsonInvalid, decode, parse_offers
-
-    if file == "-":
-        if sys.stdin.isatty():
-            click.echo("reading offers from standard input; end with Ctrl-D", err=True)
-        data, source = sys.stdin.buffer.read(), "standard input"
-    else:
-        try:
-            with click.open_file(file, "rb") as stream:
-                data, source = stream.read(), file
-        except OSError as error:
-            raise misuse(f"cannot read {file}: {error.strerror}") from None
-    try:
-        return parse_offers(decode(data, source), source)
-    except OfferJsonInvalid as error:
-        raise misuse(str(error), "See `synod offer --help` for the format.") from None

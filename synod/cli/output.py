@@ -5,13 +5,18 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
 
 import click
 
 from journal.text import printable
 from synod.cli.terminal import TerminalText, screen
+
+T = TypeVar("T")
+Row = Sequence[object]
 
 
 def emit_json(data: Any) -> None:
@@ -19,23 +24,71 @@ def emit_json(data: Any) -> None:
     click.echo(_json(data))
 
 
+def emit(as_json: bool, document: Any, *lines: object) -> None:
+    """Print a command's result: the document, or those of the lines that are not empty."""
+    for line in [_json(document)] if as_json else filter(None, lines):
+        click.echo(line)
+
+
+def emit_table(
+    as_json: bool, document: Any, columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] = ()
+) -> None:
+    """Print a command's result: the document, or a table."""
+    if as_json:
+        emit_json(document)
+    else:
+        table(columns, rows, right=right)
+
+
+def warn(text: str) -> None:
+    click.echo(f"synod: {text}", err=True)
+
+
 @contextlib.contextmanager
 def json_list(fields: Mapping[str, Any], name: str) -> Iterator[Callable[[Iterable[Any]], None]]:
     """Print one JSON document whose last field, ``name``, is a list that is read while it is printed.
 
-    Yields a function that prints further items.
+    Yields a function that prints further items. ``fields`` may change until the first item is printed.
     """
-    before = _json(fields)[:-1] + (", " if fields else "") + f'"{name}": ['
+    is_open = False
 
     def add(items: Iterable[Any]) -> None:
-        nonlocal before
+        nonlocal is_open
         for item in items:
-            sys.stdout.write(before + _json(item))
-            before = ", "
+            sys.stdout.write(
+                (", " if is_open else _json({**fields, name: []}).removesuffix("]}")) + _json(item)
+            )
+            is_open = True
         sys.stdout.flush()
 
     yield add
-    click.echo((before if before != ", " else "") + "]}")
+    click.echo("]}" if is_open else _json({**fields, name: []}))
+
+
+@dataclass(frozen=True)
+class Listing(Generic[T]):
+    """How items are printed as they arrive: as the list ``name`` of a JSON document, or as a table."""
+
+    name: str
+    to_json: Callable[[T], Any]
+    columns: Sequence[str]
+    to_row: Callable[[T], Row]
+    right: Sequence[str] = ()
+    empty: str = ""
+    """Printed in place of a table without rows."""
+
+    @contextlib.contextmanager
+    def open(self, as_json: bool, fields: Mapping[str, Any]) -> Iterator[Callable[[Iterable[T]], None]]:
+        """Yield a function that prints further items. ``fields``: as for ``json_list``."""
+        from synod.cli.tables import Table
+
+        if as_json:
+            with json_list(fields, self.name) as add:
+                yield lambda items: add(map(self.to_json, items))
+        else:
+            printed = Table(self.columns, right=self.right)
+            yield lambda items: printed.add(map(self.to_row, items))
+            printed.end(self.empty)
 
 
 def _json(data: Any) -> str:
@@ -55,7 +108,12 @@ def emit_bytes(data: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, right: Sequence[str] = ()) -> None:
+def emit_value(value: bytes) -> None:
+    """Print a stored value exactly; only a terminal gets a newline after it."""
+    emit_bytes(value + b"\n" if sys.stdout.isatty() and not value.endswith(b"\n") else value)
+
+
+def table(columns: Sequence[str], rows: Iterable[Row], *, right: Sequence[str] = ()) -> None:
     """Print a table; the columns named in ``right`` are aligned to the right."""
     from synod.cli.tables import Table
 
@@ -90,6 +148,15 @@ def progress(text: str, *, quiet: bool = False) -> Iterator[Callable[[str], None
     finally:
         with unread:
             status.stop()
+
+
+def clock(seconds: float, form: str = "%m-%d %H:%M:%S") -> str:
+    """Format a time since the epoch in the local time zone."""
+    return time.strftime(form, time.localtime(seconds))
+
+
+def shortened(text: str, most: int = 60) -> str:
+    return text if len(text) <= most else f"{text[:most]}…"
 
 
 def size(count: int) -> str:

@@ -4,27 +4,23 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, target_options
-from synod.cli.failures import DONE, REJECTED, misuse
-from synod.cli.output import emit_json, table
-from synod.cli.tasks import (
-    SHOWN_INSTANCE,
-    cluster_name_option,
-    constraint_option,
-    numbers,
-    pairs,
-    strategy_option,
-)
-
-if TYPE_CHECKING:
-    from api.commands.session import Session
-    from cluster.feasible import Need
-    from cluster.state import ClusterState
-    from schedulers.dry_run import DryRun
+from api.commands.tasks import placement_of
+from cluster.feasible import Need, need_of
+from cluster.keys import DEFAULT_CLUSTER, check_definition
+from cluster.ops import near
+from cluster.records import Claim
+from cluster.state import ClusterState
+from schedulers.dry_run import DryRun, dry_run
+from schedulers.placement import Request
+from synod.cli.common import Target, cluster_options, load_state
+from synod.cli.failures import DONE, REJECTED, misuse, validating
+from synod.cli.options import examples, option, resource_option
+from synod.cli.output import emit_json, table, warn
+from synod.cli.tasks import SHOWN_INSTANCE, placement_options
 
 REASONS_SHOWN_MAX = 20
 
@@ -36,62 +32,37 @@ REASONS_SHOWN_MAX = 20
         "synod plan web --constraint 'attribute:rack in [a,b]' --json | jq .changes",
     )
 )
-@target_options
+@cluster_options
 @click.argument("definition", required=False, metavar="[FAMILY[:REVISION]]")
-@click.option("--cpu", type=click.IntRange(0), help="CPU units per task; 1024 is one core.")
-@click.option("--memory", type=click.IntRange(0), help="Memory per task, in MiB.")
-@click.option(
-    "--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="Number of tasks."
-)
-@click.option(
-    "--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="Required host port; repeatable."
-)
-@click.option(
-    "--resource", multiple=True, metavar="NAME=NUMBER", help="Required custom resource; repeatable."
-)
-@click.option(
-    "--attributes", multiple=True, metavar="NAME=VALUE", help="Required instance attribute; repeatable."
-)
-@strategy_option
-@constraint_option
-@click.option(
-    "--group", default="", help="Task group for spread and distinctInstance.  [default: family:FAMILY]"
-)
-@click.option(
-    "--seed", type=int, default=0, show_default=True, help="Random seed for ties between instances."
-)
-@cluster_name_option
-def plan(target: Target, definition: str | None, cluster_name: str, **options: Any) -> int:
+@option("--cpu", type=click.IntRange(0), help="CPU units per task; 1024 is one core.")
+@option("--memory", type=click.IntRange(0), help="Memory per task, in MiB.")
+@resource_option("Required custom resource")
+@placement_options
+@option("--group", default="", help="Task group for spread and distinctInstance.  [default: family:FAMILY]")
+@option("--seed", type=int, default=0, show_default=True, help="Random seed for ties between instances.")
+def plan(
+    target: Target,
+    definition: str | None,
+    cluster_name: str,
+    count: int,
+    strategy: tuple[str, ...],
+    seed: int,
+    **options: Any,
+) -> int:
     """Preview where tasks would be placed.
 
     The tasks are those of a registered task definition, or are described by --cpu, --memory and --port. For
     tasks that do not fit, it shows each instance's reasons and the smallest change that would fit one more.
     Exit code 2 if some do not fit.
     """
-    from synod.cli.in_process import with_session
-
-    async def show(session: Session) -> int:
-        await session.warn_unknown_cluster(cluster_name)
-        return _plan(target, (await session.feed()).state, definition, cluster_name, options)
-
-    return with_session(target, show)
-
-
-def _plan(
-    target: Target, state: ClusterState, definition: str | None, cluster: str, options: dict[str, Any]
-) -> int:
-    from api.commands.tasks import placement_of
-    from cluster.query import QueryInvalid
-    from schedulers.dry_run import dry_run
-    from schedulers.placement import Request, StrategyInvalid
-
-    try:
-        strategy, constraints = placement_of(options["strategy"], options["constraints"])
-        need = _need(state, definition, constraints, options)
-        request = Request(cluster=cluster, need=need, count=options["count"], strategy=strategy)
-        done = dry_run(state, request, random.Random(options["seed"]))
-    except (StrategyInvalid, QueryInvalid) as error:
-        raise misuse(str(error)) from None
+    state = load_state(target)
+    if cluster_name not in (DEFAULT_CLUSTER, *state.clusters):
+        warn(f"there is no cluster {cluster_name}{near(cluster_name, state.clusters)}")
+    with validating():
+        strategies, constraints = placement_of(strategy, options.pop("constraints"))
+        need = _need(state, definition, constraints=constraints, **options)
+        request = Request(cluster=cluster_name, need=need, count=count, strategy=strategies)
+        done = dry_run(state, request, random.Random(seed))
     if target.as_json:
         emit_json(_as_json(done))
     else:
@@ -99,33 +70,25 @@ def _plan(
     return REJECTED if done.plan.unplaced else DONE
 
 
-def _need(state: ClusterState, definition: str | None, constraints: Any, options: dict[str, Any]) -> Need:
-    """Return what a task needs. Raises ``CommandFailed``."""
-    from cluster.feasible import Need, need_of
-    from cluster.keys import NameInvalid, check_definition
-    from cluster.records import Claim
-
-    attributes = pairs(options["attributes"], "--attributes")
+def _need(
+    state: ClusterState,
+    definition: str | None,
+    cpu: int | None,
+    memory: int | None,
+    ports: tuple[int, ...],
+    resources: dict[str, int],
+    **placement: Any,
+) -> Need:
+    """Return what a task needs. Raises ``CommandFailed`` or ``NameInvalid``."""
     if definition is None:
-        claim = Claim(
-            cpu=options["cpu"] or 0,
-            memory=options["memory"] or 0,
-            ports=tuple(sorted(set(options["ports"]))),
-            resources=numbers(options["resource"], "--resource"),
-        )
-        return Need(claim=claim, group=options["group"], constraints=constraints, attributes=attributes)
-    if options["cpu"] is not None or options["memory"] is not None or options["ports"] or options["resource"]:
-        raise misuse(
-            f"task definition {definition} sets its own resources: omit --cpu, --memory, --port and "
-            "--resource"
-        )
-    try:
-        found = state.definition(check_definition(definition))
-    except NameInvalid as error:
-        raise misuse(str(error)) from None
+        claim = Claim(cpu=cpu or 0, memory=memory or 0, ports=tuple(sorted(set(ports))), resources=resources)
+        return Need(claim=claim, **placement)
+    if cpu is not None or memory is not None or ports or resources:
+        raise misuse(f"{definition} sets its own resources: omit --cpu, --memory, --port and --resource")
+    found = state.definition(check_definition(definition))
     if found is None:
         raise misuse(f"there is no ACTIVE task definition {definition}")
-    return need_of(found.record, group=options["group"], constraints=constraints, attributes=attributes)
+    return need_of(found.record, **placement)
 
 
 def _show(done: DryRun) -> None:
@@ -137,7 +100,7 @@ def _show(done: DryRun) -> None:
     if not made.unplaced:
         return
     tasks = "task" if made.unplaced == 1 else "tasks"
-    click.echo(f"{made.unplaced} {tasks} without a place, at revision {made.at}:")
+    click.echo(f"{made.unplaced} {tasks} cannot be placed, at revision {made.at}:")
     for instance, refusals in list(done.refusals.items())[:REASONS_SHOWN_MAX]:
         click.echo(f"  instance {instance[:SHOWN_INSTANCE]} {'; '.join(one.reason for one in refusals)}")
     if len(done.refusals) > REASONS_SHOWN_MAX:

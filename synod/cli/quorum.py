@@ -4,25 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
-from synod.cli.common import (
-    dir_option,
-    examples,
-    identity_options,
-    json_option,
-    load_local,
-    parse_endpoints,
-    timeout_option,
-)
+from journal.once import statuses
+from journal.security.access import Access, find_access
+from journal.types import NodeId
+from synod.admin.quorum import Asked, Diagnosis, Reach, diagnose
+from synod.cli.common import load_local
 from synod.cli.failures import UNAVAILABLE
+from synod.cli.options import examples, identity_options, json_option, nodes_options, timeout_option
 from synod.cli.output import emit_json, table
-
-if TYPE_CHECKING:
-    from journal.security.access import Access
-    from synod.admin.quorum import Asked, Diagnosis, Reach
 
 ROUNDS_MAX = 3
 """Nodes name members that were not asked yet; those may name others."""
@@ -35,18 +27,12 @@ ROUNDS_MAX = 3
         "synod quorum --json | jq -r .diagnosis",
     )
 )
-@click.option(
-    "--endpoints",
-    envvar="SYNOD_ENDPOINTS",
-    metavar="HOST:PORT,…",
-    help="Nodes to ask first (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
-)
-@dir_option
+@nodes_options
 @identity_options
 @timeout_option(2.0)
 @json_option
 def quorum(
-    endpoints: str | None,
+    endpoints: tuple[str, ...] | None,
     folder: Path,
     identity: Path | None,
     tls: str | None,
@@ -58,11 +44,7 @@ def quorum(
     Asks every node about every other. A row shows which nodes one can reach: "no" if the other has not
     heard from it for three seconds, "?" if neither responds. Exit code 3 if there is no leader.
     """
-    from journal.security.access import find_access
-    from synod.admin.quorum import diagnose
-
-    named = parse_endpoints(endpoints) if endpoints is not None else None
-    asked = _ask(named, folder, timeout_s, find_access(identity, tls))
+    asked = _ask(endpoints, folder, timeout_s, find_access(identity, tls))
     found = diagnose(asked)
     if as_json:
         emit_json(found.as_json(asked))
@@ -75,10 +57,6 @@ def _ask(
     endpoints: Sequence[str] | None, folder: Path, timeout_s: float, access: Access | None
 ) -> list[Asked]:
     """Ask the named nodes, or those of the local cluster, and then every member that those name."""
-    from journal.types import NodeId
-    from synod.admin.probe import statuses
-    from synod.admin.quorum import Asked
-
     asked: dict[str, Asked] = {}
     if endpoints is None:
         local = load_local(folder)
@@ -114,20 +92,12 @@ def _ask(
 
 
 def _show(found: Diagnosis, asked: Sequence[Asked]) -> None:
-    said = {one.said.node: one.said for one in asked if one.said is not None}
-    silent = {one.node: one for one in asked if one.said is None}
-    nodes = [member.node for member in found.members]
-    rows = []
-    for member in found.members:
-        links = [_cell(found.matrix.get((member.node, to))) for to in nodes]
-        status, one = said.get(member.node), silent.get(member.node)
-        facts: tuple[object, ...]
-        if status is not None:
-            role = status.role if member.voter else "learner"
-            facts = (role, status.ballot, status.leader or "-", status.lag, status.health)
-        else:
-            facts = (one.state if one else "silent", "-", "-", "-", (one.why if one else "") or "no answer")
-        rows.append((member.node, *links, *facts))
+    nodes, rows = [member.node for member in found.members], []
+    for view in found.views(asked):
+        links = [_cell(found.matrix.get((view["node"], to))) for to in nodes]
+        role = "learner" if "ballot" in view and not view["voter"] else view["role"]
+        facts = (view.get("ballot", "-"), view.get("leader") or "-", view.get("lag", "-"), view["health"])
+        rows.append((view["node"], *links, role, *facts))
     if rows:
         columns = ("from", *(f"to {node}" for node in nodes), "role", "ballot", "leader", "lag", "health")
         table(columns, rows, right=("from", "lag"))

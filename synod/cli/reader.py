@@ -42,9 +42,7 @@ async def _until_unread(printing: trio.CancelScope) -> None:
         return
     with select.epoll() as watched:
         try:
-            watched.register(
-                sys.stdout.fileno(), 0
-            )  # errors and hang-ups are told of without being asked for
+            watched.register(sys.stdout.fileno(), 0)  # errors and hang-ups are always reported
         except (OSError, ValueError):
             return  # a file, or no file at all: it can always be written to
         await trio.lowlevel.wait_readable(watched.fileno())

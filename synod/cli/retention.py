@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
-
 import click
 
-from journal.retention import DISK_PERCENT, HOURS, KEY, SET_IT, Retention
-from synod.cli.common import Number, Target, examples, target_options, with_journal
-from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse
-from synod.cli.output import emit_json, size, table
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.status import NodeStatus
+from journal.client import Journal
+from journal.retention import DISK_PERCENT, HOURS, KEY, Retention
+from journal.status import NodeStatus
+from synod.cli.common import Target, target_options, with_journal
+from synod.cli.failures import CommandFailed, misuse, unavailable
+from synod.cli.options import Number, examples, option
+from synod.cli.output import emit, emit_table, size
+from synod.cli.status_warnings import retention_warnings
 
 
 @click.group(epilog=examples("synod retention show", "synod retention set --hours 24"))
@@ -27,17 +24,13 @@ def retention() -> None:
 def show(target: Target) -> None:
     """Show each node's retention, and the age and size of its history."""
     statuses = with_journal(target, _statuses)
-    if target.as_json:
-        emit_json({"nodes": [_as_json(status) for status in statuses]})
-        return
     rows = [
         (status.node, status.compacted, status.revision, size(status.history_bytes), status.retention or "?")
         for status in statuses
     ]
-    table(
-        ("node", "oldest", "newest", "history", "keeps"), rows, right=("node", "oldest", "newest", "history")
-    )
-    for warning in retention_warnings(statuses):
+    columns = ("node", "oldest", "newest", "history", "retention")
+    emit_table(target.as_json, {"nodes": [*map(_as_json, statuses)]}, columns, rows, right=columns[:-1])
+    for warning in () if target.as_json else retention_warnings(statuses):
         click.echo(warning, err=True)
 
 
@@ -50,24 +43,24 @@ def show(target: Target) -> None:
     ),
 )
 @target_options
-@click.option(
+@option(
     "--hours",
     type=Number(0, 1_000_000),
     help=f"Hours to keep; 0: no limit.  [default: {HOURS:g}, or none with --revisions]",
 )
-@click.option(
+@option(
     "--revisions",
     type=click.IntRange(0, 2**62),
     metavar="N",
     help="Revisions to keep. With --hours, the longer retention applies.",
 )
-@click.option(
+@option(
     "--disk-percent",
     type=Number(0, 100),
     metavar="PERCENT",
     help=f"Keep less if the history takes more of a node's disk; 0: no limit.  [default: {DISK_PERCENT:g}]",
 )
-@click.option("--forever", is_flag=True, help="Keep everything.")
+@option("--forever", is_flag=True, help="Keep everything.")
 def set_retention(
     target: Target, hours: float | None, revisions: int | None, disk_percent: float | None, forever: bool
 ) -> None:
@@ -91,20 +84,15 @@ def set_retention(
         await journal.put(KEY, wanted.pack(), label="set the retention")
 
     with_journal(target, run)
-    if target.as_json:
-        emit_json(wanted._asdict())
-    else:
-        click.echo(f"the journal keeps {wanted}")
+    emit(target.as_json, wanted._asdict(), f"the journal keeps {wanted}")
 
 
 async def _statuses(journal: Journal) -> list[NodeStatus]:
     """Return the status of each node that answers."""
-    from journal.status import NodeStatus
-
     await journal.revision()
     statuses = [status for status in (await journal.statuses()).values() if isinstance(status, NodeStatus)]
     if not statuses:
-        raise CommandFailed("no node answers", code=UNAVAILABLE)
+        raise unavailable("no node responds")
     return sorted(statuses, key=lambda status: status.node)
 
 
@@ -116,9 +104,3 @@ def _as_json(status: NodeStatus) -> dict[str, object]:
         "history_bytes": status.history_bytes,
         "retention": status.retention and status.retention._asdict(),
     }
-
-
-def retention_warnings(statuses: Iterable[NodeStatus]) -> Iterator[str]:
-    """Yield a warning if the history grows without anybody having chosen so."""
-    if any(status.retention is not None and not status.retention.is_chosen for status in statuses):
-        yield f"alarm: all history is kept, and will fill the disks: {SET_IT} bounds it"

@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from synod.cli.common import Target, examples, target_options, with_journal
-from synod.cli.failures import DONE, FAILED, UNAVAILABLE, CommandFailed
-from synod.cli.output import emit_json, progress, table
+from synod.cli.common import Target, target_options, with_journal
+from synod.cli.failures import DONE, FAILED, unavailable
+from synod.cli.options import examples, option
+from synod.cli.output import emit, emit_json, progress, table, warn
+from synod.cli.values import to_text
 
 if TYPE_CHECKING:
     from journal.client import Journal
@@ -25,9 +27,7 @@ UNREADABLE_SHOWN_MAX = 10
     ),
 )
 @target_options
-@click.option(
-    "--status", is_flag=True, help="Change nothing; exit code 1 unless one key encrypts everything."
-)
+@option("--status", is_flag=True, help="Change nothing; exit code 1 unless one key encrypts everything.")
 def rotate_key(target: Target, status: bool) -> int:
     """Rotate the encryption key, and re-encrypt all secrets.
 
@@ -39,34 +39,30 @@ def rotate_key(target: Target, status: bool) -> int:
     from journal.security.credentials import Tls
     from synod.admin.sealing import rotate
     from synod.cli.identities import credentials_of
-    from synod.cli.values import to_text
 
     access = Access(credentials_of(target), Tls.REQUIRE)  # a key never travels in plaintext
     if status:
         return with_journal(target, lambda journal: _status(journal, access, target.as_json), forever=True)
     try:
-        with progress("rotating the sealing key", quiet=target.as_json) as tell:
+        with progress("rotating the encryption key", quiet=target.as_json) as tell:
             done = with_journal(target, lambda journal: rotate(journal, access, tell), forever=True)
     except Unavailable as error:
         hint = (
-            "Every secret can still be decrypted. Run it again when all members are up; remove one that "
-            "is gone."
+            "Every secret can still be decrypted. Run it again when all members are up, or remove lost ones."
         )
-        raise CommandFailed(str(error), code=UNAVAILABLE, hint=hint) from None
+        raise unavailable(str(error), hint) from None
     unreadable = [to_text(key) for key in done.unreadable]
-    if target.as_json:
-        emit_json(done._asdict() | {"unreadable": unreadable})
-    else:
-        click.echo(
-            f"key {done.key} seals on every node ({', '.join(map(str, done.nodes))});"
-            f" values encrypted with it and verified: {done.values}\n"
-            "Copy a node's identity folder again: older copies cannot restore new snapshots.\n"
-            f"History before revision {done.revision} still opens with the old key, until"
-            f" `synod compact {done.revision}`."
-        )
+    emit(
+        target.as_json,
+        done._asdict() | {"unreadable": unreadable},
+        f"key {done.key} is in use on every node ({', '.join(map(str, done.nodes))});"
+        f" values encrypted with it and verified: {done.values}",
+        "Back up a node's identity directory again: older copies cannot restore new snapshots.",
+        f"The old key can still decrypt earlier history, until `synod compact {done.revision}`.",
+    )
     if unreadable:
         shown = ", ".join(unreadable[:UNREADABLE_SHOWN_MAX])
-        click.echo(f"synod: no node can open {len(unreadable)} more, left as they were: {shown}", err=True)
+        warn(f"no node can decrypt {len(unreadable)} more values, which are unchanged: {shown}")
     return FAILED if unreadable else DONE
 
 
@@ -86,7 +82,7 @@ async def _status(journal: Journal, access: Access, as_json: bool) -> int:
         else (each.node, each.ids[-1], " ".join(f"lacks {key}" for key in sorted(in_use - set(each.ids))))
         for each in nodes
     ]
-    table(("node", "seals with", "error"), rows)
+    table(("node", "encrypts with", "error"), rows)
     click.echo()
     table(("key", "values"), sorted(values.items()), right=("values",))
     return DONE if is_done else FAILED

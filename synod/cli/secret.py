@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import datetime
 import sys
 from operator import itemgetter
 from typing import BinaryIO
@@ -12,9 +11,9 @@ import click
 
 from synod.cli.api_client import target_or_key_options
 from synod.cli.client import AnyTarget, call
-from synod.cli.common import examples
 from synod.cli.failures import FAILED
-from synod.cli.output import emit_bytes, emit_json, table
+from synod.cli.options import examples, key_bytes, option
+from synod.cli.output import clock, emit, emit_json, emit_table, emit_value, warn
 from synod.cli.sealing import rotate_key
 
 
@@ -49,14 +48,13 @@ secret.add_command(rotate_key)
 @target_or_key_options
 @click.argument("name")
 @click.argument("file", type=click.File("rb"), required=False)
-@click.option("--value", help="The value. It is visible in the process list and in shell history.")
-@click.option(
+@option("--value", help="The value. It is visible in the process list and in shell history.")
+@option(
     "--stage",
     default="AWSCURRENT",
-    show_default=True,
     help="Staging label of the new version; any other than AWSCURRENT leaves the current value in use.",
 )
-@click.option("--description", help="Description; not encrypted.")
+@option("--description", help="Description; not encrypted.")
 def put(
     target: AnyTarget,
     name: str,
@@ -71,16 +69,9 @@ def put(
     an ARN, the secret gets that ARN, so existing task definitions find it.
     """
     data = base64.b64encode(_value(file, value)).decode()
-    result = call(
-        target,
-        "synod",
-        "PutSecret",
-        {"name": name, "value": data, "stage": stage, "description": description},
-    )
-    if target.as_json:
-        emit_json(result)
-    else:
-        click.echo(result["version"])
+    params = {"name": name, "value": data, "stage": stage, "description": description}
+    result = call(target, "synod", "PutSecret", params)
+    emit(target.as_json, result, result["version"])
 
 
 def _value(file: BinaryIO | None, value: str | None) -> bytes:
@@ -88,7 +79,7 @@ def _value(file: BinaryIO | None, value: str | None) -> bytes:
     if file is not None and value is not None:
         raise click.UsageError("--value cannot be combined with a file.")
     if value is not None:
-        return value.encode("utf-8", "surrogateescape")
+        return key_bytes(value)
     if file is None:
         if not sys.stdin.isatty():
             raise click.UsageError('Cannot prompt for the value without a terminal: name a file, or "-".')
@@ -96,7 +87,7 @@ def _value(file: BinaryIO | None, value: str | None) -> bytes:
         return asked.encode()
     data = file.read()
     if data.endswith(b"\n") and data.count(b"\n") == 1:
-        click.echo("synod: the value ends with a newline, which is kept (printf %s writes none)", err=True)
+        warn("the value ends with a newline, which is kept (printf %s writes none)")
     return data
 
 
@@ -105,8 +96,8 @@ def _value(file: BinaryIO | None, value: str | None) -> bytes:
 )
 @target_or_key_options
 @click.argument("name")
-@click.option("--stage", default="AWSCURRENT", show_default=True, help="Staging label of the version.")
-@click.option("--version", default="", help="Version id, in place of --stage.")
+@option("--stage", default="AWSCURRENT", help="Staging label of the version.")
+@option("--version", default="", help="Version id, in place of --stage.")
 def get(target: AnyTarget, name: str, stage: str, version: str) -> int:
     """Print a secret's value.
 
@@ -114,13 +105,13 @@ def get(target: AnyTarget, name: str, stage: str, version: str) -> int:
     """
     result = call(target, "synod", "GetSecret", {"name": name, "stage": stage, "version": version})
     if "missing" in result:
-        click.echo(f"synod: {result['missing']}", err=True)
+        warn(result["missing"])
         return FAILED
     value = base64.b64decode(result["value"])
     if target.as_json:
         emit_json({"name": name, "value": value.decode("utf-8", "surrogateescape")})
     else:
-        emit_bytes(value + b"\n" if sys.stdout.isatty() and not value.endswith(b"\n") else value)
+        emit_value(value)
     return 0
 
 
@@ -131,21 +122,19 @@ def get(target: AnyTarget, name: str, stage: str, version: str) -> int:
 def list_(target: AnyTarget) -> None:
     """List the secrets, without their values."""
     secrets = call(target, "synod", "ListSecrets", {})["secrets"]
-    if target.as_json:
-        emit_json({"secrets": [each["record"] for each in secrets]})
-        return
     rows = []
     for record, goes_at in map(itemgetter("record", "goes_at"), secrets):
         stages = sorted(
             stage for version in record.get("versions", ()) for stage in version.get("stages", ())
         )
-        note = record.get("description", "") if goes_at is None else f"goes on {_day(goes_at)}"
-        rows.append((record["name"], _day(record["changedAt"]), " ".join(stages), note))
-    table(("name", "changed", "stages", "note"), rows)
-
-
-def _day(seconds: float) -> str:
-    return datetime.datetime.fromtimestamp(seconds).strftime("%Y-%m-%d %H:%M")
+        note = (
+            record.get("description", "")
+            if goes_at is None
+            else f"will be deleted on {clock(goes_at, '%F %H:%M')}"
+        )
+        rows.append((record["name"], clock(record["changedAt"], "%F %H:%M"), " ".join(stages), note))
+    document = {"secrets": [each["record"] for each in secrets]}
+    emit_table(target.as_json, document, ("name", "changed", "stages", "note"), rows)
 
 
 @secret.command(epilog=examples("synod secret rm db-password        immediately and permanently"))
@@ -157,8 +146,7 @@ def rm(target: AnyTarget, names: tuple[str, ...]) -> int:
     Running tasks keep the values that they were given. Exit code 1 if a secret does not exist.
     """
     result = call(target, "synod", "DeleteSecrets", {"names": names})
-    if target.as_json:
-        emit_json(result)
+    emit(target.as_json, result)
     if result["missing"] and result["removed"]:
-        click.echo(f"synod: the others were deleted: {', '.join(result['removed'])}", err=True)
+        warn(f"the others were deleted: {', '.join(result['removed'])}")
     return FAILED if result["missing"] else 0

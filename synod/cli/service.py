@@ -7,12 +7,12 @@ from operator import itemgetter
 
 import click
 
-from synod.cli.api_client import target_or_key_options
+from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import examples, wait_option
 from synod.cli.failures import DONE, FAILED
-from synod.cli.output import emit_json, table
-from synod.cli.tasks import SHOWN_TASK, clock, cluster_name_option, dated
+from synod.cli.options import examples, option, wait_option
+from synod.cli.output import clock, emit_table, table, warn
+from synod.cli.tasks import SHOWN_TASK, dated
 
 EVENTS_SHOWN = 10
 
@@ -34,9 +34,8 @@ def service() -> None:
 
 
 @service.command("list", epilog=examples("synod service list --json | jq -r '.services[] | .service'"))
-@target_or_key_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Include deleted services.")
-@cluster_name_option
+@workload_options
+@option("--all", "-a", "everything", is_flag=True, help="Include deleted services.")
 def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     """List services, with their running and desired counts."""
     result = call(target, "synod", "ListServices", {"cluster": cluster_name, "include_inactive": everything})
@@ -44,9 +43,8 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
 
 
 @service.command(epilog=examples("synod service show web", "synod service show web --json | jq '.events'"))
-@target_or_key_options
+@workload_options
 @click.argument("name")
-@cluster_name_option
 def show(target: AnyTarget, name: str, cluster_name: str) -> None:
     """Show a service's deployments, tasks and recent events."""
     result = call(target, "synod", "DescribeService", {"cluster": cluster_name, "name": name})
@@ -63,25 +61,23 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
         )
     if events := result["events"][:EVENTS_SHOWN]:
         click.echo()
-        table(("at", "what happened"), [(clock(event["at"]), event["message"]) for event in events])
+        table(("time", "event"), [(clock(event["at"]), event["message"]) for event in events])
 
 
 @service.command(epilog=examples("synod service scale web 5", "synod service scale web 0 --wait"))
-@target_or_key_options
+@workload_options
 @click.argument("name")
 @click.argument("count", type=click.IntRange(0))
 @wait_option
-@cluster_name_option
 def scale(target: AnyTarget, name: str, count: int, wait: bool, cluster_name: str) -> int:
     """Set a service's desired count."""
     return _update(target, "UpdateService", cluster_name, name, wait, changes={"desiredCount": count})
 
 
 @service.command(epilog=examples("synod service restart web --wait"))
-@target_or_key_options
+@workload_options
 @click.argument("name")
 @wait_option
-@cluster_name_option
 def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
     """Replace a service's tasks in a rolling deployment."""
     return _update(target, "UpdateService", cluster_name, name, wait, changes={"forceNewDeployment": True})
@@ -90,16 +86,15 @@ def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
 @service.command(
     epilog=examples("synod service rollback web --wait", "synod service rollback web --to web:3")
 )
-@target_or_key_options
+@workload_options
 @click.argument("name")
-@click.option(
+@option(
     "--to",
     "definition",
     metavar="FAMILY:REVISION",
     help="The task definition to run.  [default: that of the newest deployment whose tasks became healthy]",
 )
 @wait_option
-@cluster_name_option
 def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, cluster_name: str) -> int:
     """Roll back a service.
 
@@ -110,11 +105,10 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
 
 
 @service.command(epilog=examples("synod service rm web --force --wait"))
-@target_or_key_options
+@workload_options
 @click.argument("names", nargs=-1, required=True, metavar="NAME…")
-@click.option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
+@option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
 @wait_option
-@cluster_name_option
 def rm(target: AnyTarget, names: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
     """Delete services.
 
@@ -131,16 +125,15 @@ def _update(target: AnyTarget, operation: str, cluster: str, name: str, wait: bo
     result = call(target, "synod", operation, params, waits=wait)
     _show(target, result["service"], [result["service"]])
     if result["failure"]:
-        click.echo(f"synod: {result['failure']}", err=True)
+        warn(result["failure"])
     return FAILED if result["failure"] else DONE
 
 
 def _show(target: AnyTarget, document: Json, services: Sequence[Json]) -> None:
-    if target.as_json:
-        emit_json(document)
-        return
-    columns = ("service", "status", "definition", "running", "of", "pending", "deployment", "created")
-    table((*columns, "health", "reason"), map(_cells, services), right=("running", "of", "pending"))
+    columns = ("service", "status", "definition", "running", "desired", "pending", "deployment", "created")
+    emit_table(
+        target.as_json, document, (*columns, "health", "reason"), map(_cells, services), right=columns[3:6]
+    )
 
 
 def _cells(row: Json) -> tuple[object, ...]:

@@ -2,35 +2,57 @@
 
 from __future__ import annotations
 
+import secrets
+from collections.abc import Iterator
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+import trio
 
-from synod.cli.common import Target, examples, json_option, shown_path, target_options, with_journal
-from synod.cli.failures import FAILED, CommandFailed, misuse
-from synod.cli.output import emit_json, progress, size
+from cluster.keys import Kind, parse
+from journal.client import Journal
+from journal.security.identity import identity
+from journal.security.registrar import Registrar
+from journal.snapshots.file import SnapshotWriter, reading
+from journal.snapshots.format import Header
+from journal.snapshots.offline import Salvage
+from journal.snapshots.restore import RAISE_BY, comes_back
+from journal.snapshots.restore import restore as restore_file
+from journal.snapshots.verify import Report, verify_file
+from journal.snapshots.verify import verify as verify_path
+from journal.space import Space
+from journal.types import Revision
+from synod.admin.enrolment import IDENTITY, carry_over, keys_of
+from synod.admin.restored_keys import mismatch
+from synod.cli.common import Target, shown_path, target_options, with_journal
+from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
+from synod.cli.options import (
+    DIRECTORY,
+    EXISTING_DIRECTORY,
+    FILE,
+    NODE,
+    examples,
+    json_option,
+    members_option,
+    option,
+)
+from synod.cli.output import emit, emit_json, progress, size, warn
 from synod.cli.survivors import (
     from_folder_option,
     gathered,
     header_facts,
     no_empty,
+    node_folders,
     offline_or,
     require_new,
     salvage_json,
-    say_salvage,
+    salvage_text,
 )
 
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.snapshots.format import Header
-    from journal.snapshots.offline import Salvage
-    from journal.snapshots.verify import Report
-    from journal.space import Space
-
-file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+file_argument = click.argument("file", type=FILE)
 
 
 @click.group(
@@ -49,7 +71,7 @@ def snapshot() -> None:
     epilog=examples(
         "synod snapshot save backup.synod",
         "synod snapshot save $(date +%F).synod --json",
-        "synod snapshot save backup.synod --from-folder /var/lib/synod      its node is stopped",
+        "synod snapshot save backup.synod --from-folder /var/lib/synod      the node must be stopped",
     )
 )
 @from_folder_option
@@ -65,8 +87,6 @@ def save(target: Target, file: Path) -> None:
     With --from-folder it reads the data directories of stopped nodes, without changing them, and reports
     what may be missing.
     """
-    from journal.snapshots.file import SnapshotWriter
-    from journal.snapshots.verify import verify_file
 
     async def run(journal: Journal) -> tuple[Header, int, int]:
         with SnapshotWriter(file) as writer, progress(f"saving to {file}", quiet=target.as_json) as tell:
@@ -85,18 +105,17 @@ def save(target: Target, file: Path) -> None:
             tell("checking")
             report = await verify_file(writer.partial)
             if not report.is_whole:
-                raise CommandFailed(f"what the node sent is damaged: {report.findings[0]}")
+                raise CommandFailed(f"the snapshot that the node sent is corrupt: {report.findings[0]}")
         return header, records, writer.bytes
 
     require_new(file)
     header, records, count = with_journal(target, run, forever=True)
-    if target.as_json:
-        emit_json({**header_facts(header), "records": records, "bytes": count, "file": str(file)})
-    else:
-        click.echo(
-            f"saved revision {header.revision} of cluster {header.cluster} to {file}:"
-            f" {records} records, {size(count)}"
-        )
+    emit(
+        target.as_json,
+        {**header_facts(header), "records": records, "bytes": count, "file": str(file)},
+        f"saved revision {header.revision} of cluster {header.cluster} to {file}:"
+        f" {records} records, {size(count)}",
+    )
 
 
 @snapshot.command(
@@ -108,31 +127,25 @@ def save(target: Target, file: Path) -> None:
         "synod snapshot restore --from-folder /var/lib/synod --dir new      after losing a majority",
     )
 )
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False), required=False)
+@click.argument("file", type=FILE, required=False)
 @from_folder_option
-@click.option(
+@option(
     "--dir",
     "folder",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=DIRECTORY,
     required=True,
     help="Parent of the new data directories: DIR/node-1, DIR/node-2, …",
 )
-@click.option("--cluster", metavar="ID", help="The id of the new cluster.  [default: a new one]")
-@click.option(
-    "--members",
-    metavar="N=HOST:PORT,…",
-    default="1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403",
-    show_default=True,
-    help="The new cluster's nodes.",
-)
-@click.option(
+@option("--cluster", metavar="ID", help="The id of the new cluster.  [default: a new one]")
+@members_option("The new cluster's nodes.", default="1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403")
+@option(
     "--only",
-    type=click.IntRange(1, 2**32 - 1),
+    type=NODE,
     multiple=True,
     metavar="N",
     help="Create only this node's directory; repeatable. Requires the same --cluster for all.",
 )
-@click.option(
+@option(
     "--revision",
     "--at",
     "at",
@@ -140,7 +153,7 @@ def save(target: Target, file: Path) -> None:
     metavar="REVISION",
     help="Restore this revision from the snapshot's history.",
 )
-@click.option(
+@option(
     "--raise-revision",
     "raise_by",
     type=click.IntRange(0, 10**15),
@@ -149,14 +162,14 @@ def save(target: Target, file: Path) -> None:
     "Earlier history is not readable.  [default: 1000000000 if an address is one of the old "
     "cluster's, else 0]",
 )
-@click.option(
+@option(
     "--keys",
-    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    type=EXISTING_DIRECTORY,
     metavar="DIR",
     help="An old node's identity directory, or a copy: the new nodes get certificates and can decrypt "
     "the old secrets.  [default: that of a --from-folder; else none]",
 )
-@click.option(
+@option(
     "--ignore-key-mismatch",
     is_flag=True,
     help="Restore even if the keys cannot decrypt all secrets; those secrets are lost.",
@@ -167,7 +180,7 @@ def restore(
     from_folders: tuple[Path, ...],
     folder: Path,
     cluster: str | None,
-    members: str,
+    members: dict[int, str],
     only: tuple[int, ...],
     at: int | None,
     raise_by: int | None,
@@ -180,20 +193,7 @@ def restore(
     Prints the commands that start its nodes. With --from-folder in place of FILE, it recovers a cluster
     that lost its majority: it merges the surviving data directories, and reports what may be missing.
     """
-    import secrets
-
-    import trio
-
-    from journal.security.registrar import Registrar
-    from journal.snapshots.file import reading
-    from journal.snapshots.restore import RAISE_BY, comes_back
-    from journal.snapshots.restore import restore as restore_file
-    from journal.types import Revision
-    from synod.admin.enrolment import carry_over
-    from synod.cli.programs import parse_members
-
-    endpoints = dict(parse_members(members))
-    unknown = sorted(set(only) - endpoints.keys())
+    unknown = sorted(set(only) - members.keys())
     if unknown:
         raise misuse(f"--only {unknown[0]}: --members names no such node")
     if only and cluster is None:
@@ -201,13 +201,13 @@ def restore(
     if (file is None) == (not from_folders):
         raise misuse("name either a snapshot FILE, or --from-folder with the directories of stopped nodes")
     name = cluster or f"restored-{secrets.token_hex(4)}"
-    folders = {node: folder / f"node-{node}" for node in sorted(only or endpoints)}
+    folders = {node: folder / f"node-{node}" for node in sorted(only or members)}
     keys = _keys(keys, from_folders, name)
 
     async def run(file: Path) -> tuple[Header, int]:
         above = raise_by
         if above is None:
-            above = RAISE_BY if comes_back(file, endpoints.values()) else 0
+            above = RAISE_BY if comes_back(file, members.values()) else 0
         with reading(file) as reader:
             old = reader.header.cluster
         with progress(f"restoring {file}", quiet=as_json) as tell, no_empty(folder):
@@ -215,7 +215,7 @@ def restore(
                 file,
                 folders,
                 cluster=name,
-                endpoints=endpoints,
+                endpoints=members,
                 at=None if at is None else Revision(at),
                 raise_by=above,
                 on_progress=tell,
@@ -230,8 +230,11 @@ def restore(
     else:
         with gathered(from_folders, folder, as_json) as (found, salvage):
             header, above = trio.run(run, found)
-    operator = carry_over(Registrar(keys), name, endpoints, folders) if keys is not None else None
-    commands = [_start_command(node, path, endpoints[node], name) for node, path in folders.items()]
+    operator = carry_over(Registrar(keys), name, members, folders) if keys is not None else None
+    commands = [
+        f"synod node --node {node} --dir {shown_path(path)} --listen {members[node]} --cluster {name}"
+        for node, path in folders.items()
+    ]
     revision = header.revision if at is None else at
     if as_json:
         emit_json(
@@ -248,34 +251,30 @@ def restore(
         )
         return
     if salvage is not None:
-        say_salvage(salvage)
+        click.echo(salvage_text(salvage))
     click.echo(f"restored revision {revision} of cluster {header.cluster} as the new cluster {name}")
     if above:
-        click.echo(f"Its history begins at revision {revision + above}: nothing old is taken for new.")
+        click.echo(f"Its history begins at revision {revision + above}, so that no old revision is reused.")
     click.echo("Start its nodes:")
     for command in commands:
         click.echo(f"  {command}")
-    click.echo("Add what else the old nodes were started with, such as --direct-listen and --http-listen.")
+    click.echo("Add the old nodes' other options, such as --direct-listen and --http-listen.")
     if operator is None:
-        click.echo("They have no identities (--keys): anybody may connect, and no secret can be opened.")
+        click.echo(
+            "Without --keys they have no certificates: anyone can connect, and no secret can be decrypted."
+        )
     else:
-        click.echo(f"You are --identity {shown_path(operator)}. All other programs need new join tokens.")
+        click.echo(f"Use --identity {shown_path(operator)}. All other programs need new join tokens.")
 
 
 def _is_agent_alive(key: bytes) -> bool:
     """Say whether a key shows an agent as connected. Restored as it is, it would vouch for its tasks."""
-    from cluster.keys import Kind, parse
-
     parsed = parse(key)
     return parsed is not None and parsed.kind is Kind.ALIVE
 
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:
     """Return the folder with the old cluster's keys, if there is one. It fails before any folder is made."""
-    from journal.security.identity import identity
-    from journal.security.registrar import Registrar
-    from synod.admin.enrolment import IDENTITY, keys_of
-
     own = (each / IDENTITY for each in from_folders if (each / IDENTITY).is_dir())
     folder = (keys_of(keys) or keys) if keys else next(own, None)
     if folder is None:
@@ -286,21 +285,15 @@ def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Pa
 
 
 def _check_keys(keys: Path, cluster: str, is_ignored: bool, space: Space) -> None:
-    from synod.admin.restored_keys import mismatch
-
     why = mismatch(space, cluster, keys)
     if why and not is_ignored:
         raise CommandFailed(
             why,
-            hint=f"Nothing was restored. --keys needs the identity folder of a node of {cluster},"
-            " copied after its last `synod secret rotate-key`; --ignore-key-mismatch goes on without it.",
+            hint=f"Nothing was restored. --keys needs the identity directory of a node of {cluster},"
+            " copied after its last `synod secret rotate-key`; --ignore-key-mismatch continues without it.",
         )
     if why:
-        click.echo(f"synod: {why}", err=True)
-
-
-def _start_command(node: int, path: Path, endpoint: str, cluster: str) -> str:
-    return f"synod node --node {node} --dir {shown_path(path)} --listen {endpoint} --cluster {cluster}"
+        warn(why)
 
 
 @click.command(
@@ -315,67 +308,39 @@ def _start_command(node: int, path: Path, endpoint: str, cluster: str) -> str:
 def verify(path: tuple[Path, ...], as_json: bool) -> int:
     """Check snapshots and data directories for corruption.
 
-    Verifies checksums, the hash chain, the fold and references, offline and read-only. Exit code 1 if
-    something is damaged.
+    Verifies checksums, the hash chain, references, and that the log yields the stored state. It works offline
+    and changes nothing. Exit code 1 if something is damaged.
     """
-    import trio
 
-    from journal.snapshots.verify import verify as verify_path
+    def check(each: Path) -> Report:
+        return trio.run(verify_path, each, lambda text: tell(f"{each}: {text}"))
 
-    targets: list[Path] = []
-    for one in path:
-        nodes = sorted(one.glob("node-*/CURRENT")) if one.is_dir() else []
-        targets += [found.parent for found in nodes] or [one]
-
-    async def run() -> list[Report]:
-        reports = []
-        with progress("verifying", quiet=as_json) as tell:
-            for each in targets:
-
-                def on_progress(text: str, each: Path = each) -> None:
-                    tell(f"{each}: {text}")
-
-                reports.append(await verify_path(each, on_progress))
-        return reports
-
-    reports = trio.run(run)
-    if as_json:
-        emit_json(
-            {"ok": all(report.is_whole for report in reports), "reports": [_report(r) for r in reports]}
-        )
-    else:
-        for report in reports:
-            _show_report(report)
-    return 0 if all(report.is_whole for report in reports) else FAILED
+    with progress("verifying", quiet=as_json) as tell:
+        reports = [check(each) for each in node_folders(path)]
+    is_intact = all(report.is_whole for report in reports)
+    lines = [line for report in reports for line in _report_lines(report)]
+    emit(as_json, {"ok": is_intact, "reports": [*map(_report_json, reports)]}, *lines)
+    return DONE if is_intact else FAILED
 
 
-def _report(report: Report) -> dict[str, Any]:
-    return {
-        "name": report.name,
-        "kind": report.kind,
+def _report_json(report: Report) -> dict[str, Any]:
+    names = ("name", "kind", "records", "facts", "checked", "skipped", "findings")
+    return {name: getattr(report, name) for name in names} | {
         "ok": report.is_whole,
-        "records": report.records,
-        "facts": report.facts,
-        "checked": report.checked,
-        "skipped": report.skipped,
-        "findings": report.findings,
         "more_findings": report.more,
     }
 
 
-def _show_report(report: Report) -> None:
+def _report_lines(report: Report) -> Iterator[str]:
     facts = report.facts
     what = f"revision {facts.get('revision', 0)}, slot {facts.get('slot', 0)}"
     if "cluster" in facts:
         what = f"cluster {facts['cluster']}, node {facts.get('node')}, {what}"
-    click.echo(f"{report.name} ({report.kind}): {what}")
-    for text in report.checked:
-        click.echo(f"  checked: {text}")
-    for text in report.skipped:
-        click.echo(f"  not checked: {text}")
-    for text in report.findings:
-        click.echo(f"  DAMAGED: {text}")
+    yield f"{report.name} ({report.kind}): {what}"
+    yield from (f"  checked: {text}" for text in report.checked)
+    yield from (f"  not checked: {text}" for text in report.skipped)
+    yield from (f"  DAMAGED: {text}" for text in report.findings)
     if report.more:
-        click.echo(f"  … and {report.more} more")
+        yield f"  … and {report.more} more"
     if report.is_whole:
-        click.echo("  whole")
+        yield "  no damage found"

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
-from synod.cli.common import Target, examples, open_feed, print_from, target_options
+from cluster.sql import TABLES, SqlInvalid, query
+from synod.cli.common import Target, load_state, target_options
 from synod.cli.failures import misuse
-from synod.cli.output import emit_json, json_list, table
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+from synod.cli.options import examples
+from synod.cli.output import Listing, emit_table
 
 
 @click.command(
@@ -30,29 +27,22 @@ def sql(target: Target, statement: str | None) -> None:
     Runs one SELECT on a read-only SQLite copy of one revision. Times are seconds since the epoch:
     datetime(created_at, 'unixepoch').
     """
-    from cluster.sql import TABLES, SqlInvalid, query
-
     if statement is None:
-        if target.as_json:
-            emit_json({name: dict(columns) for name, columns in TABLES.items()})
-        else:
-            table(("table", "columns"), [(name, ", ".join(columns)) for name, columns in TABLES.items()])
+        rows = [(name, ", ".join(columns)) for name, columns in TABLES.items()]
+        emit_table(
+            target.as_json, {name: dict(it) for name, it in TABLES.items()}, ("table", "columns"), rows
+        )
         return
-
-    async def ask(journal: Journal) -> None:
-        async with open_feed(journal, target) as feed:
-            try:
-                answer = query(feed.state, statement)
-            except SqlInvalid as error:
-                raise misuse(str(error)) from None
-        rows = ([_shown(value) for value in row] for row in answer.rows)
-        if target.as_json:
-            with json_list({"revision": answer.at, "columns": list(answer.columns)}, "rows") as add:
-                add(rows)
-        else:
-            table(answer.columns, (["" if value is None else value for value in row] for row in rows))
-
-    print_from(target, ask)
+    state = load_state(target)
+    try:
+        answer = query(state, statement)
+    except SqlInvalid as error:
+        raise misuse(str(error)) from None
+    listing = Listing[list[object]](
+        "rows", list, answer.columns, lambda row: ["" if it is None else it for it in row]
+    )
+    with listing.open(target.as_json, {"revision": answer.at, "columns": list(answer.columns)}) as add:
+        add([_shown(value) for value in row] for row in answer.rows)
 
 
 def _shown(value: object) -> object:

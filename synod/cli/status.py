@@ -3,35 +3,36 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import (
-    dir_option,
+from journal.once import statuses
+from journal.security.access import Access, find_access
+from journal.status import Alarm
+from synod.cli.common import find_target, load_local
+from synod.cli.failures import UNAVAILABLE, unavailable
+from synod.cli.options import (
+    Seconds,
     examples,
-    find_target,
     identity_options,
     json_option,
-    load_local,
-    parse_endpoints,
+    nodes_options,
+    option,
     timeout_option,
 )
-from synod.cli.failures import UNAVAILABLE, CommandFailed
-from synod.cli.output import emit_json, size, table
-from synod.cli.retention import retention_warnings
-from synod.cli.status_warnings import agent_warnings, exposure_alarms, process_warnings
-from synod.cli.waiting import wait_option, wait_ready
+from synod.cli.output import emit_json, progress, size, table
+from synod.cli.status_warnings import agent_warnings, exposure_alarms, process_warnings, retention_warnings
+from synod.local.api import ApiView, view_api
+from synod.local.cluster import NodeView
+from synod.local.programs import ProgramView, view_programs
+from synod.local.view import votes_of, what_is_missing
 
-if TYPE_CHECKING:
-    from journal.security.access import Access
-    from journal.status import Alarm
-    from synod.local.api import ApiView
-    from synod.local.cluster import NodeView
-    from synod.local.programs import ProgramView
+WAIT_S = 60.0
+POLL_S = 0.25
 
 
 @click.command(
@@ -42,19 +43,22 @@ if TYPE_CHECKING:
         "synod status --wait && ./load-data        for scripts: wait until the cluster is ready",
     )
 )
-@click.option(
-    "--endpoints",
-    envvar="SYNOD_ENDPOINTS",
-    metavar="HOST:PORT,…",
-    help="Nodes to ask (env SYNOD_ENDPOINTS).  [default: those of the cluster in --dir]",
-)
-@dir_option
+@nodes_options
 @identity_options
 @timeout_option(2.0)
-@wait_option
+@option(
+    "--wait",
+    "wait_s",
+    type=Seconds(0),
+    is_flag=False,
+    flag_value=WAIT_S,
+    metavar="[SECONDS]",
+    help="Wait until all queried nodes (of a local cluster: all running ones) follow the same leader "
+    f"and have caught up; exit code 3 on timeout.  [without SECONDS: {WAIT_S:g}]",
+)
 @json_option
 def status(
-    endpoints: str | None,
+    endpoints: tuple[str, ...] | None,
     folder: Path,
     identity: Path | None,
     tls: str | None,
@@ -67,19 +71,15 @@ def status(
     Lists each node's role, ballot, revision, lag and disk. Exit code 3 if no node responds, or with --wait
     if they are not ready in time.
     """
-    from journal.security.access import find_access
-    from synod.local.api import view_api
-    from synod.local.programs import view_programs
-
     api, programs = None, []
     if endpoints is not None:
         access = find_access(identity, tls)
-        look = partial(_ask_strangers, parse_endpoints(endpoints), timeout_s, access)
-        views, missing = wait_ready(look, wait_s, as_json)
+        look = partial(_ask_strangers, endpoints, timeout_s, access)
+        views, missing = _wait_ready(look, wait_s, as_json)
         cluster_id = next((view.said.cluster for view in views if view.said), None)
     else:
         cluster = load_local(folder)
-        views, missing = wait_ready(partial(cluster.status, timeout_s), wait_s, as_json)
+        views, missing = _wait_ready(partial(cluster.status, timeout_s), wait_s, as_json)
         cluster_id, access = cluster.cluster_id, cluster.access
         api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
     warnings = process_warnings([view.said for view in views if view.said], timeout_s, access)
@@ -89,19 +89,33 @@ def status(
     for alarm in exposure_alarms(views, target):
         click.echo(f"alarm: {alarm}", err=True)
     if missing:
-        raise CommandFailed(f"not ready after {wait_s:g} s: {missing}", code=UNAVAILABLE)
+        raise unavailable(f"not ready after {wait_s:g} s: {missing}", "")
     return 0 if any(view.said for view in views) else UNAVAILABLE
+
+
+def _wait_ready(
+    poll: Callable[[], Sequence[NodeView]], wait_s: float | None, quiet: bool
+) -> tuple[Sequence[NodeView], str]:
+    """Poll until the nodes are ready or ``wait_s`` is over (None: once); return them, and what is missing."""
+    if wait_s is None:
+        return poll(), ""
+    deadline = time.monotonic() + wait_s
+    with progress("waiting", quiet=quiet) as tell:
+        while True:
+            views = poll()
+            missing = what_is_missing(views).replace("node 0 ", "a node ")  # its number is not known
+            if not missing or time.monotonic() >= deadline:
+                return views, missing
+            tell(missing)
+            time.sleep(POLL_S)
 
 
 def _ask_strangers(endpoints: Sequence[str], timeout_s: float, access: Access | None) -> list[NodeView]:
     """Return the nodes behind addresses: nothing is known of them but what they say."""
-    from journal.once import statuses
-    from synod.local.cluster import NodeView
-
     views = []
     answers = statuses(endpoints, None, timeout_s, access)
     for endpoint in endpoints:
-        answer = answers.get(endpoint, "does not answer")
+        answer = answers.get(endpoint, "does not respond")
         if isinstance(answer, str):
             views.append(NodeView(0, endpoint, None, "unreachable", None, answer))
         else:
@@ -117,8 +131,6 @@ def show_views(
     programs: Sequence[ProgramView] = (),
     warnings: Sequence[Alarm] = (),
 ) -> None:
-    from synod.local.view import votes_of
-
     votes = votes_of(views)
     if as_json:
         leader = next((view.node for view in views if view.role == "leader"), None)
@@ -139,23 +151,11 @@ def show_views(
             (said.ballot, said.revision, said.applied, said.lag, size(said.disk_bytes)) if said else "-----"
         )
         health = said.health if said else view.why
-        votes_as = votes.get(view.endpoint, "no member" if votes and view.node else "-")
+        votes_as = votes.get(view.endpoint, "not a member" if votes and view.node else "-")
         place = (view.name, view.endpoint, view.pid or "-", votes_as, view.role)
         rows.append((*place, *facts, health))
-    columns = (
-        "node",
-        "endpoint",
-        "pid",
-        "member",
-        "role",
-        "ballot",
-        "revision",
-        "applied",
-        "lag",
-        "disk",
-        "health",
-    )
-    table(columns, rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
+    columns = ("node", "endpoint", "pid", "member", "role", "ballot", "revision", "applied", "lag", "disk")
+    table((*columns, "health"), rows, right=("node", "pid", "revision", "applied", "lag", "disk"))
     for alarm in (*_plain_alarms(views), *retention_warnings(view.said for view in views if view.said)):
         click.echo(alarm, err=True)  # whoever reads the table by a program finds it as it was
     for warning in warnings:
@@ -163,7 +163,7 @@ def show_views(
     if ends := [view.said.identity_ends_s for view in views if view.said and view.said.identity_ends_s]:
         modes = " and ".join(sorted({view.said.tls for view in views if view.said and view.said.tls}))
         until = time.strftime("%F %H:%M", time.gmtime(min(ends)))
-        click.echo(f"TLS: {modes}; the nodes' certificates last until {until} UTC or later", err=True)
+        click.echo(f"TLS: {modes}; the nodes' certificates are valid until {until} UTC or later", err=True)
     if programs:
         click.echo()
         seen = [
@@ -191,4 +191,7 @@ def _plain_alarms(views: Iterable[NodeView]) -> Iterator[str]:
         )
     for status in said:
         if status.plain_callers:
-            yield f"node {status.node} has {status.plain_callers} plain connections: --tls require ends them"
+            yield (
+                f"node {status.node} has {status.plain_callers} plaintext connections,"
+                " which --tls require would close"
+            )

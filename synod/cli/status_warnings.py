@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from cluster.processes import warnings
+from journal.errors import JournalError
+from journal.once import statuses
+from journal.retention import SET_IT
+from journal.security.access import Access
+from journal.status import Alarm, NodeStatus
+from synod.admin.absent_agents import clusters_without_agents, scan_at
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed
+from synod.local.cluster import NodeView
 
-if TYPE_CHECKING:
-    from journal.security.access import Access
-    from journal.status import Alarm, NodeStatus
-    from synod.local.cluster import NodeView
+
+def retention_warnings(statuses: Iterable[NodeStatus]) -> Iterator[str]:
+    """Yield a warning if the history grows without anybody having chosen so."""
+    if any(status.retention is not None and not status.retention.is_chosen for status in statuses):
+        yield f"alarm: all history is kept, and will fill the disks: {SET_IT} limits it"
 
 
 def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Access | None) -> list[Alarm]:
     """Return the warnings. Running members that are not among ``known`` are asked too."""
-    from cluster.processes import warnings
-    from journal.once import statuses
-
     now = time.time()
     running = {peer.node for status in known for peer in status.peers if peer.connected}
     unasked = running - {status.node for status in known}
@@ -30,10 +35,6 @@ def process_warnings(known: Sequence[NodeStatus], timeout_s: float, access: Acce
 
 def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access | None) -> list[Alarm]:
     """Return a warning for each ECS cluster whose agents are all unreachable, or why that is unknown."""
-    from journal.errors import JournalError
-    from journal.status import Alarm
-    from synod.admin.absent_agents import clusters_without_agents, scan_at
-
     ready = [
         (view.said.lag, view.endpoint, view.said.cluster) for view in views if view.said and view.said.leader
     ]
@@ -56,7 +57,6 @@ def exposure_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> 
     said = [view.said for view in views if view.said and view.said.tls in ("require", "allow")]
     if not any(status.leader for status in said):
         return []  # nothing can be read, and the nodes' rows say so
-    from journal.errors import JournalError
     from synod.admin.exposure import exposures
 
     members = {int(member.node): member.endpoint for status in said for member in status.members}

@@ -5,27 +5,27 @@ from __future__ import annotations
 import contextlib
 import datetime
 import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-import click
+import trio
 
+from journal.snapshots.format import Header
+from journal.snapshots.offline import Salvage, save_folders
+from synod.admin.words import named_nodes
 from synod.cli.common import shown_path
 from synod.cli.failures import CommandFailed, misuse
-from synod.cli.output import emit_json, progress, size
+from synod.cli.options import EXISTING_DIRECTORY, option
+from synod.cli.output import emit, progress, size
 
-if TYPE_CHECKING:
-    from journal.snapshots.format import Header
-    from journal.snapshots.offline import Salvage
-
-from_folder_option = click.option(
+from_folder_option = option(
     "--from-folder",
     "from_folders",
-    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    type=EXISTING_DIRECTORY,
     multiple=True,
     metavar="DIR",
-    help="Read a stopped node's data directory (or all in a local cluster's); repeat it for further nodes.",
+    help="Read a stopped node's data directory (or those of all nodes of a local cluster); repeatable.",
 )
 
 
@@ -42,16 +42,14 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
                 return command(*args, **options)
             except CommandFailed as error:
                 if options["endpoints"] is None and list(folder.glob("node-*/CURRENT")):
-                    error.hint += f"Or save its data directories: --from-folder {shown_path(folder)}"
+                    error.hint += f" Or save its data directories: --from-folder {shown_path(folder)}"
                 raise
         require_new(file)
         salvage = salvage_to(file, from_folders, as_json)
-        if as_json:
-            facts = {"records": salvage.records, "bytes": salvage.bytes, "file": str(file)}
-            emit_json({**header_facts(salvage.header), **facts, "survivors": salvage_json(salvage)})
-            return None
-        say_salvage(salvage)
-        click.echo(f"saved to {file}: {salvage.records} records, {size(salvage.bytes)}")
+        facts = {"records": salvage.records, "bytes": salvage.bytes, "file": str(file)}
+        document = {**header_facts(salvage.header), **facts, "survivors": salvage_json(salvage)}
+        saved = f"saved to {file}: {salvage.records} records, {size(salvage.bytes)}"
+        emit(as_json, document, salvage_text(salvage), saved)
         return None
 
     return save
@@ -60,27 +58,22 @@ def offline_or(command: Callable[..., Any]) -> Callable[..., Any]:
 def require_new(file: Path) -> None:
     """Raise where ``file`` cannot be a new file."""
     if file.exists():
-        raise misuse(f"{file} exists already", "Choose another name, or remove it.")
+        raise misuse(f"{file} already exists", "Choose another name, or remove it.")
     if not file.parent.is_dir():
         raise misuse(f"there is no directory {file.parent}")
 
 
 def salvage_to(file: Path, folders: Sequence[Path], quiet: bool) -> Salvage:
     """Write a snapshot of what the folders of stopped nodes hold."""
-    import trio
+    with progress("reading", quiet=quiet) as tell:
+        return trio.run(save_folders, [*node_folders(folders)], file, tell)
 
-    from journal.snapshots.offline import save_folders
 
-    found: list[Path] = []
-    for folder in folders:
-        inside = [] if (folder / "CURRENT").exists() else sorted(folder.glob("node-*/CURRENT"))
-        found += [path.parent for path in inside] or [folder]
-
-    async def run() -> Salvage:
-        with progress("reading", quiet=quiet) as tell:
-            return await save_folders(found, file, tell)
-
-    return trio.run(run)
+def node_folders(paths: Iterable[Path]) -> Iterator[Path]:
+    """Yield the paths; in place of a local cluster's directory, the data directories of its nodes."""
+    for path in paths:
+        inside = [] if (path / "CURRENT").exists() else sorted(path.glob("node-*/CURRENT"))
+        yield from [each.parent for each in inside] or [path]
 
 
 @contextlib.contextmanager
@@ -138,52 +131,43 @@ def salvage_json(salvage: Salvage) -> dict[str, Any]:
     }
 
 
-def say_salvage(salvage: Salvage) -> None:
-    """Say it to a person."""
-    for each in salvage.folders:
-        click.echo(f"node {each.node}: revision {each.revision}, slot {each.slot}  ({shown_path(each.path)})")
-    for line in what_may_be_missing(salvage):
-        click.echo(line)
+def salvage_text(salvage: Salvage) -> str:
+    """Return the same for people."""
+    read = [
+        f"node {it.node}: revision {it.revision}, slot {it.slot}  ({shown_path(it.path)})"
+        for it in salvage.folders
+    ]
+    return "\n".join([*read, *what_may_be_missing(salvage)])
 
 
 def what_may_be_missing(salvage: Salvage) -> list[str]:
     """Return in sentences what the state that was read may lack, and what may be too much in it."""
     revision = salvage.header.revision
-    there = _nodes([each.node for each in salvage.folders])
+    there = named_nodes([each.node for each in salvage.folders])
     lines = []
     if salvage.undecided:
-        first = revision - salvage.undecided + 1
         lines.append(
-            f"Revisions {first} to {revision} were accepted by {there}, and it is not known whether the"
-            " cluster had agreed on them: they are kept."
+            f"Revisions {revision - salvage.undecided + 1} to {revision} were accepted by {there}, but may"
+            " not have been committed. They are kept."
         )
     if salvage.damaged is not None:
-        lines.append(f"Missing may be what follows from slot {salvage.damaged} on: its entry is damaged.")
+        lines.append(f"Writes from slot {salvage.damaged} on may be missing: its log entry is corrupt.")
     for node, by in sorted(salvage.old_copies.items()):
-        lines.append(
-            f"The folder of node {node} is an old copy: that of node {by} knows that it had come farther."
-        )
-    there = _nodes([each.node for each in salvage.folders if each.node not in salvage.old_copies])
+        lines.append(f"The directory of node {node} is an old copy: node {by} has seen it further ahead.")
+    there = named_nodes([each.node for each in salvage.folders if each.node not in salvage.old_copies])
     if salvage.others:
         when = f" ({_when(salvage.last_ms):%Y-%m-%d %H:%M:%S} UTC)" if salvage.last_ms else ""
         lines.append(
-            f"Missing may be what was acknowledged after revision {revision}{when}: {_nodes(salvage.others)}"
-            f" could agree on more without {there}. All before that is there."
+            f"Writes acknowledged after revision {revision}{when} may be missing:"
+            f" {named_nodes(salvage.others)} could have committed more without {there}."
+            " All earlier writes are included."
         )
     elif salvage.damaged is None:
         lines.append(
-            "Nothing that was acknowledged is missing: without "
-            f"{there} there was no majority. (Old copies of folders do not count for that.)"
+            f"No acknowledged write is missing: there was no majority without {there}. (This assumes that no"
+            " directory is an old copy.)"
         )
     return lines
-
-
-def _nodes(numbers: Sequence[int]) -> str:
-    """Return such as "node 1", or "nodes 1, 2 and 3"."""
-    names = [str(number) for number in sorted(numbers)]
-    if len(names) == 1:
-        return f"node {names[0]}"
-    return f"nodes {', '.join(names[:-1])} and {names[-1]}"
 
 
 def _when(time_ms: int) -> datetime.datetime:

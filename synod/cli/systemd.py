@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -10,9 +11,10 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from synod.cli.common import examples, parse_endpoints
 from synod.cli.failures import MISUSE, misuse
 from synod.cli.joining import NEEDS_IDENTITY, check_token
+from synod.cli.options import examples
+from synod.cli.programs import check_start
 
 DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
@@ -45,7 +47,7 @@ def systemd(program: str, options: Sequence[str], user: str | None) -> None:
         raise misuse(f"--user {user!r} is not the name of a user")
     command = app.commands[program]
     context = command.make_context(f"synod systemd {program}", list(options))
-    given = dict(_given(command, context))
+    given = dict(_given(command, context, options))
     _check(program, context.params, given)
     user = user or ("root" if program == "agent" else "synod")
     if program == "agent":
@@ -63,23 +65,28 @@ def _confine(given: dict[str, Any], user: str) -> None:
         click.echo(f"warning: only root can --confine processes: tasks will run as {user}", err=True)
 
 
-def _given(command: click.Command, context: click.Context) -> Iterator[tuple[str, Any]]:
-    """Yield each option that was given, and its value. Of the environment only the endpoints are taken: a
-    service has another one."""
+def _given(command: click.Command, context: click.Context, words: Sequence[str]) -> Iterator[tuple[str, Any]]:
+    """Yield each option that was given, and its value as it was typed.
+
+    Of the environment only the endpoints are taken: a service has another one.
+    """
+    typed, _arguments, _order = command.make_parser(context).parse_args(list(words))
     for option in command.params:
-        assert option.name is not None
-        source = context.get_parameter_source(option.name)
-        if source is ParameterSource.COMMANDLINE or (
-            source is ParameterSource.ENVIRONMENT and option.name == "endpoints"
-        ):
-            yield max(option.opts, key=len), context.params[option.name]
+        name, flag = option.name or "", max(option.opts, key=len)
+        source = context.get_parameter_source(name)
+        if source is ParameterSource.COMMANDLINE:
+            if isinstance(path := context.params[name], Path) and not path.is_absolute():
+                raise misuse(f"{flag} {path}: a unit needs an absolute path")
+            is_negated = (
+                typed[name] is False and option.default is None
+            )  # omitting it would mean a third thing
+            yield (option.secondary_opts[0], True) if is_negated else (flag, typed[name])
+        elif source is ParameterSource.ENVIRONMENT and name == "endpoints":
+            yield flag, ",".join(context.params[name])
 
 
-def _check(program: str, params: Mapping[str, Any], given: Mapping[str, Any]) -> None:
-    """Refuse what the program would refuse, or what holds only where this command is typed."""
-    for option, value in given.items():
-        if isinstance(value, Path) and not value.is_absolute():
-            raise misuse(f"{option} {value}: a unit needs an absolute path")
+def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> None:
+    """Refuse what the program would refuse."""
     needed = {"node": ("--listen",), **dict.fromkeys(("agent", "balancer"), ("--endpoints", "--dir"))}.get(
         program, ["--endpoints"]
     )
@@ -90,32 +97,11 @@ def _check(program: str, params: Mapping[str, Any], given: Mapping[str, Any]) ->
         check_token(given["--join-token"], "api" if program == "blox" else program)
         if program in ("scheduler", "api", "blox") and "--identity" not in given:
             raise misuse(NEEDS_IDENTITY)
-    if program != "node":
-        parse_endpoints(given["--endpoints"])
-    elif params["moved"]:
-        raise misuse("--moved does not run the node: it is not for a unit")
-    else:
-        _check_start(params)
-
-
-def _check_start(params: Mapping[str, Any]) -> None:
-    """Refuse a first start, or a later one, that the node would refuse."""
-    from journal.program.node import NodeOptions
-    from synod.cli.programs import parse_members
-
-    known = dict(parse_members(params["members"]))
-    for start in ({"create": params["create"], "join": params["join"]}, {"rejoin": params["rejoin"] or ""}):
-        try:
-            NodeOptions(
-                node=params["node"],
-                dir=params["folder"],
-                listen=params["listen"],
-                cluster=params["cluster"],
-                members=known,
-                **start,
-            ).membership()
-        except ValueError as error:
-            raise misuse(str(error)) from None
+    if program == "node":
+        if params["moved"]:
+            raise misuse("--moved does not run the node: it is not for a unit")
+        check_start(**params | {"rejoin": None})  # the first start
+        check_start(**params | {"create": False, "join": False})  # later ones
 
 
 def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
@@ -137,22 +123,18 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
         yield from ("StartLimitIntervalSec=3600", "StartLimitBurst=100")
     else:
         yield "StartLimitIntervalSec=0"
-    yield from (
-        "",
-        "[Service]",
-        f"User={user}",
-    )
+    yield from ("", "[Service]", f"User={user}")
     folders = ("--dir", "--identity") if program in ("node", "agent", "balancer") else ("--identity",)
     for own in filter(None, map(given.get, folders if user != "root" else ())):
         folder = _quoted(str(own))
-        yield "# Files that root made in it, by `synod verify` say, become the user's"
+        yield "# Give the user any files that root created here, such as by `synod verify`"
         yield f"ExecStartPre=+/bin/mkdir -p -m 0700 {folder}"
         yield f"ExecStartPre=+/bin/chown -R {user}: {folder}"
     start = {"--create", "--join", "--rejoin"}
     words = [*_program(), program, *_words({k: v for k, v in given.items() if k not in start})]
     if program == "node":
         later = f"--rejoin {given['--rejoin']}" if given.get("--rejoin") else ""
-        yield "# --create and --join are for the first start: a node that lost its folder must not vote"
+        yield "# --create and --join are for the first start: a node that lost its data must not vote"
         yield f'Environment="START={later}"'
         yield "EnvironmentFile=-%t/%N.start"
         yield "ExecStartPost=+/bin/rm -f %t/%N.start"
@@ -180,8 +162,6 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
 
 def _program() -> list[str]:
     """Return how ``synod`` is run where this process runs."""
-    import sys
-
     script = Path(sys.executable).with_name("synod")
     return [str(script)] if script.exists() else [sys.executable, "-m", "synod"]
 
@@ -191,8 +171,8 @@ def _words(given: Mapping[str, Any]) -> Iterator[str]:
         if value is True:
             yield option
         elif value is not False:
-            for each in value if isinstance(value, tuple) else (value,):
-                yield from (option, f"{each:g}" if isinstance(each, float) else str(each))
+            for each in value if isinstance(value, list) else [value]:
+                yield from (option, each)
 
 
 def _quoted(word: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 import unicodedata
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
@@ -21,15 +22,12 @@ PIPE_COLUMNS = 240
 ROWS_AT_ONCE = 200
 GAP = "   "
 
-_CODES = {"green": "32", "bold green": "1;32", "red": "31", "yellow": "33", "bold": "1"}
+BOLD, RED, GREEN, YELLOW = "1", "31", "32", "33"
 _STYLES = {
-    "ok": "green",
-    "leader": "bold green",
-    "RUNNING": "green",
-    "down": "red",
-    "paused": "yellow",
-    "unreachable": "red",
-    "PENDING": "yellow",
+    "leader": f"{BOLD};{GREEN}",
+    **dict.fromkeys(("ok", "RUNNING"), GREEN),
+    **dict.fromkeys(("down", "unreachable"), RED),
+    **dict.fromkeys(("paused", "PENDING"), YELLOW),
 }
 
 
@@ -74,9 +72,12 @@ class Table:
                 self._out.writelines(line + "\n" for row in some for line in self._lines(row, widths))
             self._out.flush()
 
-    def end(self) -> None:
-        """Print the head of a table that has no rows."""
-        self._print_head(_fitted(self._widths, self._room))
+    def end(self, empty: str = "") -> None:
+        """If there were no rows, print the line ``empty``, or else the head."""
+        if empty and not self._has_head:
+            print(empty)
+        else:
+            self._print_head(_fitted(self._widths, self._room))
         self._out.flush()
 
     def _text(self, cell: str) -> str:
@@ -88,7 +89,7 @@ class Table:
             return
         self._has_head = True
         sys.stdout.flush()
-        for line in self._lines(self._columns, widths, "bold"):
+        for line in self._lines(self._columns, widths, BOLD):
             self._out.write(line + "\n")
         self._out.write("─" * (sum(widths) + len(GAP) * (len(widths) - 1)) + "\n")
 
@@ -100,7 +101,7 @@ class Table:
             for index, parts in enumerate(folded):
                 part = parts[number] if number < len(parts) else ""
                 blank = " " * (widths[index] - _width(part))
-                code = _CODES.get(style or _STYLES.get(row[index], ""))
+                code = style or _STYLES.get(row[index])
                 if self._is_terminal and code and part:
                     part = f"\x1b[{code}m{part}\x1b[0m"
                 line.append(blank + part if self._right[index] else part + blank)
@@ -109,17 +110,9 @@ class Table:
 
 def _fitted(widths: Sequence[int], room: int) -> list[int]:
     """Return the widths with the widest columns cut to one width, if they need more than ``room``."""
-    most = max(widths, default=0)
-    if sum(widths) <= room:
-        return list(widths)
-    low, high = 1, most
-    while low < high:
-        middle = (low + high + 1) // 2
-        if sum(min(width, middle) for width in widths) <= room:
-            low = middle
-        else:
-            high = middle - 1
-    return [min(width, low) for width in widths]
+    limits = range(1, max(widths, default=0) + 1)
+    limit = bisect_right(limits, room, key=lambda limit: sum(min(width, limit) for width in widths))
+    return [min(width, max(limit, 1)) for width in widths]
 
 
 def _fold(text: str, width: int) -> Iterator[str]:

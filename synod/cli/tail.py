@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import datetime
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, print_from, target_options, until_interrupted
-from synod.cli.data import key_bytes
+from journal.client import Journal
+from journal.commits import Commit
+from journal.security.identity import owner_of
+from synod.cli.common import Target, print_from, target_options, until_interrupted
+from synod.cli.options import examples, key_bytes, option
 from synod.cli.output import emit_json
-
-if TYPE_CHECKING:
-    from journal.client import Journal
-    from journal.commits import Commit
+from synod.cli.values import to_json, to_text
 
 
 @click.command(
@@ -28,48 +28,39 @@ if TYPE_CHECKING:
     )
 )
 @target_options
-@click.argument("prefixes", nargs=-1)
-@click.option("--key", "keys", multiple=True, metavar="KEY", help="Filter by exact key; repeatable.")
-@click.option(
+@click.argument("prefixes", type=key_bytes, nargs=-1)
+@option(
+    "--key", "keys", type=key_bytes, multiple=True, metavar="KEY", help="Filter by exact key; repeatable."
+)
+@option(
     "--after", type=click.IntRange(0), metavar="REVISION", help="Start after this revision.  [default: now]"
 )
-@click.option("--limit", type=click.IntRange(1), metavar="COMMITS", help="Exit after N commits.")
+@option("--limit", type=click.IntRange(1), metavar="COMMITS", help="Exit after N commits.")
 def tail(
-    target: Target, prefixes: tuple[str, ...], keys: tuple[str, ...], after: int | None, limit: int | None
+    target: Target, prefixes: tuple[bytes, ...], keys: tuple[bytes, ...], after: int | None, limit: int | None
 ) -> None:
     """Follow the journal's commits.
 
     Prints one line per commit, or one JSON document with --json. It continues across node failures and
     leader changes, without gaps or duplicates.
     """
-    begin, single = [key_bytes(prefix) for prefix in prefixes], [key_bytes(key) for key in keys]
+
+    async def follow(journal: Journal) -> None:
+        shown = 0
+        async with journal.tail(after, prefixes, keys=keys) as tail:
+            if sys.stderr.isatty():
+                click.echo(f"following from revision {tail.revision}; Ctrl-C to stop", err=True)
+            async for commit in tail.commits():
+                _show(commit, target.as_json)
+                shown += 1
+                if shown == limit:
+                    return
+
     with until_interrupted():
-        print_from(target, lambda journal: _follow(journal, target, begin, single, after, limit))
-
-
-async def _follow(
-    journal: Journal,
-    target: Target,
-    prefixes: list[bytes],
-    keys: list[bytes],
-    after: int | None,
-    limit: int | None,
-) -> None:
-    shown = 0
-    async with journal.tail(after, prefixes, keys=keys) as tail:
-        if sys.stderr.isatty():
-            click.echo(f"following from revision {tail.revision} on; Ctrl-C ends", err=True)
-        async for commit in tail.commits():
-            _show(commit, target.as_json)
-            shown += 1
-            if shown == limit:
-                return
+        print_from(target, follow)
 
 
 def _show(commit: Commit, as_json: bool) -> None:
-    from journal.security.identity import owner_of
-    from synod.cli.values import to_text
-
     who = owner_of(commit.client)
     if as_json:
         emit_json(_commit_json(commit, who))
@@ -92,8 +83,6 @@ def _short(text: str, most: int = 120) -> str:
 
 
 def _commit_json(commit: Commit, who: str) -> dict[str, Any]:
-    from synod.cli.values import to_json
-
     return {
         "revision": commit.revision,
         "slot": commit.slot,

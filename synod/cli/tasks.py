@@ -2,45 +2,48 @@
 
 from __future__ import annotations
 
-import datetime
 import getpass
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import click
 
-from synod.cli.api_client import target_or_key_options
+from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import examples
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
-from synod.cli.output import emit_json, json_list, table
+from synod.cli.options import PORT, examples, option, options, pairs_option
+from synod.cli.output import Listing, clock, emit_json, table, warn
 
 SHOWN_TASK = 12
 SHOWN_INSTANCE = 8
 COLUMNS = ("task", "status", "instance", "definition", "cpu", "memory", "created", "exit", "health", "reason")
 NUMBERS = ("cpu", "memory", "exit")
 
-cluster_name_option = click.option(
-    "--cluster-name", default="default", show_default=True, help="ECS cluster."
+command_options = options(
+    option("--cpu", type=click.IntRange(1), default=128, help="CPU units per task; 1024 is one core."),
+    option("--memory", type=click.IntRange(1), default=64, help="Memory per task, in MiB."),
+    pairs_option("--env", "environment", help="Environment variable"),
 )
-
-
-strategy_option = click.option(
-    "--strategy",
-    multiple=True,
-    metavar="STRATEGY",
-    help="Placement strategy: random, spread:instanceId, spread:attribute:NAME, binpack:cpu or "
-    "binpack:memory; repeatable, in order of precedence.  [default: random]",
-)
-constraint_option = click.option(
-    "--constraint",
-    "constraints",
-    multiple=True,
-    metavar="EXPRESSION",
-    help="Placement constraint in the cluster query language, or distinctInstance; repeatable.",
+placement_options = options(
+    option("--count", type=click.IntRange(1, 10_000), default=1, help="Number of tasks."),
+    option("--port", "ports", type=PORT, multiple=True, help="Required host port; repeatable."),
+    pairs_option("--attributes", help="Required instance attribute"),
+    option(
+        "--strategy",
+        multiple=True,
+        metavar="STRATEGY",
+        help="Placement strategy: random, spread:instanceId, spread:attribute:NAME, binpack:cpu or "
+        "binpack:memory; repeatable, in order of precedence.  [default: random]",
+    ),
+    option(
+        "--constraint",
+        "constraints",
+        multiple=True,
+        metavar="EXPRESSION",
+        help="Placement constraint in the cluster query language, or distinctInstance; repeatable.",
+    ),
 )
 
 
@@ -56,125 +59,82 @@ constraint_option = click.option(
         "synod run --env GREETING=hello --port 8080 -- python3 -m http.server 8080",
     ),
 )
-@target_or_key_options
+@workload_options
 @click.argument("command", nargs=-1, required=True)
-@click.option(
-    "--cpu", type=click.IntRange(1), default=128, show_default=True, help="CPU units; 1024 is one core."
-)
-@click.option("--memory", type=click.IntRange(1), default=64, show_default=True, help="MiB.")
-@click.option(
-    "--count", type=click.IntRange(1, 10_000), default=1, show_default=True, help="Number of tasks."
-)
-@strategy_option
-@constraint_option
-@click.option(
-    "--attributes", multiple=True, metavar="NAME=VALUE", help="Required instance attribute; repeatable."
-)
-@click.option("--env", multiple=True, metavar="NAME=VALUE", help="Environment variable; repeatable.")
-@click.option(
-    "--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="Required host port; repeatable."
-)
-@click.option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
-@click.option(
+@command_options
+@placement_options
+@option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
+@option(
     "--stop-timeout",
+    "stop_timeout_s",
     type=click.IntRange(1),
     default=30,
-    show_default=True,
     metavar="SECONDS",
     help="Time between SIGTERM and SIGKILL.",
 )
-@click.option("--family", default="", help="Task definition family.  [default: derived from the command]")
-@click.option("--wait", is_flag=True, help="Wait until the tasks have stopped.")
-@click.option("--gang", is_flag=True, help="Place all --count tasks, or none.")
-@click.option("--wait-for-capacity", is_flag=True, help="Queue tasks that do not fit yet.")
-@click.option(
+@option("--family", default="", help="Task definition family.  [default: derived from the command]")
+@option("--wait", is_flag=True, help="Wait until the tasks have stopped.")
+@option("--gang", is_flag=True, help="Place all --count tasks, or none.")
+@option("--wait-for-capacity", "queue", is_flag=True, help="Queue tasks that do not fit yet.")
+@option(
     "--priority",
     type=click.IntRange(0, 9_999),
     default=0,
     show_default=True,
     help="Priority in the queue; higher goes first.",
 )
-@click.option("--owner", default="", help="Owner, for fair sharing of the queue.  [default: your user name]")
-@cluster_name_option
-def run_task(
-    target: AnyTarget,
-    attributes: tuple[str, ...],
-    env: tuple[str, ...],
-    cwd: str,
-    stop_timeout: int,
-    wait: bool,
-    gang: bool,
-    wait_for_capacity: bool,
-    owner: str,
-    cluster_name: str,
-    **what: Any,
-) -> int:
+@option("--owner", default="", help="Owner, for fair sharing of the queue.  [default: your user name]")
+def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **params: Any) -> int:
     """Run a command as one or more tasks.
 
     Exit code 2 if some could not be placed; each instance's reason is printed. With --wait-for-capacity
     they are queued by priority, and owners take turns. Ctrl-C leaves them in the queue.
     """
-    if gang and wait_for_capacity:
+    if params["gang"] and params["queue"]:
         raise misuse("--gang cannot be combined with --wait-for-capacity: the queue places tasks one by one")
-    params = {
-        **what,
-        "cluster": cluster_name,
-        "attributes": pairs(attributes, "--attributes"),
-        "environment": pairs(env, "--env"),
-        "working_directory": str(Path(cwd).absolute()) if cwd else "",
-        "stop_timeout_s": stop_timeout,
-        "gang": gang,
-        "queue": wait_for_capacity,
-        "owner": owner or (getpass.getuser() if wait_for_capacity else ""),
-        "wait": wait,
-    }
-    run: Json = {}
+    params.update(
+        cluster=cluster_name,
+        working_directory=str(Path(cwd).absolute()) if cwd else "",
+        owner=owner or (getpass.getuser() if params["queue"] else ""),
+    )
+    run: Json = {"placed": [], "failures": []}
 
-    def on_placed(part: Json) -> None:
-        run.update(part, failures=[])
-        for failure in part["failures"]:
-            run["failures"] += [failure] * failure.pop("count")
+    def on_part(part: Json) -> None:
         if not target.as_json:
-            _show_run(run)
+            _show_run(part)
+        for failure in part.pop("failures", ()):
+            count = failure.pop("count")
+            run["failures"] += [_plain(failure)] * count
+        run["placed"] += part.pop("placed", ())
+        if "tasks" in part:
+            run.setdefault("tasks", []).extend(part.pop("tasks"))
+        run.update(part)
 
-    waits = wait or wait_for_capacity
-    rows = call(target, "synod", "RunCommand", params, waits=waits, on_part=on_placed).get("tasks")
+    call(target, "synod", "RunCommand", params, waits=params["wait"] or params["queue"], on_part=on_part)
+    rows = run.get("tasks", [])
     if target.as_json:
-        tasks = {} if rows is None else {"tasks": [_plain(row) for row in rows]}
-        emit_json({**run, "failures": [_plain(failure) for failure in run["failures"]], **tasks})
+        emit_json(run | {"tasks": [*map(_plain, rows)]} if "tasks" in run else run)
     elif rows:
         table(COLUMNS, map(_cells, rows), right=NUMBERS)
     if codes := {failure["code"] for failure in run["failures"]}:
         return UNAVAILABLE if codes & {"UNKNOWN", "UNAVAILABLE"} else REJECTED
-    return FAILED if any(row["exit_code"] != 0 for row in rows or ()) else DONE
+    return FAILED if any(row["exit_code"] != 0 for row in rows) else DONE
 
 
 @click.command(epilog=examples("synod ps", "synod ps --all", "synod ps --json | jq -r '.tasks[] | .task'"))
-@target_or_key_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Include stopped tasks.")
-@cluster_name_option
+@workload_options
+@option("--all", "-a", "everything", is_flag=True, help="Include stopped tasks.")
 def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     """List tasks."""
-    from synod.cli.tables import Table
-
-    printed = Table(COLUMNS, right=NUMBERS)
-    add: Callable[[Iterable[Json]], None] | None = None
+    head = {"cluster": cluster_name}
 
     def on_page(page: Json) -> None:
-        nonlocal add
-        if not target.as_json:
-            printed.add(map(_cells, page["tasks"]))
-            return
-        add = add or stack.enter_context(
-            json_list({"cluster": cluster_name, "revision": page["revision"]}, "tasks")
-        )
-        add(map(_plain, page["tasks"]))
+        head["revision"] = page["revision"]
+        add(page["tasks"])
 
-    with ExitStack() as stack:
+    with Listing("tasks", _plain, COLUMNS, _cells, NUMBERS).open(target.as_json, head) as add:
         params = {"cluster": cluster_name, "include_stopped": everything}
         call(target, "synod", "ListTasks", params, on_part=on_page, prints=True)
-    if not target.as_json:
-        printed.end()
 
 
 @click.command(
@@ -183,11 +143,10 @@ def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
         "synod stop 3f2a91 77b0 --wait --reason 'wrong version'",
     )
 )
-@target_or_key_options
+@workload_options
 @click.argument("tasks", nargs=-1, required=True, metavar="TASK…")
-@click.option("--reason", default="Task stopped by user", help="Reason to record with the task.")
-@click.option("--wait", is_flag=True, help="Wait until they have stopped.")
-@cluster_name_option
+@option("--reason", default="Task stopped by user", help="Reason to record with the task.")
+@option("--wait", is_flag=True, help="Wait until they have stopped.")
 def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, cluster_name: str) -> None:
     """Stop tasks.
 
@@ -202,39 +161,22 @@ def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, clu
     else:
         for row in result["tasks"]:
             if row["stopped_at"] is not None:
-                click.echo(f"{row['task']} had stopped")
+                click.echo(f"{row['task']} had already stopped")
             elif row["agent_away"]:
                 since = away(True, row["agent_away_since"])
-                click.echo(f"{row['task'][:SHOWN_TASK]} stops when its agent is back ({since})")
+                click.echo(f"{row['task'][:SHOWN_TASK]} will stop when its agent reconnects ({since})")
             else:
-                click.echo(f"{row['task'][:SHOWN_TASK]} stops")
+                click.echo(f"{row['task'][:SHOWN_TASK]} is stopping")
 
 
-def pairs(texts: Iterable[str], option: str) -> dict[str, str]:
-    """Return a mapping of ``NAME=VALUE`` texts. Raises BadParameter naming the wrong one."""
-    found: dict[str, str] = {}
-    for text in texts:
-        name, equals, value = text.partition("=")
-        if not (name and equals):
-            raise click.BadParameter(f"{text!r} is not NAME=VALUE", param_hint=f"'{option}'")
-        found[name] = value
-    return found
-
-
-def numbers(given: Iterable[str], option: str) -> dict[str, int]:
-    """Return a mapping of ``NAME=NUMBER`` texts. Raises BadParameter naming the wrong one."""
-    found = pairs(given, option)
-    for name, value in found.items():
-        if not (value.isascii() and value.isdecimal()):
-            raise click.BadParameter(f"{name}={value}: expected a number", param_hint=f"'{option}'")
-    return {name: int(value) for name, value in found.items()}
-
-
-def _show_run(run: Json) -> None:
-    for placed in run["placed"]:
+def _show_run(part: Json) -> None:
+    for placed in part.get("placed", ()):
         click.echo(f"{placed['task']}  on instance {placed['instance'][:SHOWN_INSTANCE]}")
-    for reason, number in Counter(failure["reason"] for failure in run["failures"]).items():
-        click.echo(f"synod: {number} task{'s' if number > 1 else ''} not placed: {reason}", err=True)
+    reasons = Counter[str]()
+    for failure in part.get("failures", ()):
+        reasons[failure["reason"]] += failure["count"]
+    for reason, number in reasons.items():
+        warn(f"{number} task{'s' if number > 1 else ''} not placed: {reason}")
 
 
 def _cells(row: Json) -> tuple[object, ...]:
@@ -264,11 +206,6 @@ def away(is_away: bool, since: float | None) -> str:
     from cluster.health import AGENT_AWAY
 
     return dated(AGENT_AWAY, since) if is_away else ""
-
-
-def clock(at: float) -> str:
-    """Return a time of the wall clock as lists show it."""
-    return datetime.datetime.fromtimestamp(at).strftime("%m-%d %H:%M:%S")
 
 
 def _plain(fields: Mapping[str, Any]) -> dict[str, Any]:

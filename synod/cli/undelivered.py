@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import datetime
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 import click
 
+from api.events.retries import revive
+from cluster.ops import near
+from cluster.records.events import DEAD, OUTBOX, RULES, Delivery, readable
+from cluster.state import At
+from journal.client import Journal
+from journal.offers import Delete, Offer, prefix_range
 from journal.text import printable
-from synod.cli.common import Target, examples, print_from, target_options
+from synod.cli.common import Target, print_from, target_options
 from synod.cli.failures import CommandFailed, misuse
-from synod.cli.output import emit_json, table
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from cluster.records.events import Delivery
-    from cluster.state import At
-    from journal.client import Journal
+from synod.cli.options import examples, option
+from synod.cli.output import Listing, clock, emit
+from synod.cli.webhook import names_below
 
 
 @click.command(
@@ -28,17 +28,11 @@ if TYPE_CHECKING:
     )
 )
 @target_options
-@click.option("--rule", default="", metavar="NAME", help="Filter by rule.")
-@click.option("--retry", is_flag=True, help="Send the dead letters again.")
-@click.option("--drop", is_flag=True, help="Delete the dead letters.")
+@option("--rule", default="", metavar="NAME", help="Filter by rule.")
+@option("--retry", is_flag=True, help="Send the dead letters again.")
+@option("--drop", is_flag=True, help="Delete the dead letters.")
 def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
     """List, retry or drop undelivered events."""
-    from api.events.retries import revive
-    from cluster.ops import near
-    from cluster.records.events import DEAD, OUTBOX, RULES
-    from journal.offers import Delete, Offer
-    from synod.admin.names import names_below
-
     if retry and drop:
         raise misuse("--retry and --drop cannot be combined")
 
@@ -59,13 +53,10 @@ def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
         ]
         count = sum(isinstance(verdict, int) for verdict in await journal.offer_many(offers))
         what = "retried" if retry else "dropped"
-        if target.as_json:
-            emit_json({what: count})
-        else:
-            click.echo(f"dead letters {what}: {count}")
+        emit(target.as_json, {what: count}, f"dead letters {what}: {count}")
         if count < len(dead):
             raise CommandFailed(
-                f"{len(dead) - count} of {len(dead)} were not {what}: they have changed meanwhile, or their"
+                f"{len(dead) - count} of {len(dead)} were not {what}: they changed concurrently, or their"
                 " event was not kept",
                 hint="`synod undelivered` lists them.",
             )
@@ -74,10 +65,6 @@ def undelivered(target: Target, rule: str, retry: bool, drop: bool) -> None:
 
 
 async def _failed(journal: Journal, prefix: bytes, rule: str) -> list[At[Delivery]]:
-    from cluster.records.events import Delivery, readable
-    from cluster.state import At
-    from journal.offers import prefix_range
-
     return [
         At(delivery, at.mod)
         async for page in journal.scan_pages(*prefix_range(prefix))
@@ -87,23 +74,15 @@ async def _failed(journal: Journal, prefix: bytes, rule: str) -> list[At[Deliver
 
 
 def _show(failed: Sequence[Delivery], as_json: bool) -> None:
-    def when(seconds: float) -> str:
-        return datetime.datetime.fromtimestamp(seconds).strftime("%Y-%m-%d %H:%M:%S")
+    def row(it: Delivery) -> tuple[object, ...]:
+        retry = clock(it.retry_at, "%F %T") if it.retry_at else "dead"
+        return clock(it.queued_at, "%F %T"), it.rule, it.target, it.attempts, retry, printable(it.error)
 
-    if as_json:
-        emit_json({"undelivered": [{**one.to_map(), "dead": not one.retry_at} for one in failed]})
-    elif not failed:
-        click.echo("No delivery has failed.")
-    else:
-        rows = [
-            (
-                when(it.queued_at),
-                it.rule,
-                it.target,
-                it.attempts,
-                when(it.retry_at) if it.retry_at else "dead",
-                printable(it.error),
-            )
-            for it in failed
-        ]
-        table(("matched", "rule", "target", "attempts", "next", "error"), rows, right=("attempts",))
+    def document(it: Delivery) -> dict[str, object]:
+        return {**it.to_map(), "dead": not it.retry_at}
+
+    columns = ("matched", "rule", "target", "attempts", "next", "error")
+    with Listing("undelivered", document, columns, row, ("attempts",), "No delivery has failed.").open(
+        as_json, {}
+    ) as add:
+        add(failed)

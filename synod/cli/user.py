@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import functools
 import json
+import os
 import re
-import time
+import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
-from synod.cli.api import REGION_DEFAULT
+from api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
+from api.auth.policy.principals import POLICIES_MAX, Attached
+from api.core.settings import REGION_DEFAULT
+from cluster.iam import documents
+from cluster.task_keys import is_name
+from journal.security.credentials import TRUSTED, Credentials
+from synod.admin import users
+from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
 from synod.cli.api_client import check_url, local_url
-from synod.cli.common import Target, examples, target_options, with_journal
+from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
-from synod.cli.output import emit_json, table
-
-if TYPE_CHECKING:
-    from api.auth.policy.principals import Attached
-    from synod.admin.profiles import Profile
+from synod.cli.options import examples, option, options
+from synod.cli.output import clock, emit, emit_json, emit_table, warn
+from synod.json_text import unique_names
 
 POLICY_BYTES_MAX = 32 * 1024
 TEAMS_MAX = 50
@@ -40,8 +46,6 @@ def user() -> None:
 
 
 def _check_name(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
-    from cluster.task_keys import is_name
-
     if not is_name(name) or name == "root":
         raise click.BadParameter("use 1 to 64 letters, digits and any of +=,.@_- (root is reserved)")
     return name
@@ -56,16 +60,16 @@ name_argument = click.argument("name", callback=_check_name)
 def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command the options that say what somebody may do; it gets ``policies``."""
 
-    @click.option(
+    @option(
         "--team",
         "teams",
         multiple=True,
         metavar="CLUSTER",
         help="Allow everything in this ECS cluster, and on resources named after it; repeatable.",
     )
-    @click.option("--admin", is_flag=True, help="Allow everything.")
-    @click.option("--read-only", is_flag=True, help="Allow reading everything but the values of secrets.")
-    @click.option(
+    @option("--admin", is_flag=True, help="Allow everything.")
+    @option("--read-only", is_flag=True, help="Allow reading everything but the values of secrets.")
+    @option(
         "--policy",
         "files",
         multiple=True,
@@ -79,11 +83,8 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
         admin: bool,
         read_only: bool,
         files: Sequence[Path],
-        **options: Any,
+        **others: Any,
     ) -> Any:
-        from api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
-        from api.auth.policy.principals import POLICIES_MAX, Attached
-
         for team in teams:
             if not _TEAM.fullmatch(team):
                 raise misuse(f"--team: {team!r} is not a cluster's name: letters, digits, '-', '_' and '*'")
@@ -94,36 +95,22 @@ def policy_options(command: Callable[..., Any]) -> Callable[..., Any]:
             raise misuse("choose its permissions: --team CLUSTER, --admin, --read-only or --policy FILE")
         if len(policies) > POLICIES_MAX or len(teams) > TEAMS_MAX:
             raise misuse(f"the limits are {POLICIES_MAX} policies and {TEAMS_MAX} clusters")
-        return command(*args, policies=policies, **options)
+        return command(*args, policies=policies, **others)
 
     return with_policies
 
 
 def _read_policy(path: Path) -> Attached:
-    from api.auth.policy.principals import Attached
-    from cluster.iam import documents
-
-    with path.open("rb") as file:
-        data = file.read(POLICY_BYTES_MAX + 1)
+    data, source = read_input(str(path), POLICY_BYTES_MAX + 1)
     if len(data) > POLICY_BYTES_MAX:
-        raise misuse(f"{path}: a policy has at most {POLICY_BYTES_MAX} bytes")
-    try:
-        policy = Attached(name=path.name, document=json.loads(data, object_pairs_hook=_each_once))
+        raise misuse(f"{source}: a policy has at most {POLICY_BYTES_MAX} bytes")
+    try:  # JSON's reader would drop the first of two equal names, perhaps a Deny
+        policy = Attached(name=path.name, document=json.loads(data, object_pairs_hook=unique_names))
         documents.read(policy.document)
         policy.pack()
     except (ValueError, OverflowError, RecursionError) as error:
-        raise misuse(f"{path}: {error}") from None
+        raise misuse(f"{source}: {error}") from None
     return policy
-
-
-def _each_once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Refuse a name that an object has twice: JSON's reader would drop the first, perhaps a Deny."""
-    found: dict[str, Any] = {}
-    for name, value in pairs:
-        if name in found:
-            raise ValueError(f"{name!r} appears twice")
-        found[name] = value
-    return found
 
 
 def _summary(policies: Sequence[Attached]) -> str:
@@ -140,25 +127,17 @@ class Delivery(NamedTuple):
     settings: dict[str, str]
 
 
-def profile_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options that ``_delivery`` takes."""
-    name = click.option(
-        "--profile", metavar="NAME", help="The AWS profile to write.  [default: the user's name]"
-    )
-    none = click.option("--no-profile", is_flag=True, help="Only print the key.")
-    url = click.option(
-        "--endpoint-url", metavar="URL", help="URL of the API.  [default: that of the cluster in --dir]"
-    )
-    return name(none(url(command)))
+profile_options = options(
+    option("--profile", metavar="NAME", help="The AWS profile to write.  [default: the user's name]"),
+    option("--no-profile", is_flag=True, help="Only print the key."),
+    option("--endpoint-url", metavar="URL", help="URL of the API.  [default: that of the cluster in --dir]"),
+)
 
 
 def _delivery(
     target: Target, name: str, profile: str | None, no_profile: bool, endpoint_url: str | None
 ) -> Delivery:
     """Find out where a key will go before it is made: it is shown only once."""
-    from journal.security.credentials import TRUSTED, Credentials
-    from synod.admin.profiles import Profile, ProfileRefused, bundle_of, update_bundle
-
     other = "Name another profile with --profile, or write none: --no-profile."
     try:
         written = None if no_profile else Profile(profile or name)
@@ -172,7 +151,7 @@ def _delivery(
     if url:
         settings["endpoint_url"] = check_url(url)
     elif written:  # it would lead to AWS itself
-        click.echo("synod: no profile is written without --endpoint-url https://HOST:8400", err=True)
+        warn("no profile is written without --endpoint-url https://HOST:8400")
         written = None
     if target.identity is not None:
         settings["ca_bundle"] = str(target.identity.absolute() / TRUSTED)
@@ -185,9 +164,6 @@ def _delivery(
 
 def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery) -> None:
     """Print a key, then write it: it is not lost where that fails."""
-    import os
-    import shlex
-
     profile, settings = delivery
     told = {"access_key_id": key[0], "secret_access_key": key[1], **settings}
     if target.as_json:
@@ -198,7 +174,7 @@ def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery
             variable = "DEFAULT_REGION" if setting == "region" else setting.upper()
             click.echo(f"export AWS_{variable}={shlex.quote(value)}")
         if "ca_bundle" in settings:
-            click.echo("# The CA bundle is no secret: other accounts and machines need a copy of it.")
+            click.echo("# The CA bundle is not secret: other accounts and machines need a copy of it.")
     if profile is not None:
         profile.write(*key, settings)
         if not target.as_json:
@@ -211,13 +187,6 @@ def _deliver(target: Target, name: str, key: tuple[str, str], delivery: Delivery
                     click.echo(
                         f"# {variable} is set, and overrides the profile: unset it, or export the above."
                     )
-
-
-def _done(target: Target, name: str, text: str) -> None:
-    if target.as_json:
-        emit_json({"name": name})
-    else:
-        click.echo(text)
 
 
 # -- commands -------------------------------------------------------------------------
@@ -233,19 +202,21 @@ def _done(target: Target, name: str, text: str) -> None:
 @target_options
 @name_argument
 @policy_options
-@click.option("--role", "is_role", is_flag=True, help="Create a task role instead; it has no access key.")
+@option("--role", "is_role", is_flag=True, help="Create a task role instead; it has no access key.")
 @profile_options
 def create(target: Target, name: str, policies: list[Attached], is_role: bool, **where: Any) -> None:
     """Create a user with an access key.
 
     Prints the key, and writes a profile for synod, aws-cli and boto3.
     """
-    from synod.admin import users
-
     delivery = None if is_role else _delivery(target, name, **where)
     key = with_journal(target, lambda journal: users.create(journal, name, policies, is_role=is_role))
     if delivery is None:
-        _done(target, name, f'role {name}: {_summary(policies)}. Tasks get it with "taskRoleArn": "{name}"')
+        emit(
+            target.as_json,
+            {"name": name},
+            f'role {name}: {_summary(policies)}. Tasks get it with "taskRoleArn": "{name}"',
+        )
     else:
         _deliver(target, name, key, delivery)
 
@@ -261,8 +232,6 @@ def rotate(target: Target, name: str, **where: Any) -> None:
 
     The old one works until it is removed.
     """
-    from synod.admin import users
-
     delivery = _delivery(target, name, **where)
     _deliver(target, name, with_journal(target, lambda journal: users.add_key(journal, name)), delivery)
 
@@ -276,10 +245,8 @@ def update(target: Target, name: str, policies: list[Attached]) -> None:
 
     Its keys stay.
     """
-    from synod.admin import users
-
     with_journal(target, lambda journal: users.set_policies(journal, name, policies))
-    _done(target, name, f"{name}: {_summary(policies)}")
+    emit(target.as_json, {"name": name}, f"{name}: {_summary(policies)}")
 
 
 @user.command(
@@ -288,29 +255,23 @@ def update(target: Target, name: str, policies: list[Attached]) -> None:
 @target_options
 def list_(target: Target) -> None:
     """List users and roles, with their policies and keys."""
-    from synod.admin import users
-
-    found = with_journal(target, users.everybody)
-    if target.as_json:
-        emit_json({"users": [{"name": name, **one.to_map()} for name, one in found.items()]})
-        return
+    found = with_journal(target, users.TABLE.list)
     rows = []
     for name, one in found.items():
-        keys = (f"{key.id} ({time.strftime('%F', time.localtime(key.created_at))})" for key in one.keys)
+        keys = (f"{key.id} ({clock(key.created_at, '%F')})" for key in one.keys)
         rows.append((name, "role" if one.is_role else "user", _summary(one.policies), ", ".join(keys)))
-    table(("name", "kind", "policies", "keys, oldest first"), rows)
+    document = {"users": [{"name": name, **one.to_map()} for name, one in found.items()]}
+    emit_table(target.as_json, document, ("name", "kind", "policies", "keys, oldest first"), rows)
 
 
 @user.command(epilog=examples("synod user rm ci", "synod user rm ci --key AKIASYNOD…"))
 @target_options
 @name_argument
-@click.option("--key", metavar="ID", help="Remove only this access key.")
+@option("--key", metavar="ID", help="Remove only this access key.")
 def rm(target: Target, name: str, key: str | None) -> None:
     """Remove a user or a role.
 
     Its keys stop working at once.
     """
-    from synod.admin import users
-
     with_journal(target, lambda journal: users.remove(journal, name, key))
-    _done(target, name, f"removed {key or name}")
+    emit(target.as_json, {"name": name}, f"removed {key or name}")

@@ -12,8 +12,6 @@ import binascii
 import json
 from typing import Any
 
-import msgpack
-
 from journal.text import printable
 
 
@@ -24,7 +22,7 @@ def from_json(value: Any, where: str) -> bytes:
             try:
                 return value.encode()
             except UnicodeEncodeError:
-                raise ValueError(f"{where}: the text holds half of a surrogate pair") from None
+                raise ValueError(f"{where}: the string has an unpaired surrogate") from None
         case {"base64": str(text), **rest} if not rest:
             try:
                 return base64.b64decode(text, validate=True)
@@ -32,11 +30,14 @@ def from_json(value: Any, where: str) -> bytes:
                 raise ValueError(f"{where}.base64: {error}") from None
         case {"msgpack": dict(fields), **rest} if not rest:
             return pack_map(fields, f"{where}.msgpack")
-    raise ValueError(f'{where}: must be text, {{"base64": "…"}} or {{"msgpack": {{…}}}}, not {_kind(value)}')
+    forms = 'a string, {"base64": "…"} or {"msgpack": {…}}'
+    raise ValueError(f"{where}: must be {forms}, not {json.dumps(value)[:60]}")
 
 
 def pack_map(fields: dict[str, Any], where: str) -> bytes:
     """Return a map as msgpack. Raises ValueError where a number has more than 64 bits."""
+    import msgpack
+
     try:
         return bytes(msgpack.packb(fields))
     except (OverflowError, ValueError, UnicodeEncodeError) as error:
@@ -57,6 +58,8 @@ def to_json(data: bytes) -> Any:
 
 def unpack_map(data: bytes) -> dict[str, Any] | None:
     """Return the fields of a msgpack map that JSON can say too; None for all other bytes."""
+    import msgpack
+
     try:
         fields = msgpack.unpackb(data)
         if isinstance(fields, dict) and msgpack.packb(fields) == data:
@@ -75,18 +78,3 @@ def to_text(data: bytes) -> str:
         fields = unpack_map(data)
         return json.dumps(fields, ensure_ascii=False) if fields is not None else repr(data)[2:-1]
     return printable(text)
-
-
-def _kind(value: Any) -> str:
-    match value:
-        case None:
-            return "null"
-        case bool():
-            return "true or false"
-        case int() | float():
-            return f"the number {value}"
-        case list():
-            return "a list"
-        case dict():
-            return f"an object with {', '.join(sorted(value)) or 'nothing in it'}"
-    return type(value).__name__

@@ -4,23 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from synod.cli.common import Target, examples, open_feed, target_options, with_journal
+from agent.client.reach import AgentAway
+from agent.client.volumes import VolumeClient
+from cluster.ops import find_cluster, find_instance
+from cluster.state import InstanceView
+from journal.client import Journal
+from synod.admin.volume_rows import volume_rows
+from synod.admin.volumes import VolumeRefused, Volumes
+from synod.cli.common import Target, cluster_options, load_state, open_feed, with_journal
 from synod.cli.failures import REJECTED, UNAVAILABLE, CommandFailed, misuse
-from synod.cli.output import emit_json, table
-from synod.cli.tasks import SHOWN_INSTANCE, cluster_name_option
+from synod.cli.options import examples, option
+from synod.cli.output import emit, emit_table, warn
+from synod.cli.tasks import SHOWN_INSTANCE
 
-if TYPE_CHECKING:
-    from cluster.state import InstanceView
-    from journal.client import Journal
-    from synod.admin.volumes import Volumes
-
-    Find = Callable[[str], InstanceView]
-    Act = Callable[[Volumes, Find], Awaitable[tuple[dict[str, Any], list[str]]]]
-    """Changes volumes; returns the result as JSON and as lines."""
+Find = Callable[[str], InstanceView]
+Act = Callable[[Volumes, Find], Awaitable[tuple[dict[str, Any], list[str]]]]
+"""Changes volumes; returns the result as JSON and as lines."""
 
 
 @click.group(
@@ -40,47 +43,37 @@ def volume() -> None:
 @volume.command(
     "list", epilog=examples("synod volume list --json | jq '.volumes[] | select(.state != \"ok\")'")
 )
-@target_options
-@click.option("--all", "-a", "everything", is_flag=True, help="Include named volumes that are not pinned.")
-@cluster_name_option
+@cluster_options
+@option("--all", "-a", "everything", is_flag=True, help="Include named volumes that are not pinned.")
 def list_(target: Target, everything: bool, cluster_name: str) -> None:
     """List pinned volumes, with their location and problems."""
-
-    async def show(journal: Journal) -> None:
-        from cluster.ops import find_cluster
-        from synod.admin.volume_rows import volume_rows
-
-        async with open_feed(journal, target) as feed:
-            find_cluster(feed.state, cluster_name)
-            rows = volume_rows(feed.state, cluster_name, everything=everything)
-        if target.as_json:
-            found = [asdict(row) for row in rows]
-            emit_json({"cluster": cluster_name, "revision": feed.state.revision, "volumes": found})
-            return
-        cells = [
-            (
-                row.name,
-                row.instance[:SHOWN_INSTANCE] or "-",
-                row.host or "-",
-                row.state,
-                " ".join(row.services) or "-",
-                " ".join(each[:SHOWN_INSTANCE] for each in row.other_copies) or "-",
-            )
-            for row in rows
-        ]
-        table(("volume", "instance", "host", "state", "services", "other copies"), cells)
-        for row in rows:
-            if row.reason:
-                _say(row.reason)
-
-    with_journal(target, show)
+    state = load_state(target)
+    find_cluster(state, cluster_name)
+    rows = volume_rows(state, cluster_name, everything=everything)
+    cells = [
+        (
+            row.name,
+            row.instance[:SHOWN_INSTANCE] or "-",
+            row.host or "-",
+            row.state,
+            " ".join(row.services) or "-",
+            " ".join(each[:SHOWN_INSTANCE] for each in row.other_copies) or "-",
+        )
+        for row in rows
+    ]
+    document = {"cluster": cluster_name, "revision": state.revision, "volumes": [*map(asdict, rows)]}
+    emit_table(
+        target.as_json, document, ("volume", "instance", "host", "state", "services", "other copies"), cells
+    )
+    for row in rows:
+        if row.reason and not target.as_json:
+            warn(row.reason)
 
 
 @volume.command(epilog=examples("synod volume move shop_data shop_uploads --to 77b0"))
-@target_options
+@cluster_options
 @click.argument("names", nargs=-1, required=True, metavar="VOLUME…")
-@click.option("--to", required=True, metavar="INSTANCE", help="Destination instance.")
-@cluster_name_option
+@option("--to", required=True, metavar="INSTANCE", help="Destination instance.")
 def move(target: Target, names: tuple[str, ...], to: str, cluster_name: str) -> None:
     """Move volumes and their services to another instance.
 
@@ -102,11 +95,10 @@ def move(target: Target, names: tuple[str, ...], to: str, cluster_name: str) -> 
 
 
 @volume.command(epilog=examples("synod volume pin shop_data 3f2a", "synod volume pin shop_data 77b0 --empty"))
-@target_options
+@cluster_options
 @click.argument("name", metavar="VOLUME")
 @click.argument("instance")
-@click.option("--empty", is_flag=True, help="The instance has no copy: start with an empty volume.")
-@cluster_name_option
+@option("--empty", is_flag=True, help="The instance has no copy: start with an empty volume.")
 def pin(target: Target, name: str, instance: str, empty: bool, cluster_name: str) -> None:
     """Choose which instance's copy of a volume is used.
 
@@ -124,11 +116,10 @@ def pin(target: Target, name: str, instance: str, empty: bool, cluster_name: str
 
 
 @volume.command(epilog=examples("synod volume rm shop_data", "synod volume rm shop_data --on 77b0"))
-@target_options
+@cluster_options
 @click.argument("name", metavar="VOLUME")
-@click.option("--on", metavar="INSTANCE", help="Delete only the unused copy on this instance.")
-@click.option("--forget", is_flag=True, help="Continue if a machine is gone; its data is not deleted.")
-@cluster_name_option
+@option("--on", metavar="INSTANCE", help="Delete only the unused copy on this instance.")
+@option("--forget", is_flag=True, help="Continue if a machine is gone; its data is not deleted.")
 def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: str) -> None:
     """Delete a volume and all copies of its data.
 
@@ -145,7 +136,7 @@ def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: st
             await volumes.remove_copy(name, view)
             deleted, left = [view.id], []
         lines = [f"deleted volume {name} on instance {each[:SHOWN_INSTANCE]}" for each in deleted]
-        lines += [f"forgot volume {name} on instance {each[:SHOWN_INSTANCE]}: not deleted" for each in left]
+        lines += [f"volume {name} was left on instance {each[:SHOWN_INSTANCE]}: not deleted" for each in left]
         return {"name": name, "deleted": deleted, "forgotten": left}, lines
 
     _change(target, cluster_name, act)
@@ -153,28 +144,15 @@ def rm(target: Target, name: str, on: str | None, forget: bool, cluster_name: st
 
 def _change(target: Target, cluster_name: str, act: Act) -> None:
     async def run(journal: Journal) -> None:
-        from agent.client.reach import AgentAway
-        from agent.client.volumes import VolumeClient
-        from cluster.ops import find_cluster, find_instance
-        from journal.security.access import find_access
-        from synod.admin.volumes import VolumeRefused, Volumes
-
-        agents = VolumeClient(find_access(target.identity, target.tls))
+        agents = VolumeClient(target.access())
         async with open_feed(journal, target) as feed:
             find_cluster(feed.state, cluster_name)
-            volumes = Volumes(journal, feed, cluster_name, agents, _say)
+            volumes = Volumes(journal, feed, cluster_name, agents, warn)
             try:
                 result, lines = await act(volumes, lambda text: find_instance(feed.state, cluster_name, text))
             except (VolumeRefused, AgentAway) as error:
                 code = UNAVAILABLE if isinstance(error, AgentAway) else REJECTED
                 raise CommandFailed(str(error), code=code) from None
-        if target.as_json:
-            emit_json({"cluster": cluster_name, **result})
-        else:
-            click.echo("\n".join(lines))
+        emit(target.as_json, {"cluster": cluster_name, **result}, *lines)
 
     with_journal(target, run, forever=True)
-
-
-def _say(line: str) -> None:
-    click.echo(f"synod: {line}", err=True)

@@ -9,17 +9,24 @@ import re
 import secrets
 import sys
 import time
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
 
-from synod.cli.common import Target, examples, target_options, with_journal
-from synod.cli.failures import CommandFailed, misuse
-from synod.cli.output import emit_json, table
-
-if TYPE_CHECKING:
-    from journal.client import Journal
+from api.aws.arns import Arns
+from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
+from api.events.addresses import origin_of, refusal
+from api.events.arns import NAME, webhook_arn
+from cluster.ops import near
+from cluster.records.events import WEBHOOKS, Endpoint, Webhook, webhook_key
+from cluster.update import Table
+from journal.client import Journal, OfferRejected
+from journal.errors import VaultClosed
+from journal.offers import Offer, Put, prefix_range
+from synod.cli.common import Target, target_options, with_journal
+from synod.cli.failures import CommandFailed, misuse, validating
+from synod.cli.options import examples, option
+from synod.cli.output import emit, emit_table
 
 KEY_BYTES = 32
 
@@ -41,24 +48,19 @@ def webhook() -> None:
 @target_options
 @click.argument("name")
 @click.argument("url")
-@click.option(
+@option(
     "--network",
     "networks",
     multiple=True,
     metavar="CIDR",
     help="Private network that the host may resolve to; repeatable.",
 )
-@click.option("--replace", is_flag=True, help="Replace the webhook of that name, and its signing secret.")
+@option("--replace", is_flag=True, help="Replace the webhook of that name, and its signing secret.")
 def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace: bool) -> None:
     """Add a webhook.
 
     Prints its ARN and, only this once, its signing secret. URL "-" reads standard input.
     """
-    from cluster.records.events import Endpoint, Webhook
-    from journal.client import OfferRejected
-    from journal.errors import VaultClosed
-    from journal.offers import Offer, Put
-
     key = _key(name)
     url = sys.stdin.buffer.readline().decode(errors="replace").strip() if url == "-" else url
     origin = _checked_origin(url, networks)
@@ -82,28 +84,20 @@ def add(target: Target, name: str, url: str, networks: tuple[str, ...], replace:
         try:
             await journal.offer(Offer((Put(key, record.pack()),), expect=expect, label=f"add webhook {name}"))
         except OfferRejected:
-            raise CommandFailed(f"there is a webhook {name} already", hint="--replace replaces it.") from None
+            raise CommandFailed(f"webhook {name} already exists", hint="--replace replaces it.") from None
 
     with_journal(target, put)
     secret = f"whsec_{base64.b64encode(endpoint.signing_key).decode()}"
-    if target.as_json:
-        emit_json({"name": name, "arn": _arn(name), "secret": secret})
-    else:
-        click.echo(f"ARN     {_arn(name)}\nsecret  {secret}")
+    document = {"name": name, "arn": _arn(name), "secret": secret}
+    emit(target.as_json, document, f"ARN     {_arn(name)}", f"secret  {secret}")
 
 
 def _checked_origin(url: str, networks: tuple[str, ...]) -> str:
-    from api.events.addresses import origin_of, refusal
-
-    for network in networks:
-        try:
+    with validating("--network"):
+        for network in networks:
             ipaddress.ip_network(network)
-        except ValueError as error:
-            raise misuse(f"--network: {error}") from None
-    try:
+    with validating("URL"):
         origin = origin_of(url)
-    except ValueError as error:
-        raise misuse(f"URL: {error}") from None
     host = urlsplit(url).hostname or ""
     with contextlib.suppress(ValueError):  # a name is resolved and checked for each request
         if why := refusal("127.0.0.1" if host == "localhost" else host, networks):
@@ -118,21 +112,13 @@ def list_webhooks(target: Target) -> None:
 
     The path of a URL is secret, and not shown.
     """
-    from cluster.records.events import WEBHOOKS, Webhook, readable
-    from journal.offers import prefix_range
-
-    found = with_journal(target, lambda journal: journal.scan(*prefix_range(WEBHOOKS)))
-    named = ((key.removeprefix(WEBHOOKS).decode(errors="replace"), at.value) for key, at in found.items)
+    records = with_journal(target, Table(Webhook, webhook_key, WEBHOOKS).list)
     rows = [
-        {"name": name, "origin": record.origin, "networks": record.networks, "arn": _arn(name)}
-        for name, value in named
-        if (record := readable(Webhook, value))
+        {"name": name, "origin": it.origin, "networks": it.networks, "arn": _arn(name)}
+        for name, it in records.items()
     ]
-    if target.as_json:
-        emit_json({"webhooks": rows})
-    else:
-        shown = [(row["name"], row["origin"], " ".join(row["networks"]), row["arn"]) for row in rows]
-        table(("name", "origin", "networks", "arn"), shown)
+    cells = [(name, it.origin, " ".join(it.networks), _arn(name)) for name, it in records.items()]
+    emit_table(target.as_json, {"webhooks": rows}, ("name", "origin", "networks", "arn"), cells)
 
 
 @webhook.command("rm", epilog=examples("synod webhook rm chat"))
@@ -143,10 +129,6 @@ def remove(target: Target, name: str) -> None:
 
     Events that rules still send to it become dead letters.
     """
-    from cluster.ops import near
-    from cluster.records.events import WEBHOOKS
-    from synod.admin.names import names_below
-
     key = _key(name)
 
     async def delete(journal: Journal) -> None:
@@ -157,16 +139,16 @@ def remove(target: Target, name: str) -> None:
         await journal.delete(key, label=f"remove webhook {name}")
 
     with_journal(target, delete)
-    if target.as_json:
-        emit_json({"removed": name})
-    else:
-        click.echo(f"removed webhook {name}")
+    emit(target.as_json, {"removed": name}, f"removed webhook {name}")
+
+
+async def names_below(journal: Journal, prefix: bytes) -> list[str]:
+    """Return what follows a prefix in each key, to suggest in place of a name that was not found."""
+    stored = await journal.scan(*prefix_range(prefix))
+    return [key.removeprefix(prefix).decode(errors="replace") for key, _record in stored.items]
 
 
 def _key(name: str) -> bytes:
-    from api.events.arns import NAME
-    from cluster.records.events import webhook_key
-
     if not re.fullmatch(NAME, name):
         raise misuse(f"NAME {name!r} is not 1 to 64 letters, digits, dots, hyphens and underscores")
     return webhook_key(name)
@@ -174,8 +156,4 @@ def _key(name: str) -> bytes:
 
 def _arn(name: str) -> str:
     """A target's ARN counts by its name alone, so this one works at an API of any region and account."""
-    from api.aws.arns import Arns
-    from api.core.settings import ACCOUNT_DEFAULT, REGION_DEFAULT
-    from api.events.arns import webhook_arn
-
     return webhook_arn(Arns(REGION_DEFAULT, ACCOUNT_DEFAULT), name)

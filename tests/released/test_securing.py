@@ -67,7 +67,7 @@ def test_plain_nodes_come_to_require_tls_one_by_one_under_load(released: Release
             status = ("status", *at, "--identity", told["operator"], "--wait", "50")
             warned = synod_alone(*status).err
             assert "who reaches nodes 1, 2, 3 may read, change and delete everything" in warned
-            assert "plain connections" in warned
+            assert "plaintext connections" in warned
         operator, tasks = (*at, "--identity", told["operator"]), cluster.tasks()
         token = synod_alone("token", "create", "agent", *operator, "--json").json["token"]
         cluster.kill_agent(1, signal.SIGTERM)

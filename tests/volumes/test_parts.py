@@ -174,5 +174,5 @@ def test_compose_volumes_that_are_not_pinned_are_named(db: Any, data: Any, note:
 
 def test_start_first_is_said_not_to_hold_with_a_volume() -> None:
     deploy = {"update_config": {"order": "start-first"}}
-    assert "in spite of start-first" in converted({"volumes": ["data:/d"], "deploy": deploy})[1]
-    assert "in spite of" not in converted({"volumes": ["data:/d:ro"], "deploy": deploy})[1]
+    assert "despite start-first" in converted({"volumes": ["data:/d"], "deploy": deploy})[1]
+    assert "despite" not in converted({"volumes": ["data:/d:ro"], "deploy": deploy})[1]

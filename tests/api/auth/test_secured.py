@@ -180,7 +180,7 @@ def test_keys_are_rotated_and_rights_changed_while_the_api_runs(secured: Secured
     old, new = secured.client("ecs", first), secured.client("ecs", second)
     assert outcome(old.list_clusters) == outcome(new.list_clusters) == ""
     assert first[0] in secured.synod("user", "rotate", "ann", code=1)
-    assert "exists already" in secured.synod("user", "create", "ann", "--admin", code=1)
+    assert "already exists" in secured.synod("user", "create", "ann", "--admin", code=1)
     assert "named default-*" in secured.synod("user", "create", "bob", "--team", "default-2", code=1)
     assert second[0] in secured.synod("user", "list")
     assert second[1] in (secured.home / "credentials").read_text()

@@ -63,5 +63,5 @@ async def test_two_operators_at_once_cannot_make_teams_overlap(tmp_path, autojum
         async with trio.open_nursery() as nursery:
             for name in names:
                 nursery.start_soon(give, name)
-        given = {name for name, user in (await users.everybody(here.journal)).items() if user.teams}
+        given = {name for name, user in (await users.TABLE.list(here.journal)).items() if user.teams}
         assert given in ({"db", "web"}, {"db", "web-staging"})

@@ -216,7 +216,7 @@ async def test_terminals_are_their_owners_are_few_and_end_unwatched(tmp_path, au
         monkeypatch.setattr(terminal, "UNWATCHED_S_MAX", 3)
         owner = it.who = user(("Allow", "ecs:*", "*"))
         first, *_, last = [await it.ask("terminal/open", id=task, body=b"sh") for _ in range(9)]
-        assert "at most 8 a user" in last["message"]
+        assert "at most 8 per user" in last["message"]
         it.who = owner._replace(name="another")
         assert (await it.ask("terminal/screen", **first))["__type"] == "NotFound"
         it.who = user(("Allow", "ecs:Describe*", "*"))

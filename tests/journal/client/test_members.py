@@ -74,7 +74,7 @@ async def test_a_learner_is_waited_for_until_it_has_caught_up_or_not_at_all(
         assert not said and trio.current_time() - began < 5
         with pytest.raises(NotCaughtUp, match="within 3 s"):
             await promote(journal, 4, endpoint_of(4), 3, said.append)
-        assert "is it started?" in said[-1]
+        assert "is it running?" in said[-1]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(promote, journal, 4, endpoint_of(4), 60, said.append)
             await trio.sleep(2)

@@ -219,7 +219,7 @@ def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folde
     here = ("--dir", str(cluster.folder))
     done = command("quorum", *here)
     assert done.code == 3
-    assert "nodes 1 and 2 run on old copies of their data" in done.out
+    assert "nodes 1 and 2 cannot vote with an old copy of the data" in done.out
     assert "synod snapshot restore --from-folder DIR" in done.out
     assert not list(cluster.folder.glob("*/lost"))
 
@@ -227,8 +227,8 @@ def test_a_cluster_that_is_put_back_as_a_whole_is_told_apart_and_keeps_its_folde
     new = str(c.folder / "new")
     done = command("snapshot", "restore", "--from-folder", str(cluster.folder), "--dir", new)
     assert done.code == 0, done.err
-    assert "The folder of node 1 is an old copy" in done.out
-    assert "Missing may be what was acknowledged after revision" in done.out
+    assert "The directory of node 1 is an old copy" in done.out
+    assert "Writes acknowledged after revision" in done.out
 
 
 @pytest.mark.parametrize("program", [("-m", "synod"), ("-c", VOTES_UNDER_ITS_OLD_NUMBER)])
@@ -319,8 +319,8 @@ def test_a_node_that_is_alone_is_started_as_ever(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("more", "why"),
     [
-        (("--members", "1=h:1,2=h:2", "--create"), "--rejoin is for later starts"),
-        (("--members", "2=h:2", "--join"), "--rejoin is for later starts"),
+        (("--members", "1=h:1,2=h:2", "--create"), "--rejoin is not for the first start"),
+        (("--members", "2=h:2", "--join"), "--rejoin is not for the first start"),
         ((), "--rejoin needs --members"),
         (("--members", "1=h:1"), "--rejoin needs --members"),
     ],

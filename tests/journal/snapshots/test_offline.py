@@ -60,11 +60,11 @@ def test_folders_that_were_put_back_from_old_copies_do_not_make_a_majority(tmp_p
     found = save(tmp_path / "file", one, two, three)
     assert (found.old_copies, found.others) == ({1: 3}, ())
     text = "\n".join(what_may_be_missing(found))
-    assert "The folder of node 1 is an old copy: that of node 3 knows that it had come farther." in text
-    assert "without nodes 2 and 3 there was no majority" in text
+    assert "The directory of node 1 is an old copy: node 3 has seen it further ahead." in text
+    assert "there was no majority without nodes 2 and 3" in text
     found = save(tmp_path / "two", one, three)
     assert found.others == (1, 2)
-    assert "nodes 1 and 2 could agree on more without node 3" in "\n".join(what_may_be_missing(found))
+    assert "nodes 1 and 2 could have committed more without node 3" in "\n".join(what_may_be_missing(found))
 
 
 def test_a_damaged_space_is_folded_anew(tmp_path: Path) -> None:

@@ -56,7 +56,7 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
     assert c.leader() != leader
     assert leader not in c.cluster.nodes and c.cluster.pid(leader) is None
     again = member(c, "remove", str(leader))
-    assert (again.code, again.out) == (0, f"node {leader} was removed before\n")
+    assert (again.code, again.out) == (0, f"node {leader} was already removed\n")
 
     one = next(node for node in c.cluster.nodes if node <= 3)
     assert member(c, "remove", str(one)).code == 0
@@ -105,7 +105,7 @@ def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[in
     [port] = free_ports(1)
     done = member(c, "replace", str(lost), f"4=127.0.0.1:{port}", alone=True)
     assert done.code == 0, done.err
-    assert f"node 4 votes in the place of node {lost}" in done.out
+    assert f"node 4 is now a voter in place of node {lost}" in done.out
     assert voters(c) == {leader, third, 4}
     c.progress()
     again = member(c, "replace", str(lost), f"4=127.0.0.1:{port}")
@@ -156,7 +156,7 @@ def test_a_learner_serves_without_a_vote_and_no_step_loses_the_majority(
     c.cluster.start()
     c.cluster.wait_ready(WAIT_S)
     assert member(c, "promote", "4").code == 0
-    assert member(c, "promote", "4").out == "node 4 voted already\n"
+    assert member(c, "promote", "4").out == "node 4 is already a voter\n"
     assert voters(c) == {1, 2, 3, 4}
     for arguments, code, why in (
         (("add", "4"), 64, "is not NODE=HOST:PORT"),

@@ -7,14 +7,18 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from functools import reduce
+from contextlib import nullcontext
+from functools import partial, reduce
 from pathlib import Path
 
 import click
 import pytest
+import trio
+from trio.testing import MockClock
 
 from synod.cli.app import app, run
-from synod.cli.failures import unwrap
+from synod.cli.common import Target, with_journal
+from synod.cli.failures import CommandFailed, unwrap
 
 HEAVY = ("grpc", "trio", "rich", "google.protobuf", "msgpack", "plyvel", "structlog", "psutil", "asyncio")
 
@@ -173,6 +177,24 @@ def test_a_bug_of_ours_is_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("synod.cli.cluster.load_local", broken)
     with pytest.raises(ZeroDivisionError):
         run(["down"])
+
+
+def test_only_waiting_counts_against_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = MockClock(autojump_threshold=0)
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock))
+    monkeypatch.setattr("journal.client.connect", lambda *_endpoints, **_options: nullcontext())
+    target = Target(("a:1",), None, 10, False)
+
+    async def load_then_wait(seconds: float, _journal: object) -> str:
+        await trio.sleep(1)
+        clock.jump(60)  # as an import on a slow machine does
+        await trio.sleep(seconds)
+        return "done"
+
+    assert with_journal(target, partial(load_then_wait, 10)) == "done"
+    with pytest.raises(CommandFailed, match="a:1: timed out after 10 s") as failure:
+        with_journal(target, partial(load_then_wait, 20))
+    assert failure.value.code == 3
 
 
 def test_groups_of_one_are_unwrapped() -> None:

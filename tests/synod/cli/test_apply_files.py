@@ -15,7 +15,8 @@ from synod.apply.compose_values import shell_words
 from synod.apply.difference import changes
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import PlanInvalid, There, lost_volumes, needed, plan
-from synod.apply.read import DEPTH_MAX, VALUES_MAX, FileInvalid, read
+from synod.apply.read import DEPTH_MAX, VALUES_MAX, read
+from synod.json_text import InputInvalid
 
 CONTAINER = {"name": "web", "image": "nginx:1.27", "memory": 128}
 PASTED: dict[str, Any] = {
@@ -81,20 +82,20 @@ def test_yaml_means_what_was_written() -> None:
         (bomb, f"more than {VALUES_MAX} values"),
         ("[" * 100_000, "nested too deeply"),
         ("a: " + "[" * (DEPTH_MAX + 1), "nested too deeply"),
-        ("a: &a [*a]", "FILE:1:8: nothing before it has the anchor &a"),
-        ("a: 1\nb: 2\na: 3", "FILE:3:1: 'a' is there twice"),
+        ("a: &a [*a]", "FILE:1:8: the anchor &a is not defined above"),
+        ("a: 1\nb: 2\na: 3", "FILE:3:1: 'a' appears twice"),
         ("a:\n\tb: 1", "FILE:2:1: the line begins with a tab"),
         ("a:\u00a0b\nc: d", "FILE:2:2: there is a no-break space"),
-        ("a: !Ref b", "the tag !Ref means nothing here"),
-        ('{"a": 1, "a": 2}', "'a' is there twice"),
+        ("a: !Ref b", "the tag !Ref is not supported"),
+        ('{"a": 1, "a": 2}', "'a' appears twice"),
         ('{"a": "b', "FILE:1:7"),
-        ("a: \x1b[31m", "a character that no text has"),
+        ("a: \x1b[31m", "invalid character"),
         ("", "it is empty"),
     ):
-        with pytest.raises(FileInvalid) as raised:
+        with pytest.raises(InputInvalid) as raised:
             read(wrong.encode(), "FILE")
         assert said in str(raised.value)
-    with pytest.raises(FileInvalid, match="byte 3 is not UTF-8 text: save the file as UTF-8"):
+    with pytest.raises(InputInvalid, match="byte 3 is not UTF-8 text: save the file as UTF-8"):
         read("a: ü".encode("cp1252"), "FILE")
 
 
@@ -103,7 +104,7 @@ def test_yaml_means_what_was_written() -> None:
     [
         (
             {"family": "w", "containerDefinitions": [{**CONTAINER, "memroy": 1}]},
-            "memroy: there is no such field; did you mean memory",
+            "memroy: unknown field; did you mean memory",
         ),
         (
             {"family": "w", "containerDefinitions": [{**CONTAINER, "memory": "lots"}]},
@@ -113,24 +114,27 @@ def test_yaml_means_what_was_written() -> None:
         ({"family": "w", "containerDefinitions": [{"name": "a", "image": "b"}]}, "[0]: memory is missing"),
         ({"family": "w", "containerDefinitions": []}, "1 to 10 containers"),
         ({"family": "a b", "containerDefinitions": [CONTAINER]}, "family 'a b' is not"),
-        ({"Resources": {}}, "it has Resources, and is none of a task definition"),
-        ({"services": {"web": {"build": "."}}}, "services.web.image is missing: it is built from source"),
+        ({"Resources": {}}, "or a docker-compose.yml (services), got a mapping with Resources"),
+        ({"services": {"web": {"build": "."}}}, "services.web.image is missing: images are not built here"),
         (
             {"services": {"web": {"image": "a", "prots": []}}},
-            "services.web.prots: there is no such field; did you mean ports",
+            "services.web.prots: unknown field; did you mean ports",
         ),
         ({"services": {"web": {"image": "a:${TAG:?say which}"}}}, "the variable TAG is not set: say which"),
         ({"services": {"web": {"image": "a", "depends_on": ["db"]}}}, "there is no service 'db'"),
-        ({"services": {"web": {"image": "a", "volumes": ["data:/data"]}}}, "'data' is not among the volumes"),
+        (
+            {"services": {"web": {"image": "a", "volumes": ["data:/data"]}}},
+            "'data' is not defined in the top-level volumes",
+        ),
         (
             {"services": {"web": {"image": "a", "ports": ["80:x"]}}},
             "services.web.ports[0]: expected a port such as",
         ),
-        ([PASTED, PASTED], "the task definition web is there twice"),
+        ([PASTED, PASTED], "the task definition web is defined twice"),
     ],
 )
 def test_what_is_wrong_is_named(given: Any, said: str) -> None:
-    with pytest.raises(FileInvalid) as raised:
+    with pytest.raises(InputInvalid) as raised:
         together([_of(given)], None)
     assert str(raised.value).startswith("FILE: ") and said in str(raised.value)
 
@@ -180,10 +184,10 @@ def test_a_compose_file() -> None:
     assert "dependsOn" not in worker.params["containerDefinitions"][0]
     assert [service.params.get("desiredCount") for service in described.services] == [None, 3]
     for said in (
-        "worker and db run in tasks of their own",
+        "worker and db run in separate tasks",
         "services.worker.pid",
         "not on 127.0.0.1",
-        "timeout: 2 s",
+        "timeout: set to 2 s",
     ):
         assert any(said in note for note in described.notes), said
 
@@ -299,7 +303,7 @@ def test_no_value_in_a_wrong_place_is_more_than_an_error() -> None:
         for given in _spoilt(good):
             try:
                 described += bool(_of(given, web_env="").definitions)
-            except FileInvalid as error:
+            except InputInvalid as error:
                 assert str(error).startswith("FILE: ")
     assert described > 100
 
@@ -347,15 +351,15 @@ def test_a_service_follows_the_definition_it_was_copied_with() -> None:
 @pytest.mark.parametrize(("folder", "name"), [("/srv/магазин", ""), ("/srv/shop", "name: 商店")])
 def test_projects_without_a_usable_name_do_not_share_one(folder: str, name: str) -> None:
     data = f"{name}\nservices:\n  web:\n    image: nginx\n".encode()
-    with pytest.raises(FileInvalid, match="needs a `name:`"):
+    with pytest.raises(InputInvalid, match="needs a `name:`"):
         describe(data, "FILE", Project(folder, {}, lambda _: None))
 
 
 WEB = "services:\n  web:\n    image: i\n    "
 PAST_LIMITS = {
-    "aliases": (f"x-a: &a {'x' * 200_000}\n{WEB}command: [{'*a,' * 20_000}]", "aliases written out.* 4 MiB"),
+    "aliases": (f"x-a: &a {'x' * 200_000}\n{WEB}command: [{'*a,' * 20_000}]", "aliases expanded.* 4 MiB"),
     "aliases of aliases": (f"x-a: &a [{'x' * 200_000}]\nx-b: &b [*a, *a]\nx-c: [{'*b,' * 20}]", "4 MiB"),
-    "names": ("{" + "".join(f'"k{n}":1,' for n in range(80_000)) + '"k79999":1}', "'k79999' is there twice"),
+    "names": ("{" + "".join(f'"k{n}":1,' for n in range(80_000)) + '"k79999":1}', "'k79999' appears twice"),
     "depth": ('{"services":{"x-a":' + "[" * 700 + "]" * 700 + "}}", "nested too deeply"),
     "variables": (f"{WEB}command: [{'$BIG,' * 20_000}]", r"command\[\d+\]: variables .* 4 MiB"),
     "env_file": (f"{WEB}env_file: [{'.env,' * 20_000}]", "env_file: variables .* 4 MiB"),
@@ -367,7 +371,7 @@ PAST_LIMITS = {
 @pytest.mark.parametrize("name", PAST_LIMITS)
 def test_a_small_file_that_stands_for_too_much_is_refused(name: str) -> None:
     given, said = PAST_LIMITS[name]
-    with pytest.raises(FileInvalid, match=said):
+    with pytest.raises(InputInvalid, match=said):
         _of(given, _env=f"BIG={'x' * 200_000}")
 
 

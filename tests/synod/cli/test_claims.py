@@ -24,7 +24,7 @@ TOKEN = f"synod-reader-{'a' * 52}-{'a' * 26}"
 
 REFUSES = {
     "down --dir nowhere": "there is no cluster in",
-    "kill node-9": "node-9 does not run",
+    "kill node-9": "node-9 is not running",
     "put key value --lease 9": "lease 9 does not exist",
     "lease revoke 9": "lease 9 does not exist",
     "lease keep 9 --once": "lease 9 does not exist",
@@ -252,11 +252,11 @@ def test_an_empty_list_of_a_misspelled_cluster_says_so(line: str, say: Synod) ->
 
 def test_what_was_so_already_is_not_reported_as_done(say: Synod) -> None:
     for line, said in (
-        ("transfer-leader 1", "node 1 leads already"),
-        ("member add 1={node}", "is already a member, and votes"),
+        ("transfer-leader 1", "node 1 is already the leader"),
+        ("member add 1={node}", "is already a voter"),
         ("cron resume nightly", "was not paused"),
         ("cron pause nightly", "is paused"),
-        ("cron pause nightly", "was paused already"),
+        ("cron pause nightly", "was already paused"),
     ):
         done = say(line)
         assert done.code == 0 and said in done.out, done

@@ -221,7 +221,7 @@ def test_leases(synod: Synod) -> None:
     lease = synod("lease", "grant", "60").out.strip()
     assert synod("put", "j/alive", "yes", "--lease", lease).code == 0
     assert synod("get", "j/alive", "--json").json["records"][0]["lease"] == int(lease)
-    assert synod("lease", "keep", lease, "--once").out == f"lease {lease} has 60 s from now\n"
+    assert synod("lease", "keep", lease, "--once").out == f"lease {lease} expires in 60 s\n"
     assert synod("lease", "revoke", lease).code == 0
     assert synod("get", "j/alive").code == 1
     assert synod("lease", "revoke", lease).code == 2

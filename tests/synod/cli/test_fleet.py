@@ -88,7 +88,7 @@ def test_a_service_is_scaled_updated_rolled_back_and_removed(synod: Synod, fleet
 
     assert synod("service", "rollback", "web", "--to", "web:2", "--wait").code == 0
     back = synod("service", "rollback", "web", "--wait")
-    assert back.code == 0 and "web goes from web:2 to web:1" in back.err
+    assert back.code == 0 and "rolling web back from web:2 to web:1" in back.err
     assert "has reached a steady state" in back.err, "what happens is told while it waits"
     shown = synod("service", "show", "web")
     assert "web:1" in shown.out and "deployment completed" in shown.out

@@ -31,7 +31,7 @@ def test_kill_names_the_leader_a_node_or_an_agent(small: LocalCluster, synod: Sy
     assert set(small.running()) == {"node-1"}
     again = synod("kill", "agent-1")
     assert (again.code, again.out) == (1, "")
-    assert "agent-1 does not run in this cluster" in again.err and "These run: node-1." in again.err
+    assert "agent-1 is not running in this cluster" in again.err and "Running: node-1." in again.err
 
     small.adopt_supervisor()  # this very process is then recorded as its `synod up`
     for other in ("up", "2", str(pids["node-1"])):
@@ -41,6 +41,6 @@ def test_kill_names_the_leader_a_node_or_an_agent(small: LocalCluster, synod: Sy
     assert synod("kill", "leader").out.startswith(f"killed node-1 (pid {pids['node-1']})")
     assert not small.running()
     nobody = synod("kill", "leader")
-    assert nobody.code == 3 and "no node leads" in nobody.err
+    assert nobody.code == 3 and "there is no leader" in nobody.err
     small.start_node(1)
     assert synod("kill", "1").code == 0

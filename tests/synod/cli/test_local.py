@@ -72,7 +72,7 @@ def test_up_down_and_up_again_keeps_the_data(synod: Synod, folder: Path) -> None
     assert down.code == 0
     assert down.out.startswith("stopped 3 nodes; the data stays in")
     assert all(ProcessRef.of(pid) is None for pid in pids.values())
-    assert synod("down", *where).out.startswith("nothing runs in")
+    assert synod("down", *where).out.startswith("nothing is running in")
     status = synod("status", "--json", *where)
     assert status.code == 3
     assert [node["role"] for node in status.json["nodes"]] == ["down"] * 3
@@ -175,7 +175,7 @@ def test_a_stale_cluster_file_does_not_confuse_it(small: LocalCluster, synod: Sy
     }
     (small.folder / "cluster.json").write_text(json.dumps(state))
     assert small.running() == {}
-    assert synod("down", "--dir", str(small.folder)).out.startswith("nothing runs")
+    assert synod("down", "--dir", str(small.folder)).out.startswith("nothing is running")
     assert synod("up", "--detach", "--dir", str(small.folder)).code == 0
     assert list(small.running()) == ["node-1"]
 
@@ -318,7 +318,7 @@ def test_under_nohup_a_closed_terminal_stops_nothing(folder: Path, synod: Synod)
         process.send_signal(signal.SIGHUP)
         assert synod("down", "--dir", str(folder)).code == 0
         out, _ = process.communicate(timeout=30)
-    assert "nothing runs any more" in out, "it has watched to the end, and stopped nothing itself"
+    assert "all processes have exited" in out, "it has watched to the end, and stopped nothing itself"
 
 
 def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: Synod) -> None:
@@ -333,7 +333,7 @@ def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: 
             process.kill()
     assert process.returncode == 0
     assert "node-1 ended" in err
-    assert "nothing runs any more" in out
+    assert "all processes have exited" in out
 
 
 def test_ctrl_c_while_it_starts_leaves_nothing(folder: Path) -> None:

@@ -35,13 +35,13 @@ def test_one_node_moves_and_then_all_do(synod: Synod, moving: LocalCluster) -> N
     assert synod("put", "a", "1", *here).code == 0
     [port] = free_ports(1)
     moved = synod("member", "move", "2", f"127.0.0.1:{port}", *here)
-    assert f"node 2 is at 127.0.0.1:{port} for the cluster now" in moved.out, moved
+    assert "the address of node 2 changed from" in moved.out and f"to 127.0.0.1:{port}" in moved.out, moved
     assert synod("status", "--wait", "30", "--dir", str(moving.folder)).code == 0
     listed = synod("member", "list", "--json", *here).json["members"]
     assert [each["endpoint"] for each in listed] == moving.endpoints
     assert [each["voter"] for each in listed] == [True] * 3
     again = synod("member", "move", "2", f"127.0.0.1:{port}", *here)
-    assert again.out == f"node 2 is at 127.0.0.1:{port} for the cluster already\n"
+    assert again.out == f"the address of node 2 is already 127.0.0.1:{port}\n"
     for arguments, code, why in (
         (("9", "127.0.0.1:1"), 64, "node 9 is not a member"),
         (("2", moving.endpoint(1)), 64, f"at {moving.endpoint(1)} is node 1, not node 2"),

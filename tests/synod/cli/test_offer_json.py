@@ -18,7 +18,8 @@ from journal.offers import (
     SetAdd,
     SetRemove,
 )
-from synod.cli.offer_json import OfferJsonInvalid, decode, parse_offers
+from synod.cli.offer_json import parse_offers
+from synod.json_text import InputInvalid, decode
 
 WHOLE = {
     "label": "deploy 7",
@@ -92,16 +93,20 @@ def test_files_as_windows_saves_them(encoding: str) -> None:
 
 
 def test_bytes_that_are_no_text_are_named() -> None:
-    with pytest.raises(OfferJsonInvalid, match=r"^offer\.json: byte 1 is not UTF-8 text$"):
+    with pytest.raises(
+        InputInvalid, match=r"^offer\.json: byte 1 is not UTF-8 text: save the file as UTF-8$"
+    ):
         decode(b'"\xff"', "offer.json")
-    with pytest.raises(OfferJsonInvalid, match=r"^offer\.json: byte \d is not UTF-16-LE text$"):
+    with pytest.raises(
+        InputInvalid, match=r"^offer\.json: byte \d is not UTF-16-LE text: save the file as UTF-8$"
+    ):
         decode("{}".encode("utf-16") + b"x", "offer.json")
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('{"mutations": []}\n\n{"mutation": []}', "offer.json:3: offer.mutation: is unknown here"),
+        ('{"mutations": []}\n\n{"mutation": []}', "offer.json:3: offer.mutation: unknown field"),
         ('{"mutations": []}\n{"mutations": [}', "offer.json:2:16: Expecting value"),
         ('{"mutations": []},\n{"mutations": []}', "offer.json:1:18: Expecting value"),
         ("{}\n[]", "offer.json:2: offer: must be an object"),
@@ -109,9 +114,9 @@ def test_bytes_that_are_no_text_are_named() -> None:
         ('{"changes": [{"key": "a"}]}', "offer.json: offer.changes[0].value: is missing"),
         (
             '{"changes": [{"key": "a", "deleted": 1}]}',
-            "offer.json: offer.changes[0].deleted: is unknown",
+            "offer.json: offer.changes[0].deleted: unknown field",
         ),
-        ('{"changes": [], "at": 1}', "offer.json: offer.at: is unknown here"),
+        ('{"changes": [], "at": 1}', "offer.json: offer.at: unknown field"),
         ("", "offer.json:1:1: Expecting value"),
         ('{\n  "mutations": [}', "offer.json:2:17: Expecting value"),
         ('{"at": 1, "at": 2}', "offer.json: 'at' appears twice in one object"),
@@ -123,7 +128,7 @@ def test_bytes_that_are_no_text_are_named() -> None:
     ],
 )
 def test_text_that_is_no_offer_is_refused_with_its_place(text: str, message: str) -> None:
-    with pytest.raises(OfferJsonInvalid) as error:
+    with pytest.raises(InputInvalid) as error:
         parse_offers(text, "offer.json")
     assert str(error.value).startswith(message)
 
@@ -135,16 +140,16 @@ def _mutation(**fields: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("offer", "message"),
     [
-        ({"mutation": []}, "offer.mutation: is unknown here; did you mean 'mutations'?"),
-        ({"colour": 1}, "offer.colour: is unknown here; known are "),
+        ({"mutation": []}, "offer.mutation: unknown field; did you mean 'mutations'?"),
+        ({"colour": 1}, "offer.colour: unknown field; expected one of "),
         ({"reads": ["a"]}, "offer.at: is missing"),
         ({"prefixes": ["a"]}, "offer.at: is missing"),
         ({"reads": "a", "at": 1}, 'offer.reads: must be a list, not "a"'),
-        ({"reads": [1], "at": 1}, "offer.reads[0]: must be text"),
+        ({"reads": [1], "at": 1}, "offer.reads[0]: must be a string"),
         ({"at": -1}, "offer.at: must be a whole number from 0"),
         ({"at": True}, "offer.at: must be a whole number from 0"),
         ({"at": 2**63}, "offer.at: must be a whole number from 0"),
-        ({"label": 1}, "offer.label: must be text"),
+        ({"label": 1}, "offer.label: must be a string"),
         ({"ranges": [["a"]], "at": 1}, "offer.ranges[0]: must be [start, end]"),
         ({"expect": {"k": "x"}}, "offer.expect.k: must be a whole number"),
         ({"expect": [["k"]]}, "offer.expect[0]: must be [key, revision]"),
@@ -152,10 +157,10 @@ def _mutation(**fields: Any) -> dict[str, Any]:
         (_mutation(putt="k"), "this has putt"),
         (_mutation(put="k", delete="k"), "this has put and delete"),
         (_mutation(put="k"), "offer.mutations[1].value: is missing"),
-        (_mutation(put=1, value=""), "offer.mutations[1].put: must be text"),
+        (_mutation(put=1, value=""), "offer.mutations[1].put: must be a string"),
         (
             _mutation(put="k", value="", leese=1),
-            "offer.mutations[1].leese: is unknown here; did you mean 'lease'?",
+            "offer.mutations[1].leese: unknown field; did you mean 'lease'?",
         ),
         (_mutation(delete_range=["a"]), "offer.mutations[1].delete_range: must be [start, end]"),
         (_mutation(adjust="k"), "offer.mutations[1].deltas: is missing"),
@@ -175,7 +180,7 @@ def _mutation(**fields: Any) -> dict[str, Any]:
     ],
 )
 def test_what_is_wrong_is_named_by_its_place(offer: dict[str, Any], message: str) -> None:
-    with pytest.raises(OfferJsonInvalid) as error:
+    with pytest.raises(InputInvalid) as error:
         parse_offers(json.dumps(offer), "x")
     assert message in str(error.value)
     assert str(error.value).startswith("x: offer")

@@ -60,7 +60,7 @@ def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:
     assert "bob" in shown and "0 of 1" in shown and "needs 100 CPU units" in shown
 
     name = runs[0]["run"].rpartition("-")[2]
-    assert synod("unqueue", name).out == f"{name} is out of the queue\n"
+    assert synod("unqueue", name).out == f"{name} was removed from the queue\n"
     gone = synod("unqueue", name)
     assert gone.code == 1 and "no run" in gone.err
     _, err = hopeless.communicate(timeout=READY_S)
@@ -94,7 +94,7 @@ def test_what_is_due_runs_and_says_how_it_ended(synod):
     assert synod("cron", "rm", "nightly").code == 0
     assert synod("cron", "add", "@yearly", "--", "sh", "-c", "true").code == 0
     for wrong, named in (
-        (("add", "@yearly", "--", "sh", "-c", "false"), "there is a schedule run-sh already"),
+        (("add", "@yearly", "--", "sh", "-c", "false"), "schedule run-sh already exists"),
         (("add", "0 0 30 2 *", "--", "true"), "never due"),
         (("add", "@daily", "--definition", "run-sh", "--env", "A=b"), "--env is for a command"),
         (("add", "0 25 * * *", "--", "true"), "hours: '25'"),

@@ -150,24 +150,29 @@ def silent_leader() -> World:
 
 
 CASES: list[tuple[World, int | None, str, list[str]]] = [
-    (World().led_by(1), 1, "nodes 1, 2 and 3 reach each other: node 1 leads", []),
+    (World().led_by(1), 1, "nodes 1, 2 and 3 reach each other: node 1 is the leader", []),
     (
         World().led_by(1).split((1, 2), (3,)),
         1,
-        "nodes 1 and 2 reach each other and node 3 reaches nobody: node 1 leads",
+        "nodes 1 and 2 reach each other and node 3 reaches no other node: node 1 is the leader",
         [],
     ),
-    (World().led_by(1).down(3), 1, "nodes 1 and 2 reach each other and node 3 is down: node 1 leads", []),
+    (
+        World().led_by(1).down(3),
+        1,
+        "nodes 1 and 2 reach each other and node 3 is down: node 1 is the leader",
+        [],
+    ),
     (
         World().led_by(1).down(3, state="paused"),
         1,
-        "nodes 1 and 2 reach each other and node 3 is paused: node 1 leads",
+        "nodes 1 and 2 reach each other and node 3 is paused: node 1 is the leader",
         [],
     ),
     (
         World().led_by(1).down(3, state="silent"),
         1,
-        "nodes 1 and 2 reach each other and node 3 does not answer: node 1 leads",
+        "nodes 1 and 2 reach each other and node 3 is unreachable: node 1 is the leader",
         [],
     ),
     (World().down(2, 3), None, "nodes 2 and 3 are down: 1 of 3 voters is up, 2 are needed", []),
@@ -180,14 +185,14 @@ CASES: list[tuple[World, int | None, str, list[str]]] = [
     (
         World(5).split((1, 2), (3, 4), (5,)),
         None,
-        "nodes 1 and 2 reach each other, nodes 3 and 4 reach each other and node 5 reaches nobody:"
+        "nodes 1 and 2 reach each other, nodes 3 and 4 reach each other and node 5 reaches no other node:"
         " no node reaches 3 of the 5 voters, which a leader needs",
         [],
     ),
     (
         World().split((1,), (2,), (3,)),
         None,
-        "node 1 reaches nobody, node 2 reaches nobody and node 3 reaches nobody:"
+        "node 1 reaches no other node, node 2 reaches no other node and node 3 reaches no other node:"
         " no node reaches 2 of the 3 voters, which a leader needs",
         [],
     ),
@@ -195,43 +200,43 @@ CASES: list[tuple[World, int | None, str, list[str]]] = [
     (
         World(),
         None,
-        "nodes 1, 2 and 3 reach each other: there is no leader yet,"
+        "nodes 1, 2 and 3 reach each other: there is no leader yet;"
         " an election takes one to two election timeouts",
         [],
     ),
     (
         disagreeing(),
         2,
-        "nodes 2 and 3 reach each other and node 1 reaches nobody: node 2 leads",
+        "nodes 2 and 3 reach each other and node 1 reaches no other node: node 2 is the leader",
         [
-            "node 1 leads in name only: a higher ballot is out, and it has not heard of it",
-            "node 1 still believes that node 1 leads",
+            "node 1 is a stale leader: it has not yet seen the higher ballot",
+            "node 1 still follows node 1",
         ],
     ),
     (
         in_name_only(),
         None,
-        "nodes 2 and 3 reach each other and node 1 reaches nobody:"
-        " node 1 still leads in name, and the others are about to elect another",
+        "nodes 2 and 3 reach each other and node 1 reaches no other node:"
+        " node 1 has lost its majority, and the others are about to elect a new leader",
         [],
     ),
-    (chain(), 2, "nodes 1, 2 and 3 reach each other (but not 1 and 3): node 2 leads", []),
+    (chain(), 2, "nodes 1, 2 and 3 reach each other (but not 1 and 3): node 2 is the leader", []),
     (
         one_way(),
         1,
-        "nodes 1, 2 and 3 reach each other (but not 1 and 3): node 1 leads",
-        ["the link is down one way: node 3 hears node 1, but node 1 does not hear 3"],
+        "nodes 1, 2 and 3 reach each other (but not 1 and 3): node 1 is the leader",
+        ["the link is down one way: node 1 reaches node 3, but not the reverse"],
     ),
     (
         silent_leader(),
         1,
-        "nodes 1, 2 and 3 reach each other: node 1 leads, as nodes 2 and 3 say",
-        ["node 1 does not answer here, but nodes 2 and 3 hear it"],
+        "nodes 1, 2 and 3 reach each other: node 1 is the leader, according to nodes 2 and 3",
+        ["node 1 does not respond to this command, but it reaches nodes 2 and 3"],
     ),
     (
         World(3, learners=1).led_by(1).down(3, 4),
         1,
-        "nodes 1 and 2 reach each other and nodes 3 and 4 are down: node 1 leads",
+        "nodes 1 and 2 reach each other and nodes 3 and 4 are down: node 1 is the leader",
         [],
     ),
     (
@@ -240,8 +245,8 @@ CASES: list[tuple[World, int | None, str, list[str]]] = [
         "nodes 1, 4 and 5 reach each other and nodes 2 and 3 are down: 1 of 3 voters is up, 2 are needed",
         [],
     ),
-    (World(1).led_by(1), 1, "node 1 is alone: node 1 leads", []),
-    (World().down(1, 2, 3), None, "no node answers: nodes 1, 2 and 3 are down", []),
+    (World(1).led_by(1), 1, "node 1 is alone: node 1 is the leader", []),
+    (World().down(1, 2, 3), None, "no node responds: nodes 1, 2 and 3 are down", []),
 ]
 
 
@@ -252,15 +257,15 @@ def test_one_node_that_was_put_back_is_told_from_a_whole_cluster() -> None:
 
     found = put_back(1).down(2).diagnosis()
     assert found.sentence.endswith(
-        "node 1 runs on an old copy of its data and keeps still, so 1 of 3 voters is left, 2 are needed"
+        "node 1 cannot vote with an old copy of the data, so 1 of 3 voters is left, 2 are needed"
     )
-    assert found.details[0].startswith("bring nodes 2 and 3 back: they are a majority")
+    assert found.details[0].startswith("restart nodes 2 and 3: they are a majority")
 
     world = put_back(1, 2)
     world.health[3] = f"no leader; refused by node 1: node 1 keeps still: node 1 {OLD_COPY}"
     found = world.diagnosis()
     assert found.sentence.endswith(
-        "nodes 1 and 2 run on old copies of their data and keep still, so 1 of 3 voters is left, 2 are needed"
+        "nodes 1 and 2 cannot vote with an old copy of the data, so 1 of 3 voters is left, 2 are needed"
     )
     assert "`synod snapshot restore --from-folder DIR" in found.details[0]
 
@@ -276,7 +281,7 @@ def test_diagnosis(world: World, leader: int | None, sentence: str, details: lis
 
 
 def test_who_has_just_died_is_not_alive_because_it_was_heard_a_second_ago() -> None:
-    for state, words in (("down", "is down"), ("silent", "does not answer")):
+    for state, words in (("down", "is down"), ("silent", "is unreachable")):
         world = World().led_by(1).down(3, state=state)
         asked = [
             replace(
@@ -286,7 +291,10 @@ def test_who_has_just_died_is_not_alive_because_it_was_heard_a_second_ago() -> N
             else one
             for one in world.asked()
         ]
-        assert diagnose(asked).sentence == f"nodes 1 and 2 reach each other and node 3 {words}: node 1 leads"
+        assert (
+            diagnose(asked).sentence
+            == f"nodes 1 and 2 reach each other and node 3 {words}: node 1 is the leader"
+        )
 
 
 def test_it_says_what_else_is_wrong() -> None:
@@ -297,9 +305,9 @@ def test_it_says_what_else_is_wrong() -> None:
     stranger = Asked("h:9", None, why="no answer within 2 s")
     found = diagnose([*world.asked(), stranger])
     assert list(found.details) == [
-        "these nodes are of different clusters: c, other",
-        "h:9 does not answer (no answer within 2 s)",
-        "node 3 has no stream to node 1: cluster here is c",
+        "these nodes belong to different clusters: c, other",
+        "h:9 does not respond (no answer within 2 s)",
+        "node 3 has no connection to node 1: cluster here is c",
         "node 2: disk nearly full: 3 MiB free, alarm below 512 MiB",
     ]
     assert found.cluster is None
@@ -307,8 +315,8 @@ def test_it_says_what_else_is_wrong() -> None:
 
 def test_nobody_is_known_and_nobody_answers() -> None:
     found = diagnose([Asked("h:1", None, why="connection refused")])
-    assert found.sentence == "no node answers"
-    assert list(found.details) == ["h:1 does not answer (connection refused)"]
+    assert found.sentence == "no node responds"
+    assert list(found.details) == ["h:1 does not respond (connection refused)"]
 
 
 def test_the_matrix_is_judged_by_who_hears() -> None:
@@ -350,7 +358,10 @@ def test_json_has_all_of_it() -> None:
 def test_the_command_asks_all_nodes_though_one_was_named(synod: Synod, here: LocalCluster) -> None:
     done = synod("quorum", "--endpoints", here.endpoints[1], "--json")
     assert done.code == 0
-    assert done.json["diagnosis"] == f"nodes 1, 2 and 3 reach each other: node {done.json['leader']} leads"
+    assert (
+        done.json["diagnosis"]
+        == f"nodes 1, 2 and 3 reach each other: node {done.json['leader']} is the leader"
+    )
     assert all(link["reaches"] for link in done.json["links"])
     assert done.json["up"] == [1, 2, 3]
 

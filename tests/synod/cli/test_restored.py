@@ -125,8 +125,8 @@ def test_identities_that_were_signed_on_a_disk_are_listed(synod: Synod, site: Si
         )
     )
     assert Credentials(ann).life == life
-    assert "is refused from now on" in synod("revoke", "ann", *site.admin).out
-    assert "was revoked already" in synod("revoke", "ann", *site.admin).out
+    assert "ann is revoked" in synod("revoke", "ann", *site.admin).out
+    assert "was already revoked" in synod("revoke", "ann", *site.admin).out
 
 
 def test_the_first_operator_of_an_earlier_release_is_listed_when_its_node_starts(
@@ -219,9 +219,9 @@ def restore(synod: Synod, site: Site, backup: str, new: Path, unsealed: int) -> 
     )
     staging = ("--keys", str(site.home / "staging"))
     refused = synod(*words, *staging)
-    assert refused.code == 1 and "of cluster staging, cannot open 1 of the 1" in refused.err, refused
+    assert refused.code == 1 and "of cluster staging, cannot decrypt 1 of the 1" in refused.err, refused
     refused = synod(*words, *staging, "--revision", str(unsealed))
-    assert "have signed no certificate of cluster prod" in refused.err
+    assert "did not sign any certificate of cluster prod" in refused.err
     assert not new.parent.exists()
     assert synod(*words, *staging, "--ignore-key-mismatch").code == 0
     shutil.rmtree(new)

@@ -111,7 +111,7 @@ def test_everything_is_encrypted_again_and_every_backup_has_its_keys(
         where = ("--dir", str(tmp_path / f"restored-{number}"), "--members", "1=127.0.0.1:1")
         restored = synod("snapshot", "restore", str(tmp_path / file), *where, "--keys", str(keys), *more)
         assert restored.code == code, restored
-    assert f"they need the sealing key {done['key']}" in restored.err
+    assert f"they need the encryption key {done['key']}" in restored.err
 
 
 def test_a_kill_before_any_request_loses_nothing(

@@ -35,7 +35,7 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
     nowhere = synod("snapshot", "save", str(tmp_path / "no" / "saved.synod"))
     assert nowhere.code == 64 and f"there is no directory {tmp_path / 'no'}" in nowhere.err
     whole = synod("verify", str(file))
-    assert whole.code == 0 and "whole" in whole.out
+    assert whole.code == 0 and "no damage found" in whole.out
 
     ports = free_ports(3)
     members = ",".join(f"{node}=127.0.0.1:{port}" for node, port in enumerate(ports, 1))
@@ -54,7 +54,7 @@ def test_save_and_restore_into_a_new_cluster_at_two_points_in_time(
         assert synod("get", "snap/b", "--at", str(middle), *there).out == "1", "its history is there"
         assert synod("get", "snap/a", "--endpoints", endpoints, "--cluster", cluster.cluster_id).code != 0
     checked = synod("verify", str(folder))
-    assert checked.code == 0 and checked.out.count("whole") == 3
+    assert checked.code == 0 and checked.out.count("no damage found") == 3
 
     past = synod(
         "snapshot", "restore", str(file), "--dir", str(tmp_path / "past"), "--revision", str(middle),
@@ -164,7 +164,7 @@ def test_a_lost_majority_comes_back_as_a_new_cluster(synod: Synod, tmp_path: Pat
                  "--from-folder", leader_and_other[1], "--json").json  # fmt: skip
     assert both["revision"] == last and not both["survivors"]["may_be_missing"]
     alone = synod("snapshot", "save", str(tmp_path / "alone"), "--dir", str(lost.node_folder(3)))
-    assert "nodes 1 and 2 could agree on more without node 3" in alone.out
+    assert "nodes 1 and 2 could have committed more without node 3" in alone.out
 
     none_runs = synod("snapshot", "save", str(tmp_path / "none"), "--dir", str(lost.folder))
     assert none_runs.code == 3 and f"--from-folder {lost.folder}" in none_runs.err

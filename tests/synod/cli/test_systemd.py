@@ -92,6 +92,11 @@ def test_words_mean_to_systemd_what_they_mean_here(synod: Synod) -> None:
     assert "--cpu 5" in command
 
 
+def test_values_stay_as_they_were_typed(synod: Synod) -> None:
+    typed = "--retain-hours 1234567.5 --keep-history --disk-reserve-mib 32"
+    assert typed in settings(synod("systemd", "node", *NODE, *typed.split()).out)["ExecStart"]
+
+
 def test_endpoints_of_the_environment_are_in_the_unit(synod: Synod, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SYNOD_ENDPOINTS", "10.0.0.9:7401")
     monkeypatch.setenv("SYNOD_DIR", "/tmp/elsewhere")
@@ -111,7 +116,7 @@ def test_endpoints_of_the_environment_are_in_the_unit(synod: Synod, monkeypatch:
         (["api", "--endpoints", "nowhere"], "nowhere"),
         (["scheduler"], "Missing option '--endpoints'"),
         (["scheduler", "--endpoints", "10.0.0.1:7401", "--graze", "5"], "No such option"),
-        (["node", *NODE, "--create"], "node 1 is not among the members"),
+        (["node", *NODE, "--create"], "--members is needed with --create"),
         (["node", *NODE, "--moved", "--members", "1=10.0.0.1:7401"], "--moved does not run the node"),
         (["cron"], "'cron' is not one of"),
         (["--user", "a\nExecStart=b", "api", "--endpoints", "10.0.0.1:7401"], "is not the name of a user"),

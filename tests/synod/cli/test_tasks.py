@@ -72,7 +72,7 @@ def test_run_ps_logs_stop(synod: Synod) -> None:
     [row] = [row for row in tasks(synod, "--all") if row["task"] == task]
     assert (row["last_status"], row["exit_code"], row["reason"]) == ("STOPPED", 143, "enough")
     assert synod("logs", task).out == f"hello from {task}\n"
-    assert "had stopped" in synod("stop", task).out
+    assert "had already stopped" in synod("stop", task).out
 
 
 def test_wait_gives_the_exit_code(synod: Synod) -> None:

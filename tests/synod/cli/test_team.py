@@ -196,6 +196,24 @@ def test_equal_failures_are_sent_once(people):
     assert failures == failures[:1] * 3 and set(failures[0]) == {"code", "reason", "instances"}
 
 
+def test_a_large_run_is_planned_in_batches(people, monkeypatch):
+    from schedulers import run_task
+
+    planned, place = [], run_task.place
+    monkeypatch.setattr("api.commands.tasks.BATCH_TASKS", 2)  # for the operator, whose process this is
+    monkeypatch.setattr("api.commands.tasks.PAGE_ROWS", 2)
+    monkeypatch.setattr(run_task, "place", lambda *given: planned.append(given[1].count) or place(*given))
+    small = ("--cpu", "1", "--memory", "16", "--json")
+    ran = people.operator("run", "--count", "3", *small, "--wait", "--", "true").json
+    assert max(planned) == 2 and len(ran["placed"]) == 3 and not ran["failures"]
+    assert [row["task"] for row in ran["tasks"]] == [row["task"] for row in ran["placed"]]
+    planned.clear()
+    ran = people.operator("run", "--count", "5", "--memory", str(10**8), "--json", "--", "true").json
+    assert planned == [2] and len(ran["failures"]) == 5
+    done = people.member("run", "--gang", "--count", "1001", "--", "true")
+    assert done.code == 64 and "at most 1000" in done.err, done
+
+
 def test_resuming_a_schedule_takes_what_running_its_task_does(people):
     assert people.operator("cron", "add", "0 3 1 1 *", "--name", "theirs", "--", "true").code == 0
     assert people.member("cron", "pause", "theirs").code == 0
@@ -313,9 +331,10 @@ def test_only_who_may_change_a_listener_adds_certificates(people, idle):
     for name in ("db/tls", "wildcard"):
         assert people.operator("secret", "put", name, "--value", "pem").code == 0
     own = (*route, "--host", "db.example", "--certificate", "db/tls")
-    assert "may not add a certificate" in people.stranger(*own).err
+    assert "Ask an operator to run this command once" in people.stranger(*own).err
     assert people.operator(*route, "--certificate", "wildcard").code == 0
-    assert "may not add a certificate" in people.stranger(*own).err
+    assert "Ask an operator to run this command once" in people.stranger(*own).err
+    assert "a certificate that the port has: wildcard" in people.stranger(*own).err
     assert people.stranger(*own[:-1], "wildcard").code == 0
     assert people.operator(*own).code == 0
 
@@ -402,7 +421,11 @@ def test_following_ends_with_the_users_key(people):
     assert process.returncode == 3 and "permissions changed" in err, err
 
 
-def test_ps_does_not_load_the_aws_services(site):
-    program = "import sys, synod.cli.app as a; a.run(['ps']); print({'api.ecs', 'botocore'} & {*sys.modules})"
+@pytest.mark.parametrize(
+    "words", [["ps"], ["service", "list"], ["secret", "list"], ["cron", "list"]], ids=" ".join
+)
+def test_listing_does_not_load_the_aws_services(site, words):
+    program = f"import sys, synod.cli.app as a; assert not a.run({words}); "
+    program += "print({'api.ecs', 'botocore'} & {*sys.modules})"
     env = {**os.environ, "SYNOD_DIR": str(site.folder)}
     assert subprocess.check_output([sys.executable, "-c", program], text=True, env=env).endswith("set()\n")

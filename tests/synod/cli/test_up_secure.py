@@ -136,7 +136,7 @@ def test_no_port_serves_plain_and_metrics_tell_of_certificates(synod: Synod, sec
         assert b"\nsynod_identity_left_seconds" in asked.getresponse().read()
         asked.close()
     status = synod("status", "--timeout", "30")
-    assert "TLS: require; the nodes' certificates last until" in status.err
+    assert "TLS: require; the nodes' certificates are valid until" in status.err
     assert f"https://{secure.api_endpoint}" in status.out
     assert "http://" not in status.out
     assert "run `synod down` first" in synod(*UP, "--tls", "off").err

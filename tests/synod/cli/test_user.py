@@ -37,7 +37,7 @@ def test_a_profile_is_written_and_all_else_is_kept() -> None:
         ("ann", "", "choose its permissions"),
         ("a/b --admin", "", "1 to 64 letters"),
         ("ann --team a:b", "", "not a cluster's name"),
-        ("work --admin", "", "it is not Synod's"),
+        ("work --admin", "", "and is not Synod's"),
         ("ci --admin --endpoint-url https://two.example", "", "is for another API"),
         ("ann --admin --profile a]\n[b", "", "1 to 64 letters"),
         ("ann --admin --endpoint-url https://a/\nregion=b", "", "--endpoint-url"),

@@ -34,15 +34,15 @@ def test_each_form_is_the_shortest() -> None:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        (None, "key: must be text"),
-        (7, "not the number 7"),
-        (True, "not true or false"),
-        ([], "not a list"),
+        (None, "key: must be a string"),
+        (7, "not 7"),
+        (True, "not true"),
+        ([], "not []"),
         ({"base64": "?"}, "key.base64: "),
-        ({"base64": "AA==", "more": 1}, "not an object with base64, more"),
-        ({"msgpack": 4}, "not an object with msgpack"),
+        ({"base64": "AA==", "more": 1}, 'not {"base64": "AA==", "more": 1}'),
+        ({"msgpack": 4}, 'not {"msgpack": 4}'),
         ({"msgpack": {"n": 2**70}}, "key.msgpack: "),
-        ("\ud800", "key: the text holds half of a surrogate pair"),
+        ("\ud800", "key: the string has an unpaired surrogate"),
     ],
 )
 def test_what_stands_for_no_bytes_is_named(value: object, message: str) -> None:

@@ -1,0 +1,246 @@
+"""The types of options, and the options that several commands have.
+
+A type parses and converts, so a command gets values that it can pass on: endpoints as a tuple, hours as
+seconds. The parser functions raise ``click.BadParameter``, to which click adds the option's name.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Callable, Iterable
+from functools import reduce
+from pathlib import Path
+from typing import Any
+
+import click
+
+from journal import endpoints
+from journal.errors import InvalidRequest
+from journal.security.access import IDENTITY_VARIABLE, TLS_CHOICES, TLS_VARIABLE
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+DIRECTORY = click.Path(path_type=Path, file_okay=False)
+EXISTING_DIRECTORY = click.Path(path_type=Path, file_okay=False, exists=True)
+FILE = click.Path(path_type=Path, dir_okay=False)
+PORT = click.IntRange(1, 65_535)
+NODE = click.IntRange(1, 2**32 - 1)
+
+
+def option(*names: str, **settings: Any) -> Decorator:
+    """Return a ``click.option`` whose help shows its default, unless that is empty or 0."""
+    return click.option(*names, **{"show_default": bool(settings.get("default")), **settings})
+
+
+def options(*group: Decorator) -> Decorator:
+    """Return several options as one decorator."""
+    return lambda command: reduce(lambda inner, each: each(inner), reversed(group), command)
+
+
+def examples(*lines: str) -> str:
+    """Return the epilog of a command's help: the examples, line by line."""
+    return "\b\nExamples:\n" + "\n".join(f"  {line}" for line in lines)
+
+
+class Number(click.FloatRange):
+    """A range of numbers. "nan" is in none: Python finds it neither below a minimum nor above a maximum."""
+
+    factor = 1.0
+    """From the unit that is typed to the one that the command gets."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        number = float(super().convert(value, param, ctx))
+        if math.isnan(number):
+            self.fail(f"{value!r} is not a number.", param, ctx)
+        return number * self.factor
+
+
+class Seconds(Number):
+    name = "seconds"
+
+
+class Hours(Number):
+    """Converted to seconds."""
+
+    name = "hours"
+    factor = 3600.0
+
+
+class Mebibytes(click.IntRange):
+    """Converted to bytes."""
+
+    name = "MiB"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        return int(super().convert(value, param, ctx)) << 20
+
+
+def parse_endpoints(text: str) -> tuple[str, ...]:
+    """Return the ``host:port`` of each address in a list."""
+    try:
+        parsed = endpoints.parse_endpoints(text)
+    except InvalidRequest as error:
+        raise click.BadParameter(error.why) from None
+    if not parsed:
+        raise click.BadParameter("expected at least one endpoint")
+    return parsed
+
+
+def parse_address(text: str) -> str:
+    """Return a single ``host:port``."""
+    first, *others = parse_endpoints(text)
+    if others:
+        raise click.BadParameter(f"{text!r} is more than one address")
+    return first
+
+
+def parse_members(text: str) -> dict[int, str]:
+    """Return the endpoint of each node in ``1=host:port,2=…``, in the order of their numbers."""
+    members: dict[int, str] = {}
+    for part in endpoints.split(text):
+        number, equals, endpoint = part.partition("=")
+        if not (equals and number.isascii() and number.isdigit() and 0 < int(number) < 2**32):
+            raise click.BadParameter(f"{part!r} is not NODE=HOST:PORT (such as 1=10.0.0.1:7401)")
+        if int(number) in members:
+            raise click.BadParameter(f"node {number} is named twice")
+        try:
+            members[int(number)] = parse_address(endpoint)
+        except click.BadParameter:
+            raise click.BadParameter(f"{endpoint!r} of node {number} is not host:port") from None
+    if len(set(members.values())) < len(members):
+        raise click.BadParameter("two nodes have the same endpoint")
+    return dict(sorted(members.items()))
+
+
+def parse_since(text: str) -> int:
+    """Return the time of ``10m`` (ago) or ``2026-01-31T12:00``, in milliseconds since the epoch."""
+    import datetime
+
+    try:
+        if ago := re.fullmatch(r"(\d{1,9})([smhd])", text):
+            seconds = time.time() - int(ago[1]) * {"s": 1, "m": 60, "h": 3600, "d": 86400}[ago[2]]
+        else:
+            seconds = datetime.datetime.fromisoformat(text).timestamp()
+    except (ValueError, OverflowError, OSError):
+        raise click.BadParameter(
+            f"expected a duration such as 10m, 2h or 1d, or a time such as 2026-01-31T12:00, got {text!r}"
+        ) from None
+    return max(round(seconds * 1000), 0)
+
+
+def key_bytes(text: str) -> bytes:
+    """Return an argument's bytes, even if they are not UTF-8."""
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _pairs(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, str]:
+    pairs: dict[str, str] = {}
+    for text in given:
+        name, equals, value = text.partition("=")
+        if not (name and equals):
+            raise click.BadParameter(f"{text!r} is not NAME=VALUE")
+        pairs[name] = value
+    return pairs
+
+
+def _amounts(context: click.Context, parameter: click.Parameter, given: Iterable[str]) -> dict[str, int]:
+    pairs = _pairs(context, parameter, given)
+    for name, value in pairs.items():
+        if not (value.isascii() and value.isdecimal()):
+            raise click.BadParameter(f"{name}={value}: expected a number")
+    return {name: int(value) for name, value in pairs.items()}
+
+
+def pairs_option(*names: str, help: str, metavar: str = "NAME=VALUE") -> Decorator:
+    """Return a repeatable option; the command gets a dict."""
+    return option(*names, multiple=True, callback=_pairs, metavar=metavar, help=f"{help}; repeatable.")
+
+
+def resource_option(text: str) -> Decorator:
+    settings = {"multiple": True, "callback": _amounts, "metavar": "NAME=NUMBER"}
+    return option("--resource", "resources", help=f"{text}; repeatable.", **settings)
+
+
+def address_option(*names: str, help: str) -> Decorator:
+    """Return an optional ``host:port``; the command gets "" without it."""
+    return option(
+        *names, type=lambda text: text and parse_address(text), default="", metavar="HOST:PORT", help=help
+    )
+
+
+def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
+    return option(
+        "--endpoints",
+        type=parse_endpoints,
+        required=required,
+        envvar="SYNOD_ENDPOINTS",
+        metavar="HOST:PORT,…",
+        help=f"Addresses of the journal's nodes (env SYNOD_ENDPOINTS).  {note}".rstrip(),
+    )
+
+
+def since_option(note: str = "") -> Decorator:
+    text = f"Start time: 10m, 2h, or 2026-01-31T12:00.  {note}".rstrip()
+    return option("--since", "since_ms", type=parse_since, metavar="TIME", help=text)
+
+
+def members_option(text: str, **settings: Any) -> Decorator:
+    return option("--members", type=parse_members, metavar="N=HOST:PORT,…", help=text, **settings)
+
+
+def timeout_option(default_s: float, text: str = "How long to wait for a response.") -> Decorator:
+    return option("--timeout", "timeout_s", type=Seconds(0, min_open=True), default=default_s, help=text)
+
+
+def identity_option(text: str) -> Decorator:
+    return option("--identity", type=DIRECTORY, envvar=IDENTITY_VARIABLE, metavar="DIR", help=text)
+
+
+json_option = option("--json", "as_json", is_flag=True, help="Print JSON.")
+wait_option = option("--wait", is_flag=True, help="Wait until the change is complete.")
+cluster_id_option = option("--cluster", metavar="ID", help="Expected id of the journal's cluster.")
+cluster_name_option = option("--cluster-name", default="default", help="ECS cluster.")
+dir_option = option(
+    "--dir",
+    "folder",
+    type=DIRECTORY,
+    envvar="SYNOD_DIR",
+    default=".synod",
+    help="Directory of a local cluster (env SYNOD_DIR).",
+)
+nodes_options = options(endpoints_option("[default: those of the cluster in --dir]"), dir_option)
+tls_option = option(
+    "--tls",
+    type=click.Choice(TLS_CHOICES),
+    envvar=TLS_VARIABLE,
+    help="When to allow plaintext: always (off), with peers that have no TLS (allow), with such peers on "
+    f"this machine (local), never (require). Env {TLS_VARIABLE}."
+    "  [default: require with an identity, else off]",
+)
+identity_options = options(
+    identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), tls_option
+)
+docker_socket_option = option(
+    "--docker-socket",
+    type=click.Path(path_type=Path),
+    default=Path("/var/run/docker.sock"),
+    help="With --runtime docker: the engine's socket.",
+)
+program_options = options(
+    address_option("--http-listen", help="Address for /metrics, /livez and /readyz.  [default: not served]"),
+    option(
+        "--log-level",
+        type=click.Choice(["debug", "info", "warning", "error"]),
+        default="info",
+        help="Lowest level to log.",
+    ),
+    option(
+        "--log-format",
+        type=click.Choice(["kv", "json"]),
+        default="kv",
+        help="key=value pairs, or JSON lines.",
+    ),
+)
+"""Of every long-running program. They are named like the fields of ``ProgramOptions``."""
