@@ -332,7 +332,7 @@ def test_up_in_the_foreground_ends_when_somebody_says_down(folder: Path, synod: 
         finally:
             process.kill()
     assert process.returncode == 0
-    assert "node-1 ended" in err
+    assert "node-1 exited" in err
     assert "all processes have exited" in out
 
 
