@@ -259,9 +259,11 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
                 good |= {"ServiceId": made["Id"], "Id": made["Id"], "ResourceARN": made["Arn"]}
             if "Instance" in called:
                 await make("RegisterInstance")
-        case "sqs" if "ChangeMessageVisibility" in called or "DeleteMessage" in called:
-            await make("SendMessage")
-            good["ReceiptHandle"] = (await make("ReceiveMessage"))["Messages"][0]["ReceiptHandle"]
+        case "sqs":
+            await make("SetQueueAttributes", Attributes={"Policy": ""})  # a malformed one denies everything
+            if "ChangeMessageVisibility" in called or "DeleteMessage" in called:
+                await make("SendMessage")
+                good["ReceiptHandle"] = (await make("ReceiveMessage"))["Messages"][0]["ReceiptHandle"]
         case "ssm":
             await make("PutParameter")
     if called.startswith("Create"):
