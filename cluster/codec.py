@@ -16,6 +16,7 @@ import typing
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields
 from enum import StrEnum
+from functools import cache
 from typing import Any, Self
 
 import msgpack
@@ -90,7 +91,9 @@ class Record:
         try:
             record = cls(extra=rest, **given)
         except TypeError as error:
-            missing = [wire for name, wire, _ in _fields(cls) if name not in given and _required(cls, name)]
+            missing = [
+                wire for name, wire, _ in _fields(cls) if name not in given and _default(cls, name) is MISSING
+            ]
             raise RecordInvalid(where, f"{', '.join(missing)} missing") from error
         problem = record.problem()
         if problem:
@@ -118,25 +121,11 @@ def wire_name(name: str) -> str:
     return first + "".join(part.title() for part in rest)
 
 
-_FIELDS: dict[Any, tuple[tuple[str, str, Any], ...]] = {}
-
-
+@cache
 def _fields(cls: type[Record]) -> tuple[tuple[str, str, Any], ...]:
     """Return (name, name on the wire, type) of each field but ``extra``."""
-    known = _FIELDS.get(cls)
-    if known is None:
-        hints = typing.get_type_hints(cls)
-        known = tuple(
-            (f.name, f.metadata.get("wire") or wire_name(f.name), hints[f.name])
-            for f in fields(cls)
-            if f.name != "extra"
-        )
-        _FIELDS[cls] = known
-    return known
-
-
-def _required(cls: type[Record], name: str) -> bool:
-    return _default(cls, name) is MISSING
+    hints, own = typing.get_type_hints(cls), (f for f in fields(cls) if f.name != "extra")
+    return tuple((f.name, f.metadata.get("wire") or wire_name(f.name), hints[f.name]) for f in own)
 
 
 def _default(cls: type[Record], name: str) -> Any:
@@ -150,30 +139,24 @@ def _plain(value: Any) -> Any:
         return value.to_map()
     if isinstance(value, StrEnum):
         return str(value)
-    if isinstance(value, tuple):
+    if isinstance(value, (tuple, list)):
         return [_plain(item) for item in value]
     if isinstance(value, Mapping):
         return {key: _plain(value[key]) for key in sorted(value)}
-    if isinstance(value, list):
-        return [_plain(item) for item in value]
     return value
 
 
 Checker = Callable[[Any, str, str], Any]
 """Takes a value and where it stands, in two parts that are put together only for an error."""
 
-_CHECKERS: dict[Any, dict[str, tuple[str, Checker]]] = {}
 
-
+@cache
 def _checkers(cls: type[Record]) -> dict[str, tuple[str, Checker]]:
     """Return (name, checker) of each field but ``extra``, by its name on the wire."""
-    known = _CHECKERS.get(cls)
-    if known is None:
-        known = _CHECKERS[cls] = {
-            wire: (name, _time if name.endswith(_TIMES) and kind in (float, float | None) else _checker(kind))
-            for name, wire, kind in _fields(cls)
-        }
-    return known
+    return {
+        wire: (name, _time if name.endswith(_TIMES) and kind in (float, float | None) else _checker(kind))
+        for name, wire, kind in _fields(cls)
+    }
 
 
 def _time(value: Any, where: str, part: str) -> float:

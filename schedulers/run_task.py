@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol
 
 import trio
 
@@ -183,33 +183,18 @@ async def define_command(
     cpu: int,
     memory: int,
     wall: Callable[[], float],
-    environment: Mapping[str, str] | None = None,
-    working_directory: str = "",
-    ports: Sequence[int] = (),
-    stop_timeout_s: int = 30,
     family: str = "",
+    **container_options: Any,
 ) -> TaskDefinition:
     """Register a command's ad-hoc definition, or take the one there is.
 
-    Raises ``RecordInvalid`` or ``NameInvalid`` for what cannot be a definition, and what
-    ``Journal.offer`` raises while registering it.
+    Other options are those of ``definition_of_command``. Raises ``RecordInvalid`` or ``NameInvalid`` for what
+    cannot be a definition, and what ``Journal.offer`` raises while registering it.
     """
+    family = family or family_of_command(command)
+    containers = [definition_of_command(command, **container_options)]
     return await ensure_definition(
-        journal,
-        feed,
-        family or family_of_command(command),
-        cpu=cpu,
-        memory=memory,
-        containers=[
-            definition_of_command(
-                command,
-                environment=environment,
-                working_directory=working_directory,
-                ports=ports,
-                stop_timeout_s=stop_timeout_s,
-            )
-        ],
-        now=wall(),
+        journal, feed, family, cpu=cpu, memory=memory, containers=containers, now=wall()
     )
 
 
@@ -218,8 +203,6 @@ async def run_command(
     feed: Feed,
     command: Sequence[str],
     *,
-    cpu: int,
-    memory: int,
     rng: random.Random,
     wall: Callable[[], float],
     cluster: str = DEFAULT_CLUSTER,
@@ -227,28 +210,12 @@ async def run_command(
     strategy: Sequence[PlacementStrategy] = (),
     constraints: Sequence[PlacementConstraint] = (),
     attributes: Mapping[str, str] | None = None,
-    environment: Mapping[str, str] | None = None,
-    working_directory: str = "",
-    ports: Sequence[int] = (),
-    stop_timeout_s: int = 30,
     started_by: str = "",
-    family: str = "",
     gang: bool = False,
+    **definition_options: Any,
 ) -> RunResult:
-    """Run a command as ``count`` tasks: define it, and place. Raises what ``define_command`` raises."""
-    definition = await define_command(
-        journal,
-        feed,
-        command,
-        cpu=cpu,
-        memory=memory,
-        wall=wall,
-        environment=environment,
-        working_directory=working_directory,
-        ports=ports,
-        stop_timeout_s=stop_timeout_s,
-        family=family,
-    )
+    """Run a command as ``count`` tasks. Other options, and errors, are those of ``define_command``."""
+    definition = await define_command(journal, feed, command, wall=wall, **definition_options)
     request = RunRequest(
         definition=definition,
         cluster=cluster,

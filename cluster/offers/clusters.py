@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from cluster import keys
 from cluster.keys import Kind
-from cluster.offers.common import label_of
+from cluster.offers.common import delete_if, label_of, put_if
 from cluster.records import (
     AccountSetting,
     Cluster,
@@ -36,12 +36,7 @@ def create_cluster(
     check(CLUSTER, before.status if before else None, record.status, f"cluster {cluster}")
     if before is not None and before.status is ClusterStatus.ACTIVE:
         raise IllegalTransition(f"cluster {cluster} is ACTIVE already")
-    key = keys.cluster(cluster)
-    return Offer(
-        mutations=(Put(key, record.pack()),),
-        expect=((key, revision),),
-        label=label_of(f"create-cluster {cluster}"),
-    )
+    return put_if(keys.cluster(cluster), revision, record, f"create-cluster {cluster}")
 
 
 def change_cluster(old: Cluster, new: Cluster, revision: Revision) -> Offer:
@@ -50,28 +45,17 @@ def change_cluster(old: Cluster, new: Cluster, revision: Revision) -> Offer:
         raise IllegalTransition(
             f"cluster {old.cluster_name}: a change leaves its name and status as they are"
         )
-    key = keys.cluster(old.cluster_name)
-    return Offer(
-        mutations=(Put(key, new.pack()),),
-        expect=((key, revision),),
-        label=label_of(f"change cluster {old.cluster_name}"),
-    )
+    return put_if(keys.cluster(old.cluster_name), revision, new, f"change cluster {old.cluster_name}")
 
 
 def delete_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offer:
     """Make a cluster INACTIVE that was seen without instances, tasks and services at revision ``at``."""
     cluster = record.cluster_name
     check(CLUSTER, record.status, ClusterStatus.INACTIVE, f"cluster {cluster}")
-    key = keys.cluster(cluster)
-    return Offer(
-        mutations=(Put(key, replace(record, status=ClusterStatus.INACTIVE).pack()),),
-        expect=((key, revision),),
-        ranges=tuple(
-            prefix_range(keys.within(cluster, kind)) for kind in (Kind.INSTANCE, Kind.TASK, Kind.SERVICE)
-        ),
-        at=at,
-        label=label_of(f"delete-cluster {cluster}"),
-    )
+    inactive = replace(record, status=ClusterStatus.INACTIVE)
+    deleted = put_if(keys.cluster(cluster), revision, inactive, f"delete-cluster {cluster}")
+    contents = (keys.within(cluster, kind) for kind in (Kind.INSTANCE, Kind.TASK, Kind.SERVICE))
+    return deleted._replace(ranges=tuple(map(prefix_range, contents)), at=at)
 
 
 def forget_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offer:
@@ -80,13 +64,8 @@ def forget_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offe
     if record.status is not ClusterStatus.INACTIVE:
         raise IllegalTransition(f"cluster {cluster} is {record.status}: it cannot be forgotten")
     key = keys.cluster(cluster)
-    return Offer(
-        mutations=(Delete(key),),
-        expect=((key, revision),),
-        ranges=(prefix_range(key + b"/"),),
-        at=at,
-        label=label_of(f"forget cluster {cluster}"),
-    )
+    forgotten = delete_if(key, revision, f"forget cluster {cluster}")
+    return forgotten._replace(ranges=(prefix_range(key + b"/"),), at=at)
 
 
 def register_task_definition(definition: TaskDefinition, *, at: Revision | None = None) -> Offer:
@@ -96,13 +75,10 @@ def register_task_definition(definition: TaskDefinition, *, at: Revision | None 
     family has changed since, because the number may have been used and deleted in the meantime.
     """
     key = keys.task_definition(definition.name)
-    return Offer(
-        mutations=(Put(key, definition.pack()),),
-        expect=((key, 0),),
-        ranges=() if at is None else (prefix_range(keys.family(definition.family)),),
-        at=at or 0,
-        label=label_of(f"register-task-definition {definition.name}"),
-    )
+    offer = put_if(key, 0, definition, f"register-task-definition {definition.name}")
+    if at is None:
+        return offer
+    return offer._replace(ranges=(prefix_range(keys.family(definition.family)),), at=at)
 
 
 def change_task_definition(old: TaskDefinition, new: TaskDefinition, revision: Revision) -> Offer:
@@ -117,12 +93,7 @@ def change_task_definition(old: TaskDefinition, new: TaskDefinition, revision: R
     )
     if same != old:
         raise IllegalTransition(f"task definition {old.name}: what it says is never changed")
-    key = keys.task_definition(old.name)
-    return Offer(
-        mutations=(Put(key, new.pack()),),
-        expect=((key, revision),),
-        label=label_of(f"task definition {old.name}: {new.status}"),
-    )
+    return put_if(keys.task_definition(old.name), revision, new, f"task definition {old.name}: {new.status}")
 
 
 def forget_task_definition(definition: TaskDefinition, revision: Revision) -> Offer:
@@ -130,11 +101,7 @@ def forget_task_definition(definition: TaskDefinition, revision: Revision) -> Of
     if definition.status is not DefinitionStatus.DELETE_IN_PROGRESS:
         raise IllegalTransition(f"task definition {definition.name} is {definition.status}: delete it first")
     key = keys.task_definition(definition.name)
-    return Offer(
-        mutations=(Delete(key),),
-        expect=((key, revision),),
-        label=label_of(f"forget task definition {definition.name}"),
-    )
+    return delete_if(key, revision, f"forget task definition {definition.name}")
 
 
 def erase_task_definition(definition: TaskDefinition, revision: Revision, now: float) -> Offer:
@@ -158,13 +125,12 @@ def claim_token(cluster: str, client_token: str, token: Token) -> Offer:
 
     Put ``together`` with what the request does, so that it is done once.
     """
-    key = keys.token(cluster, client_token)
-    return Offer(mutations=(Put(key, token.pack()),), expect=((key, 0),), label="client token")
+    return put_if(keys.token(cluster, client_token), 0, token, "client token")
 
 
 def forget_token(key: bytes, revision: Revision) -> Offer:
     """Delete a token's record, by its key: the token itself is not known any more."""
-    return Offer(mutations=(Delete(key),), expect=((key, revision),), label="forget client token")
+    return delete_if(key, revision, "forget client token")
 
 
 def put_account_setting(setting: AccountSetting) -> Offer:

@@ -5,15 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypeVar
 
+from cluster.codec import Record
 from cluster.records import Capacity, Claim
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from journal.limits import LABEL_BYTES_MAX
-from journal.offers import Adjust, Mutation, Offer, SetAdd, SetRemove
+from journal.offers import Adjust, Delete, Mutation, Offer, Put, SetAdd, SetRemove
 
 T = TypeVar("T")
 
 TOGETHER_TASKS_MAX = 50
 """Tasks that ``together`` may place in one offer, of few ports each: the journal limits operations."""
+
+
+def put_if(key: bytes, revision: int, record: Record, label: str = "", *also: tuple[bytes, int]) -> Offer:
+    """Return the offer that writes a record if its key is still at ``revision`` (0: absent).
+
+    ``also``: other keys, each with the revision that it must be at.
+    """
+    return Offer((Put(key, record.pack()),), expect=((key, revision), *also), label=label_of(label))
+
+
+def delete_if(key: bytes, revision: int, label: str = "") -> Offer:
+    """Return the offer that deletes a record if its key is still at ``revision``."""
+    return Offer((Delete(key),), expect=((key, revision),), label=label_of(label))
 
 
 def together(*offers: Offer, label: str = "") -> Offer:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from cluster import keys
 from cluster.keys import Kind
-from cluster.offers.common import label_of, move
+from cluster.offers.common import delete_if, label_of, move, put_if
 from cluster.records import Alive, Away, ContainerInstance, InstanceSettings, InstanceStatus
 from cluster.transitions import INSTANCE, IllegalTransition, check
 from journal.offers import Delete, LeaseGrant, Mutation, Offer, Put, prefix_range
@@ -82,43 +82,26 @@ def set_instance_status(
     """Drain, reactivate or deregister an instance whose record is at ``revision``."""
     check(INSTANCE, record.status, status, f"container instance {instance}")
     key = keys.instance(cluster, instance)
-    return Offer(
-        mutations=(Put(key, replace(record, status=status).pack()),),
-        expect=((key, revision),),
-        label=label_of(f"instance {instance}: {status}"),
-    )
+    return put_if(key, revision, replace(record, status=status), f"instance {instance}: {status}")
 
 
 def change_settings(
     cluster: str, instance: str, settings: InstanceSettings, revision: Revision, *, registration: Revision
 ) -> Offer:
     """Replace the settings of an instance; they are at ``revision`` (0: none yet)."""
-    key = keys.settings(cluster, instance)
-    return Offer(
-        mutations=(Put(key, settings.pack()),),
-        expect=((key, revision), (keys.instance(cluster, instance), registration)),
-        label=label_of(f"settings of {instance}"),
-    )
+    registered = keys.instance(cluster, instance), registration
+    return put_if(keys.settings(cluster, instance), revision, settings, f"settings of {instance}", registered)
 
 
 def note_away(cluster: str, instance: str, since: float, *, registration: Revision) -> Offer:
     """Take note that an agent is away, unless it is back, or somebody has."""
-    key = keys.away(cluster, instance)
-    return Offer(
-        mutations=(Put(key, Away(since=since).pack()),),
-        expect=(
-            (key, 0),
-            (keys.alive(cluster, instance), 0),
-            (keys.instance(cluster, instance), registration),
-        ),
-        label=label_of(f"{instance} is away"),
-    )
+    also = (keys.alive(cluster, instance), 0), (keys.instance(cluster, instance), registration)
+    return put_if(keys.away(cluster, instance), 0, Away(since=since), f"{instance} is away", *also)
 
 
 def note_back(cluster: str, instance: str, revision: Revision) -> Offer:
     """Take back the note that is at ``revision``."""
-    key = keys.away(cluster, instance)
-    return Offer(mutations=(Delete(key),), expect=((key, revision),), label=label_of(f"{instance} is back"))
+    return delete_if(keys.away(cluster, instance), revision, f"{instance} is back")
 
 
 def forget_instance(

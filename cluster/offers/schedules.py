@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cluster import keys
-from cluster.offers.common import label_of, together
+from cluster.offers.common import label_of, put_if, together
 from cluster.records import Schedule, ScheduledRun, ScheduleProgress
 from cluster.state import ScheduleView
 from journal.offers import Delete, Mutation, Offer, Put
@@ -16,9 +16,7 @@ def put_schedule(cluster: str, name: str, schedule: Schedule, revision: Revision
     """Make a schedule (``revision`` 0), or change the one that is at ``revision``."""
     key = keys.schedule(cluster, name)
     what = "change" if revision else "create"
-    return Offer(
-        (Put(key, schedule.pack()),), expect=((key, revision),), label=label_of(f"{what} schedule {name}")
-    )
+    return put_if(key, revision, schedule, f"{what} schedule {name}")
 
 
 def delete_schedule(view: ScheduleView) -> Offer:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from cluster import keys
-from cluster.offers.common import label_of, together
+from cluster.offers.common import label_of, put_if, together
 from cluster.offers.tasks import place
 from cluster.records import Rollout, Service, ServiceStatus, Task
 from cluster.transitions import ROLLOUT, SERVICE, IllegalTransition, check
@@ -55,12 +55,7 @@ def change_service(cluster: str, old: Service, new: Service, revision: Revision)
     check(SERVICE, old.status, new.status, f"service {name}")
     if old.status is ServiceStatus.INACTIVE or new.service_name != name:
         raise IllegalTransition(f"service {name} is {old.status}: only create_service replaces it")
-    key = keys.service(cluster, name)
-    return Offer(
-        mutations=(Put(key, new.pack()),),
-        expect=((key, revision),),
-        label=label_of(f"service {name}: {new.status}"),
-    )
+    return put_if(keys.service(cluster, name), revision, new, f"service {name}: {new.status}")
 
 
 def close_service(cluster: str, old: Service, new: Service, revision: Revision, *, at: Revision) -> Offer:
@@ -121,12 +116,8 @@ def put_rollout(
         # A deployment first seen here may be decided at once: a service of no tasks is complete.
         old = known.rollout_state if known else one.rollout_state
         check(ROLLOUT, old, one.rollout_state, f"deployment {one.id}")
-    key = keys.rollout(cluster, service)
-    return Offer(
-        mutations=(Put(key, rollout.pack()),),
-        expect=((key, revision), (keys.service(cluster, service), service_revision)),
-        label=label_of(f"service {service}: rollout"),
-    )
+    desired = keys.service(cluster, service), service_revision
+    return put_if(keys.rollout(cluster, service), revision, rollout, f"service {service}: rollout", desired)
 
 
 def _index(cluster: str, service: str) -> tuple[bytes, bytes]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cluster import keys
-from cluster.offers.common import label_of, together
+from cluster.offers.common import delete_if, put_if, together
 from cluster.offers.tasks import place
 from cluster.records import Slot, Task
-from journal.offers import Delete, Offer, Put
+from journal.offers import Offer
 from journal.types import Revision
 
 
@@ -27,13 +27,10 @@ def fill_slot(
     """
     placed = place(cluster, slot.instance, slot.task, task, at=at, by=owner, alone=alone)
     key = keys.slot(cluster, owner, name)
-    filled = Offer(mutations=(Put(key, slot.pack()),), expect=((key, revision),))
+    filled = put_if(key, revision, slot)
     return together(placed, filled, label=f"{owner}: fill {name} with {slot.task}")
 
 
 def forget_slot(cluster: str, owner: str, name: str, revision: Revision) -> Offer:
     """Delete a slot that is at ``revision`` and is not wanted any more."""
-    key = keys.slot(cluster, owner, name)
-    return Offer(
-        mutations=(Delete(key),), expect=((key, revision),), label=label_of(f"{owner}: forget {name}")
-    )
+    return delete_if(keys.slot(cluster, owner, name), revision, f"{owner}: forget {name}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cluster import keys
-from cluster.offers.common import label_of, take
+from cluster.offers.common import label_of, put_if, take
 from cluster.records import DefinitionStatus, Succession, Task, TaskDefinition
 from cluster.records.tasks import FAMILY_GROUP
 from cluster.records.tasks import TAKEN_IN as TAKEN_IN
@@ -41,8 +41,4 @@ def take_in_definition(definition: TaskDefinition, now: float) -> Offer:
     """
     key = keys.task_definition(definition.name)
     ended = replace(definition, status=DefinitionStatus.INACTIVE, deregistered_at=now, registered_by=TAKEN_IN)
-    return Offer(
-        mutations=(Put(key, ended.pack()),),
-        expect=((key, 0),),
-        label=label_of(f"take in task definition {definition.name}"),
-    )
+    return put_if(key, 0, ended, f"take in task definition {definition.name}")

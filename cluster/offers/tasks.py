@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cluster import keys
-from cluster.offers.common import give_back, label_of, take
+from cluster.offers.common import give_back, label_of, put_if, take
 from cluster.records import DesiredStatus, LastStatus, ServiceTask, StopCode, Task, TaskStatus
 from cluster.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
@@ -66,11 +66,7 @@ def stop(
 ) -> Offer:
     """Ask for a task to stop; ``revision`` is where its record stands. Claims stay until it has stopped."""
     key = keys.task(cluster, instance, task_id)
-    return Offer(
-        mutations=(Put(key, stopped(task, code=code, reason=reason, now=now).pack()),),
-        expect=((key, revision),),
-        label=label_of(f"stop {task_id}"),
-    )
+    return put_if(key, revision, stopped(task, code=code, reason=reason, now=now), f"stop {task_id}")
 
 
 def stopped(task: Task, *, code: StopCode, reason: str, now: float) -> Task:
@@ -116,12 +112,7 @@ def change_task(cluster: str, instance: str, task_id: str, old: Task, new: Task,
     check(TASK_DESIRED, old.desired_status, new.desired_status, f"task {task_id}")
     if replace(new, tags=old.tags, protected_until=old.protected_until) != old:
         raise IllegalTransition(f"task {task_id}: only tags and protection may be changed")
-    key = keys.task(cluster, instance, task_id)
-    return Offer(
-        mutations=(Put(key, new.pack()),),
-        expect=((key, revision),),
-        label=label_of(f"change task {task_id}"),
-    )
+    return put_if(keys.task(cluster, instance, task_id), revision, new, f"change task {task_id}")
 
 
 def report(

@@ -67,12 +67,8 @@ class Index(Generic[M]):
     def count(self, label: Label) -> int:
         return len(self._of.get(label, ()))
 
-    def of(self, label: Label) -> Iterable[M]:
-        """Return the members that have a label, in order."""
-        return self.members(label)
-
     def members(self, label: Label) -> Sequence[M]:
-        """Return the same to be looked up by number, at the logarithm of their number."""
+        """Return the members that have a label, in order. A lookup by position takes logarithmic time."""
         members: Sequence[M] = self._sorted(label) or ()
         return members
 

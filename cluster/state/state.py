@@ -198,8 +198,7 @@ class ClusterState:
 
         What is returned goes with the state: copy what is to stay.
         """
-        given = (("instance", instance), ("group", group), ("startedBy", started_by))
-        labels: list[Label] = [(name, value) for name, value in given if value is not None]
+        labels = _given(instance=instance, group=group, startedBy=started_by)
         if len(labels) > 1:
             raise ValueError("counts are kept by instance, by group or by startedBy, not by two of them")
         return self._of(cluster).counts.get(labels[0] if labels else ALL, _NO_COUNTS)
@@ -216,7 +215,7 @@ class ClusterState:
     def instances(self, cluster: str) -> list[InstanceView]:
         """Return every registered instance of a cluster, in the order of ids."""
         of = self._of(cluster)
-        return [of.instances[member] for member in of.instance_index.of(ALL)]
+        return [of.instances[member] for member in of.instance_index.members(ALL)]
 
     def instance_ids(self, cluster: str) -> Sequence[str]:
         """Return the ids of every registered instance, in order. It goes with the state."""
@@ -249,7 +248,7 @@ class ClusterState:
         """Return the instances that have an attribute (of that value; None: any), in the order of ids."""
         label: Label = ("attribute", attribute) if value is None else ("attribute", attribute, value)
         of = self._of(cluster)
-        return [of.instances[member] for member in of.instance_index.of(label)]
+        return [of.instances[member] for member in of.instance_index.members(label)]
 
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         """Return how many tasks of each group are on an instance that have not stopped."""
@@ -298,8 +297,9 @@ class ClusterState:
     ) -> list[TaskView]:
         """Return the tasks of a cluster that fit, oldest first."""
         of = self._of(cluster)
-        labels = _task_labels(instance, family, group, started_by, desired, last, None)
-        views = [of.tasks[member] for member in of.task_index.walk(labels)]
+        labels = _given(instance=instance, family=family, group=group, startedBy=started_by)
+        labels += _given(desired=desired, last=last)
+        views = [of.tasks[member] for member in of.task_index.walk(labels or [ALL])]
         return sorted(views, key=lambda view: (view.task.created_at, view.id))
 
     def list_tasks(
@@ -319,10 +319,11 @@ class ClusterState:
         """Return a page of the tasks that fit, in the order of ids."""
         of = self._of(cluster)
         group = None if service is None else f"service:{service}"
-        labels = _task_labels(instance, family, group, started_by, desired, last, launch_type)
+        labels = _given(instance=instance, family=family, group=group, startedBy=started_by)
+        labels += _given(desired=desired, last=last, launchType=launch_type)
         # Nothing is between an id and itself with the highest instance's name.
         place = None if after is None else (after, "\U0010ffff")
-        return of.task_index.page(labels, place, limit, of.tasks.__getitem__)
+        return of.task_index.page(labels or [ALL], place, limit, of.tasks.__getitem__)
 
     def task(self, cluster: str, task_id: str) -> TaskView | None:
         of = self._of(cluster)
@@ -372,7 +373,7 @@ class ClusterState:
     def deleted_definitions(self) -> Iterator[tuple[At[TaskDefinition], bool]]:
         """Yield each deleted revision or placeholder, and whether it is the highest of its family."""
         for label in (("status", DefinitionStatus.DELETE_IN_PROGRESS), ERASED):
-            for family, number in self._tables.definition_index.of(label):
+            for family, number in self._tables.definition_index.members(label):
                 revisions = self._tables.families[family]
                 yield revisions[number], number == revisions.peekitem()[0]
 
@@ -428,7 +429,7 @@ class ClusterState:
     def services(self, cluster: str) -> list[ServiceView]:
         """Return the services of a cluster, INACTIVE ones too, in the order of names."""
         of = self._of(cluster)
-        return [of.services[member] for member in of.service_index.of(ALL)]
+        return [of.services[member] for member in of.service_index.members(ALL)]
 
     def service(self, cluster: str, name: str) -> ServiceView | None:
         view = self._of(cluster).services.get(name)
@@ -454,7 +455,7 @@ class ClusterState:
     def services_of_definition(self, cluster: str, name: str) -> list[ServiceView]:
         """Return the ACTIVE services that have a deployment of a definition (``family:revision``)."""
         of = self._of(cluster)
-        return [of.services[member] for member in of.service_index.of(("definition", name))]
+        return [of.services[member] for member in of.service_index.members(("definition", name))]
 
     def service_tasks(self, cluster: str, name: str) -> list[TaskView]:
         """Return the tasks in a service's index, in the order of ids: those that count as the service's."""
@@ -580,26 +581,6 @@ class ClusterState:
         """Return all settings, in the order of names and principals; "" is everybody's."""
         settings = (at.record for at in self.records(Kind.ACCOUNT).values())
         return sorted(settings, key=lambda setting: (setting.name, setting.principal_arn))
-
-
-def _task_labels(
-    instance: str | None,
-    family: str | None,
-    group: str | None,
-    started_by: str | None,
-    desired: DesiredStatus | None,
-    last: LastStatus | None,
-    launch_type: str | None,
-) -> list[Label]:
-    return _given(
-        instance=instance,
-        family=family,
-        group=group,
-        startedBy=started_by,
-        desired=desired,
-        last=last,
-        launchType=launch_type,
-    ) or [ALL]
 
 
 def _given(**labels: str | None) -> list[Label]:

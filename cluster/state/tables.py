@@ -104,7 +104,7 @@ class ClusterTables:
         there = view.registration or view.settings or view.capacity or view.alive or view.away
         _set(self.instances, parsed.instance, view if there else None)
         if self.cohorts and is_away(old) != is_away(view):
-            for member in self.task_index.of(("instance", parsed.instance)):
+            for member in self.task_index.members(("instance", parsed.instance)):
                 self._regroup(self.tasks[member])
 
     def put_task(self, parsed: Parsed, record: At[Any] | None) -> None:

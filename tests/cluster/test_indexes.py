@@ -272,9 +272,9 @@ def test_a_label_that_is_there_twice_goes_as_one(new: list[tuple[str, ...]]) -> 
     index = Index[str]()
     twice = [("a", "1"), ("a", "1")]
     index.change("member", [], twice)
-    assert list(index.of(("a", "1"))) == ["member"]
+    assert list(index.members(("a", "1"))) == ["member"]
     index.change("member", twice, new)
     for label in {*twice, *new}:
-        assert list(index.of(label)) == (["member"] if label in new else [])
+        assert list(index.members(label)) == (["member"] if label in new else [])
     index.change("member", new, [])
     assert not index._of
