@@ -8,7 +8,7 @@
 * ``docker``, ``process``: the runtimes.
 * ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
 * ``supervisor`` with ``supervision``: a container's parent process. Running tasks know its path.
-* ``runtime``: the interface of a runtime, and one in memory for tests.
+* ``runtime``: the interface of a runtime, and one in memory for tests. ``repeat``: periodic chores.
 * ``decide``: what to do next, from what is desired and what is there. It is pure.
 
 Running tasks outlive the agent, and an unreachable journal.

@@ -22,9 +22,7 @@ from agent.host.size import CPU_UNITS_A_CORE, Size, measure
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
 from agent.process import ProcessRuntime
-from agent.process.spec import (
-    LogLimits,
-)
+from agent.process.spec import LogLimits
 from agent.runtime import Runtime
 from cluster.demands import LINUX
 

@@ -7,7 +7,6 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.docker.spec import container_name
 from agent.host.folder import FolderError, Identity, container_folder, log_files, read_identity
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
@@ -37,9 +36,6 @@ class Place:
     def socket(self) -> Path:
         """Docker's."""
         return Path(self.identity.engine)
-
-    def docker_names(self) -> list[str]:
-        return [container_name(self.task, name) for name in self.containers]
 
     def log_files(self) -> list[Path]:
         """Return the log files of its processes, oldest first; what has written nothing has none."""

@@ -289,24 +289,22 @@ class Agent:
                     self._under_way("forget", task, lambda: self._forget_records(action))
         except OSError as error:
             self._log.error("machine.refused", action=type(action).__name__, reason=str(error))
-            self._try_again(MACHINE_RETRY_S)
+            self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
         return False
 
     def _under_way(self, kind: str, what: str, act: Callable[[], Awaitable[None]]) -> None:
         """Run ``act`` in the background, once at a time for each thing."""
         token = (kind, what)
-        if token in self._busy:
-            return
-        self._busy.add(token)
+        if token not in self._busy:
+            self._busy.add(token)
+            self._nursery.start_soon(self._run_busy, token, act, name=f"{kind} {what}")
 
-        async def run() -> None:
-            try:
-                await act()
-            finally:
-                self._busy.discard(token)
-                self._wake()
-
-        self._nursery.start_soon(run, name=f"{kind} {what}")
+    async def _run_busy(self, token: tuple[str, str], act: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await act()
+        finally:
+            self._busy.discard(token)
+            self._wake()
 
     def _wake(self) -> None:
         self._changed.set()
@@ -314,9 +312,6 @@ class Agent:
     def _look_at(self, task: str) -> None:
         self._settled.discard(task)
         self._wake()
-
-    def _try_again(self, delay: float) -> None:
-        self._retry_at = min(self._retry_at, trio.current_time() + delay)
 
     def has_stopped(self, task: str) -> bool:
         """Say whether nothing of a task runs, or ever will."""
@@ -346,11 +341,7 @@ class Agent:
             return False
         if ("remove", task) not in self._busy:
             self._busy.add(("remove", task))
-            try:
-                await self._forget(task)
-            finally:
-                self._busy.discard(("remove", task))
-                self._wake()
+            await self._run_busy(("remove", task), lambda: self._forget(task))
         return task not in self._local
 
     async def _forget(self, task: str) -> None:

@@ -6,9 +6,12 @@ thousands of agents. While the journal is away, what was heard last stays.
 
 from __future__ import annotations
 
+from functools import partial
+
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.repeat import repeat
 from cluster import keys
 from cluster.feed import follow
 from cluster.keys import Kind
@@ -41,16 +44,16 @@ class Surroundings:
 
     async def run(self, journal: Journal, log: FilteringBoundLogger) -> None:
         """Follow the journal until cancelled."""
-        while self._prefixes:
-            try:
-                async with follow(journal, self._prefixes) as feed:
-                    self._state, feed.listener = feed.state, self._hear
-                    self._hear(None)
-                    while True:
-                        await feed.step()
-            except JournalError as error:
-                log.warning("surroundings.not_followed", reason=str(error))
-            await trio.sleep(RETRY_S)
+        if self._prefixes:
+            warn = partial(log.warning, "surroundings.not_followed")
+            await repeat(partial(self._follow, journal), RETRY_S, JournalError, warn)
+
+    async def _follow(self, journal: Journal) -> None:
+        async with follow(journal, self._prefixes) as feed:
+            self._state, feed.listener = feed.state, self._hear
+            self._hear(None)
+            while True:
+                await feed.step()
 
     def _hear(self, commit: Commit | None) -> None:
         if commit is None or any(change.key.startswith(self._registrations) for change in commit.changes):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from agent.decide.model import ContainerState, Phase
@@ -39,11 +40,10 @@ def state_of(found: Mapping[str, Any]) -> ContainerState:
     if phase is not Phase.STOPPED:
         return known
     reason = OUT_OF_MEMORY if state.get("OOMKilled") else None
-    return ContainerState(
-        phase=phase,
-        runtime_id=known.runtime_id,
-        image_digest=known.image_digest,
-        started_at=known.started_at,
+    return replace(
+        known,
+        health=None,
+        network_bindings=(),
         stopped_at=parse_time(state.get("FinishedAt")),
         exit_code=int(state["ExitCode"]),
         reason=reason or (f"CannotStartContainerError: {state['Error']}" if state.get("Error") else None),

@@ -95,17 +95,17 @@ class DockerApi:
     # -- the engine -----------------------------------------------------------------------
 
     async def version(self) -> dict[str, Any]:
-        return cast(dict[str, Any], (await self._send("GET", "/version", versioned=False)).json())
+        return dict(await self._get("/version", versioned=False))
 
     async def info(self) -> dict[str, Any]:
-        return cast(dict[str, Any], (await self._send("GET", "/info")).json())
+        return dict(await self._get("/info"))
 
     async def events(
         self, filters: Mapping[str, Sequence[str]], hear: Callable[[Mapping[str, Any]], None]
     ) -> None:
         """Hear events until the stream ends. The first one, ``{}``, says that from here on none is missed."""
         params = {"filters": json.dumps(filters)}
-        async with self._stream("GET", "/events", params=params, idle_s=None) as response:
+        async with self._stream("GET", "/events", params=params) as response:
             hear({})
             await _json_lines(response, hear)
 
@@ -117,8 +117,7 @@ class DockerApi:
 
     async def images(self) -> list[dict[str, Any]]:
         """Return all images on this machine, the intermediate ones of builds too."""
-        response = await self._send("GET", "/images/json", params={"all": "true"})
-        return cast(list[dict[str, Any]], response.json())
+        return list(await self._get("/images/json", params={"all": "true"}))
 
     async def remove_image(self, name: str) -> None:
         """Remove a name, and the image with its last one. Refused with 409 where a container uses it."""
@@ -143,9 +142,7 @@ class DockerApi:
             scope.deadline = trio.current_time() + progress.idle_s_max
 
         with trio.move_on_after(progress.idle_s_max) as scope:
-            async with self._stream(
-                "POST", "/images/create", params=params, headers=headers, idle_s=None
-            ) as response:
+            async with self._stream("POST", "/images/create", params=params, headers=headers) as response:
                 await _json_lines(response, hear)
         if scope.cancelled_caught:
             raise DockerTimeout(progress.idle_s_max)
@@ -162,7 +159,7 @@ class DockerApi:
     async def containers(self, labels: Sequence[str]) -> list[dict[str, Any]]:
         """Return all containers with these labels (``name`` or ``name=value``), stopped ones too."""
         params = {"all": "true", "filters": json.dumps({"label": list(labels)})}
-        return cast(list[dict[str, Any]], (await self._send("GET", "/containers/json", params=params)).json())
+        return list(await self._get("/containers/json", params=params))
 
     async def inspect(self, container: str) -> dict[str, Any] | None:
         """Return everything about a container, by id or name; None where there is none."""
@@ -170,10 +167,9 @@ class DockerApi:
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """Create a container; return its id. Refused with 409 where the name is taken."""
-        response = await self._send(
-            "POST", "/containers/create", params={"name": name}, json=config, limit_s=CREATE_S_MAX
+        return await self._create(
+            "/containers/create", params={"name": name}, json=config, limit_s=CREATE_S_MAX
         )
-        return str(response.json()["Id"])
 
     async def start(self, container: str) -> None:
         await self._send("POST", f"/containers/{container}/start", limit_s=START_S_MAX)
@@ -221,7 +217,7 @@ class DockerApi:
         }
         path = f"/containers/{container}/logs"
         frames = Frames()
-        async with self._stream("GET", path, params=params, idle_s=None) as response:
+        async with self._stream("GET", path, params=params) as response:
             async for data in response.aiter_raw():
                 for output in [Output(False, data)] if is_raw else frames.feed(data):
                     hear(output)
@@ -229,9 +225,7 @@ class DockerApi:
     async def stats(self, container: str) -> dict[str, Any]:
         """Return what a container uses at present."""
         params = {"stream": "false", "one-shot": "true"}
-        return cast(
-            dict[str, Any], (await self._send("GET", f"/containers/{container}/stats", params=params)).json()
-        )
+        return dict(await self._get(f"/containers/{container}/stats", params=params))
 
     async def network(self, name: str) -> dict[str, Any] | None:
         return await self._find(f"/networks/{name}")
@@ -239,27 +233,14 @@ class DockerApi:
     # -- commands in a container ------------------------------------------------------------
 
     async def exec_create(self, container: str, config: Mapping[str, Any]) -> str:
-        response = await self._send("POST", f"/containers/{container}/exec", json=config)
-        return str(response.json()["Id"])
-
-    async def exec_run(self, exec_id: str) -> None:
-        """Run it to its end, without its output."""
-        async with self._stream(
-            "POST", f"/exec/{exec_id}/start", json={"Detach": False, "Tty": False}, idle_s=None
-        ) as response:
-            async for _ in response.aiter_raw():
-                pass
+        return await self._create(f"/containers/{container}/exec", json=config)
 
     @asynccontextmanager
     async def exec_attach(self, exec_id: str, *, tty: bool) -> AsyncIterator[NetworkStream]:
         """Start it and give the connection to its input and output (framed unless ``tty``)."""
         headers = {"Connection": "Upgrade", "Upgrade": "tcp"}
         async with self._stream(
-            "POST",
-            f"/exec/{exec_id}/start",
-            json={"Detach": False, "Tty": tty},
-            headers=headers,
-            idle_s=None,
+            "POST", f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty}, headers=headers
         ) as response:
             if response.status_code != 101:
                 raise DockerRefused(response.status_code, "the engine did not hand the connection over")
@@ -269,7 +250,7 @@ class DockerApi:
         await self._send("POST", f"/exec/{exec_id}/resize", params={"h": str(rows), "w": str(columns)})
 
     async def exec_inspect(self, exec_id: str) -> dict[str, Any]:
-        return cast(dict[str, Any], (await self._send("GET", f"/exec/{exec_id}/json")).json())
+        return dict(await self._get(f"/exec/{exec_id}/json"))
 
     # -- volumes ----------------------------------------------------------------------------
 
@@ -277,17 +258,17 @@ class DockerApi:
         return await self._find(f"/volumes/{name}")
 
     async def volumes(self) -> list[dict[str, Any]]:
-        return list((await self._send("GET", "/volumes")).json().get("Volumes") or ())
+        return list((await self._get("/volumes")).get("Volumes") or ())
 
     async def containers_with_volume(self, name: str) -> list[dict[str, Any]]:
         """Return the containers that mount a volume, stopped ones too."""
         params = {"all": "true", "filters": json.dumps({"volume": [name]})}
-        return cast(list[dict[str, Any]], (await self._send("GET", "/containers/json", params=params)).json())
+        return list(await self._get("/containers/json", params=params))
 
     async def read_archive(self, container: str, path: str, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send a path of a container as a tar stream."""
         where, plain = f"/containers/{container}/archive", {"Accept-Encoding": "identity"}
-        async with self._stream("GET", where, params={"path": path}, headers=plain, idle_s=None) as response:
+        async with self._stream("GET", where, params={"path": path}, headers=plain) as response:
             async for data in response.aiter_raw():
                 await send(data)
 
@@ -306,46 +287,34 @@ class DockerApi:
     # -- HTTP ---------------------------------------------------------------------------------
 
     async def _find(self, path: str) -> dict[str, Any] | None:
+        body = await self._send("GET", path, absent_ok=True)
+        return None if body is None else dict(json.loads(body))
+
+    async def _create(self, path: str, **request: Any) -> str:
+        return str(json.loads(await self._send("POST", path, **request) or b"")["Id"])
+
+    async def _get(self, path: str, **request: Any) -> Any:
+        return json.loads(await self._send("GET", path, **request) or b"")
+
+    async def _send(
+        self, method: str, path: str, *, limit_s: float = CALL_S_MAX, absent_ok: bool = False, **request: Any
+    ) -> bytes | None:
+        """Return the response's body; with ``absent_ok``, None for a 404."""
         try:
-            return cast(dict[str, Any], (await self._send("GET", path)).json())
+            async with self._stream(method, path, limit_s=limit_s, **request) as response:
+                return await response.aread()
         except DockerRefused as refused:
-            if refused.status == 404:
+            if absent_ok and refused.status == 404:
                 return None
             raise
 
-    async def _send(
-        self,
-        method: str,
-        path: str,
-        *,
-        limit_s: float = CALL_S_MAX,
-        versioned: bool = True,
-        absent_ok: bool = False,
-        **request: Any,
-    ) -> httpx.Response:
-        prefix = await self.version_prefix() if versioned else ""
-        while True:
-            try:
-                response = await self._http.request(method, prefix + path, timeout=limit_s, **request)
-            except httpx.TimeoutException as error:
-                raise DockerTimeout(limit_s) from error
-            except httpx.TransportError as error:
-                raise self._away(error) from error
-            other = await self._other_prefix(prefix, response.status_code, response.content)
-            if other is None:
-                break
-            prefix = other
-        if response.status_code >= 400 and not (absent_ok and response.status_code == 404):
-            raise DockerRefused(response.status_code, _message(response.content))
-        return response
-
     @asynccontextmanager
     async def _stream(
-        self, method: str, path: str, *, idle_s: float | None, **request: Any
+        self, method: str, path: str, *, limit_s: float | None = None, versioned: bool = True, **request: Any
     ) -> AsyncIterator[httpx.Response]:
-        """Open a stream; ``idle_s``: how long nothing may come (None: forever)."""
-        prefix: str | None = await self.version_prefix()
-        timeout = httpx.Timeout(CALL_S_MAX, read=idle_s)
+        """Open a stream; ``limit_s``: how long nothing may come (None: forever)."""
+        prefix: str | None = await self.version_prefix() if versioned else ""
+        timeout = httpx.Timeout(limit_s or CALL_S_MAX, read=limit_s)
         try:
             while prefix is not None:
                 async with self._http.stream(method, prefix + path, timeout=timeout, **request) as response:
@@ -353,13 +322,13 @@ class DockerApi:
                         yield response
                         return
                     refusal = await response.aread()
-                    prefix = await self._other_prefix(prefix, response.status_code, refusal)
-                    if prefix is None:
-                        raise DockerRefused(response.status_code, _message(refusal))
+                prefix = await self._other_prefix(prefix, response.status_code, refusal)
+            raise DockerRefused(response.status_code, _message(refusal))
         except httpx.TimeoutException as error:
-            raise DockerTimeout(idle_s or CALL_S_MAX) from error
+            raise DockerTimeout(limit_s or CALL_S_MAX) from error
         except httpx.TransportError as error:
-            raise self._away(error) from error
+            why = str(error) or type(error).__name__
+            raise DockerAway(f"Docker at {self.socket} cannot be reached: {why}") from error
 
     async def version_prefix(self) -> str:
         """Agree with the engine on a version of the API; what was agreed holds until it refuses that."""
@@ -378,9 +347,6 @@ class DockerApi:
         self._prefix = None
         other = await self.version_prefix()
         return other if other != prefix else None
-
-    def _away(self, error: Exception) -> DockerAway:
-        return DockerAway(f"Docker at {self.socket} cannot be reached: {str(error) or type(error).__name__}")
 
 
 class Frames:

@@ -83,11 +83,6 @@ class Credentials:
         return None
 
 
-def read_credentials(path: Path | None = None) -> dict[str, Auth]:
-    """Return what ``config.json`` itself has, by registry; {} where there is none."""
-    return credentials_of(read_config(path))
-
-
 def read_config(path: Path | None = None) -> Mapping[str, Any]:
     """Return ``config.json``; {} where there is none that can be read."""
     try:

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.docker.api import DockerApi, DockerError, DockerRefused
+from agent.repeat import repeat
 from agent.supervisor import write_json
 from journal.clocks import is_future
 from journal.program.clock import Clock
@@ -145,16 +147,8 @@ class Images:
         """Collect until cancelled, by the checked time instead of the machine's."""
         self._wall = clock.now
         await clock.certain.wait()
-        trouble = ""
-        while True:
-            try:
-                await self.collect(limits)
-                trouble = ""
-            except (DockerError, OSError) as error:
-                if str(error) != trouble:
-                    self._log.warning("images.not_collected", reason=str(error))
-                trouble = str(error)
-            await trio.sleep(COLLECT_S)
+        log = partial(self._log.warning, "images.not_collected")
+        await repeat(partial(self.collect, limits), COLLECT_S, (DockerError, OSError), log)
 
     async def collect(self, limits: ImageLimits) -> None:
         """Remove what is too old, and more while the disk is too full. Raises ``DockerError``."""

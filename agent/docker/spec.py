@@ -9,8 +9,10 @@ from typing import Any
 from agent.decide.model import LocalTask
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit, shared_folder, volume_of
+from agent.docker.api import SECOND_NS
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.docker.network import joining, of_pause
+from agent.host.size import CPU_UNITS_A_CORE
 from agent.host.task_inputs import variables_of
 from agent.net.metadata_address import own_address
 from cluster.records import (
@@ -37,10 +39,7 @@ MEMORY_MIB_MIN = 6
 """The engine refuses less; the ECS agent rounds up too."""
 SHARES_MIN = 2
 CPU_PERIOD_US = 100_000
-CPU_UNITS_A_CORE = 1024
 SIGNAL_DEFAULT = "SIGTERM"
-SECOND_NS = 1_000_000_000
-
 _OF_IPC = ("kernel.msg", "kernel.sem", "kernel.shm", "fs.mqueue.")
 """Kernel parameters that belong to the namespace of shared memory and messages."""
 
@@ -176,7 +175,7 @@ def _host_config(
     local: LocalTask, container: ContainerDefinition, cgroup_parent: str, host_ranges: Mapping[str, int]
 ) -> dict[str, Any]:
     mode = local.definition.network_mode or NetworkMode.BRIDGE
-    host: dict[str, Any] = {
+    return {
         "NetworkMode": "none" if container.disable_networking else str(mode),
         "PortBindings": _port_bindings(container, host_ranges) if mode is NetworkMode.BRIDGE else {},
         "Binds": binds(local, container),
@@ -203,7 +202,6 @@ def _host_config(
         **_resources(local, container, has_parent=bool(cgroup_parent)),
         **_linux(container.linux_parameters, shares_memory=local.definition.ipc_mode == "task"),
     }
-    return host
 
 
 def _logs(local: LocalTask, container: ContainerDefinition, defaults: LogDefaults | None) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.decide.model import LocalTask
-from agent.host.size import CPU_UNITS_A_CORE, mounts
+from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
 from cluster.records import ContainerDefinition
 
 PARENT_DEFAULT = "synod"
@@ -84,13 +84,13 @@ class Cgroups:
         roots = {name: path for name, path in one.items() if name in ("memory", "cpu")}
         version = 1
         if not roots and two is not None:
-            have = _read(two / "cgroup.controllers").split()
+            have = read_or_empty(two / "cgroup.controllers").split()
             roots = {name: two for name in ("memory", "cpu") if name in have}
             version = 2
         if len(roots) < 2:
             return "the kernel offers no memory and cpu controllers here"
         others = tuple(sorted({*one.values(), *([two] if two else [])} - set(roots.values())))
-        top = _delegated(roots["cpu"], _read(own)) if version == 2 else ""
+        top = _delegated(roots["cpu"], read_or_empty(own)) if version == 2 else ""
         made = cls(version, roots, others, f"{top}/{parent}/{instance}".lstrip("/"), top)
         try:
             made._make(made.base)
@@ -190,7 +190,7 @@ class Cgroups:
         if self.version == 2:
             _write_if_there(folder / "memory.swap.max", most_mib << 20)
             return
-        limit = _read(folder / "memory.limit_in_bytes").strip()
+        limit = read_or_empty(folder / "memory.limit_in_bytes").strip()
         if limit.isdecimal() and int(limit) < UNLIMITED_V1:
             _write_if_there(folder / "memory.memsw.limit_in_bytes", int(limit) + (most_mib << 20))
         elif not most_mib:
@@ -202,7 +202,7 @@ class Cgroups:
         for folder in (root / group).parents:
             if folder == root / self._top:
                 return
-            kept = [_read(below / "memory.low").strip() for below in _groups(folder)]
+            kept = [read_or_empty(below / "memory.low").strip() for below in _groups(folder)]
             _write_if_there(folder / "memory.low", sum(int(each) for each in kept if each.isdecimal()))
 
     def _set_shares(self, group: str, cpu: int) -> None:
@@ -220,7 +220,7 @@ def remove_group(folder: Path) -> None:
     """Kill every process of a group and remove it; one that is not there is fine."""
     deadline = time.monotonic() + EMPTY_S_MAX
     while True:
-        for pid in _read(folder / "cgroup.procs").split():
+        for pid in read_or_empty(folder / "cgroup.procs").split():
             try:
                 os.kill(int(pid), signal.SIGKILL)
             except ProcessLookupError:
@@ -230,7 +230,7 @@ def remove_group(folder: Path) -> None:
         except FileNotFoundError:
             return
         except OSError as error:
-            if error.errno != errno.EBUSY or time.monotonic() > deadline or _has_groups(folder):
+            if error.errno != errno.EBUSY or time.monotonic() > deadline or _groups(folder):
                 return
             time.sleep(_RETRY_S)
         else:
@@ -241,16 +241,12 @@ def _delegated(root: Path, groups: str) -> str:
     """Return the group above this process's if it is delegated with both controllers, else ""."""
     own = next((line.removeprefix("0::/") for line in groups.splitlines() if line.startswith("0::/")), "")
     above = own.rpartition("/")[0]
-    if above and {"cpu", "memory"} <= set(_read(root / above / "cgroup.controllers").split()):
+    if above and {"cpu", "memory"} <= set(read_or_empty(root / above / "cgroup.controllers").split()):
         for name in DELEGATED:
             with suppress(OSError):
                 if os.getxattr(root / above, name) == b"1":
                     return above
     return ""
-
-
-def _has_groups(folder: Path) -> bool:
-    return bool(_groups(folder))
 
 
 def _groups(folder: Path) -> list[Path]:
@@ -263,7 +259,7 @@ def _groups(folder: Path) -> list[Path]:
 
 def _enable(folder: Path) -> None:
     """Let groups below ``folder`` have the controllers (version 2)."""
-    have = _read(folder / "cgroup.subtree_control").split()
+    have = read_or_empty(folder / "cgroup.subtree_control").split()
     missing = [name for name in ("cpu", "memory") if name not in have]
     if missing:
         _write(folder / "cgroup.subtree_control", " ".join(f"+{name}" for name in missing))
@@ -279,13 +275,6 @@ def _mounts(text: str) -> tuple[dict[str, Path], Path | None]:
         for controller in mount.controllers:
             one.setdefault(controller, Path(mount.point))
     return one, two
-
-
-def _read(file: Path) -> str:
-    try:
-        return file.read_text()
-    except OSError:
-        return ""
 
 
 def _write_if_there(file: Path, value: object) -> None:

@@ -100,7 +100,7 @@ class AgentFolder:
                 ) from None
             os.ftruncate(lock, 0)
             os.pwrite(lock, str(os.getpid()).encode(), 0)
-            identity = _read_identity(path)
+            identity = read_identity(path)
             if identity is None:
                 if any((path / "tasks").iterdir()):
                     raise FolderError(
@@ -157,7 +157,7 @@ class AgentFolder:
         folder = self.task_folder(local.id)
         if not folder.exists():
             folder.mkdir(mode=self.task_mode)
-            _sync_folder(folder.parent)
+            sync_path(folder.parent)
         write_json(
             str(folder / "task.json"),
             {
@@ -175,11 +175,6 @@ class AgentFolder:
 
     def task_folder(self, task: str) -> Path:
         return self.path / "tasks" / check_name(task, "task")
-
-
-def read_identity(path: Path) -> Identity | None:
-    """Return whose folder it is, without opening it; None where there is none. Raises ``FolderError``."""
-    return _read_identity(path)
 
 
 def volume_directory(folder: Path, name: str) -> Path:
@@ -202,7 +197,8 @@ def log_files(agent_folder: Path, task: str, container: str) -> list[Path]:
     return older + newest + sorted(spool, key=lambda path: int(path.suffix[1:]))
 
 
-def _read_identity(path: Path) -> Identity | None:
+def read_identity(path: Path) -> Identity | None:
+    """Return whose folder it is, without opening it; None where there is none. Raises ``FolderError``."""
     file = path / "agent.json"
     try:
         value = json.loads(file.read_text("utf-8"))
@@ -259,9 +255,10 @@ def _read_task(file: Path) -> LocalTask:
         raise FolderError(f"{file} is damaged: {error!r}") from error
 
 
-def _sync_folder(path: Path) -> None:
-    folder = os.open(path, os.O_RDONLY)
+def sync_path(path: Path) -> None:
+    """Make a file's content, or a directory's entries, survive a power loss."""
+    handle = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        os.fsync(handle)
     finally:
-        os.close(folder)
+        os.close(handle)

@@ -74,7 +74,7 @@ def size_of(cores: int, read: Read, *, own_group: bool) -> Size:
 
 def measure(*, own_group: bool = False) -> Size:
     """Return the size of this machine."""
-    return size_of(len(os.sched_getaffinity(0)), _read, own_group=own_group)
+    return size_of(len(os.sched_getaffinity(0)), read_or_empty, own_group=own_group)
 
 
 def _memory_mib(meminfo: str) -> int:
@@ -117,7 +117,7 @@ def _number(text: str) -> int:
     return int(text) if text.isdecimal() else 0
 
 
-def _read(path: str) -> str:
+def read_or_empty(path: str | Path) -> str:
     try:
         return Path(path).read_text()
     except OSError:

@@ -25,6 +25,7 @@ from agent.logs.lines import Lines, Wanted
 from agent.logs.multiline import Joiner, pattern_of
 from agent.logs.retention import Limits, Retention
 from agent.logs.store import BLOCK_BYTES, SEGMENT_BYTES, STORE, About, Key, Store, Stream
+from agent.repeat import repeat
 from cluster.query.pattern import PatternInvalid
 from cluster.records import ContainerDefinition
 from cluster.records.logs import GroupRules, group_of, stream_name
@@ -101,7 +102,8 @@ class LogKeeper:
     ) -> None:
         """Collect and expire until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self._tend, read_rules)
+            log = partial(self._log.warning, "logs.not_pruned")
+            self._nursery.start_soon(repeat, partial(self._tend, read_rules), RULES_S, OSError, log)
             task_status.started()
             while True:
                 self._leaving &= self._tasks().keys()
@@ -194,19 +196,10 @@ class LogKeeper:
         await trio.to_thread.run_sync(self._retention.make_room)
 
     async def _tend(self, read_rules: ReadRules) -> None:
-        trouble = ""
-        while True:
-            for key in list(self._archived):
-                if job := self._job(key):
-                    await self._begin(job).wait()
-            try:
-                await self.expire(read_rules)
-                trouble = ""
-            except OSError as error:
-                if str(error) != trouble:
-                    self._log.warning("logs.not_pruned", reason=str(error))
-                trouble = str(error)
-            await trio.sleep(RULES_S)
+        for key in list(self._archived):
+            if job := self._job(key):
+                await self._begin(job).wait()
+        await self.expire(read_rules)
 
     def _now_ms(self) -> int:
         return round(self._wall() * 1000)

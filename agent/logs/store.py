@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from agent.host.folder import sync_path
 from agent.logs import segments
 from agent.logs.lines import BYTES_MAX, DAMAGED, Line, Lines, Wanted, notice
 from agent.supervisor import write_json
@@ -262,11 +263,7 @@ class Store:
         with self._lock:
             stream = self._streams[key]
             for path in (stream.path(stream.segments[-1]), stream.folder) if stream.segments else ():
-                file = os.open(path, os.O_RDONLY)
-                try:
-                    os.fsync(file)
-                finally:
-                    os.close(file)
+                sync_path(path)
 
     def close(self, key: Key) -> None:
         """Note, durably, that a stream is complete."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
+from functools import partial
 from ipaddress import IPv4Interface, IPv4Network
 
 import trio
@@ -14,6 +15,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.firewall import EFFECTS, Block, blocks
 from agent.net.network import TaskNetwork, links, run
+from agent.repeat import repeat
 
 REPAIR_S = 5.0
 INSPECT_S = 15.0
@@ -22,17 +24,7 @@ INSPECT_S = 15.0
 
 async def keep_rules(network: TaskNetwork, log: FilteringBoundLogger) -> None:
     """Restore the agent's rules whenever they go missing, until cancelled."""
-    is_failing = False
-    while True:
-        try:
-            await network.repair()
-        except OSError as error:
-            if not is_failing:
-                log.error("machine.refused", action="firewall", reason=str(error))
-            is_failing = True
-        else:
-            is_failing = False
-        await trio.sleep(REPAIR_S)
+    await repeat(network.repair, REPAIR_S, OSError, partial(log.error, "machine.refused", action="firewall"))
 
 
 async def report_blocks(gateway: IPv4Interface, hooks: Collection[str], log: FilteringBoundLogger) -> None:

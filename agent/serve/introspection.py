@@ -8,19 +8,19 @@ nothing; it listens on this machine only, unless told otherwise.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
-import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.loop import Agent
 from agent.decide.lifecycle import essential_end, states_of
 from agent.decide.model import LocalTask
 from agent.decide.statuses import task_status
-from cluster.records import ContainerStatus, DesiredStatus
+from cluster.records import ContainerStatus, DesiredStatus, TaskStatus
 from journal.http import HttpServer, Page, Reply, Request, by_path, listeners
 
 LISTEN_DEFAULT = "127.0.0.1:51678"
@@ -77,7 +77,8 @@ async def serve(agent: Agent, listen: str, names: Names, version: str, log: Filt
     await HttpServer(by_path(pages(agent, names, version)), log).serve(sockets)
 
 
-def _task(agent: Agent, names: Names, local: LocalTask) -> dict[str, Any]:
+def status_now(agent: Agent, local: LocalTask) -> tuple[TaskStatus, bool]:
+    """Return a task's status, which may not have been reported yet, and whether it is stopping."""
     states = states_of(local, agent.machine.containers)
     end = essential_end(local.containers, states)
     is_stopping = local.task.desired_status is DesiredStatus.STOPPED or end is not None
@@ -89,8 +90,13 @@ def _task(agent: Agent, names: Names, local: LocalTask) -> dict[str, Any]:
         stopping=is_stopping,
         end=end,
         waits_for={},
-        wall=trio.current_time(),
+        wall=time.time(),
     )
+    return status, is_stopping
+
+
+def _task(agent: Agent, names: Names, local: LocalTask) -> dict[str, Any]:
+    status, is_stopping = status_now(agent, local)
     return {
         "Arn": names.arn("task", agent.cluster, local.id),
         "DesiredStatus": str(DesiredStatus.STOPPED if is_stopping else DesiredStatus.RUNNING),

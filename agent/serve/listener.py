@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.callers import why_not
+from agent.repeat import repeat
 from agent.sessions.command import Start
 from agent.sessions.serve import PATH, Sessions
 from agent.volumes import serve as volumes
@@ -60,7 +62,8 @@ class Port:
         door = Door(self._access, self._is_revoked)
         async with trio.open_nursery() as nursery:
             if self._access is not None:
-                nursery.start_soon(self._follow, journal)
+                log = partial(self._log.warning, "revoked.unknown")
+                nursery.start_soon(repeat, partial(self._follow, journal), AGAIN_S, JournalError, log)
             await HttpServer(self.respond, self._log, LIMITS, door=door).serve(sockets)
 
     async def respond(self, request: Request) -> Reply:
@@ -89,21 +92,12 @@ class Port:
                 self._revoked[key] = record.value
             self._sessions.look_again()
 
-        trouble = ""
-        while True:
+        async with journal.replica(REVOKED) as replica:
+            stop = replica.subscribe(hear)
+            self._revoked = {key: record.value for key, record in replica.scan()}
+            self._sessions.look_again()
             try:
-                async with journal.replica(REVOKED) as replica:
-                    stop = replica.subscribe(hear)
-                    self._revoked = {key: record.value for key, record in replica.scan()}
-                    self._sessions.look_again()
-                    trouble = ""
-                    try:
-                        while True:
-                            await replica.changed(replica.revision)
-                    finally:
-                        stop()
-            except JournalError as error:
-                if trouble != str(error):
-                    self._log.warning("revoked.unknown", reason=str(error))
-                trouble = str(error)
-            await trio.sleep(AGAIN_S)
+                while True:
+                    await replica.changed(replica.revision)
+            finally:
+                stop()

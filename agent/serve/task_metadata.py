@@ -21,15 +21,15 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.loop import Agent
-from agent.decide.lifecycle import essential_end, states_of
+from agent.decide.lifecycle import states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
-from agent.decide.statuses import task_status
 from agent.docker.api import DockerApi, DockerError
+from agent.host.size import CPU_UNITS_A_CORE
 from agent.net.metadata_address import VARIABLE
-from agent.serve.introspection import JSON, Names
+from agent.serve.introspection import JSON, Names, status_now
 from agent.supervisor import write_json
 from cluster.keys import uuid_of
-from cluster.records import ContainerStatus, DesiredStatus, NetworkMode, TaskStatus
+from cluster.records import ContainerStatus, NetworkMode, TaskStatus
 from cluster.records.logs import group_of, stream_name
 from journal.http import HttpServer, Limits, Reply, Request, Respond, text
 
@@ -41,7 +41,6 @@ IP_FREEBIND = 15
 BACKLOG = 128
 LABELS = "com.amazonaws.ecs."
 LIMITS = Limits(connections_max=256)
-CPU_UNITS_A_CORE = 1024
 SAMPLES_KEPT_MAX = 1_024
 
 Stats = Callable[[ContainerState], Awaitable[Mapping[str, Any] | None]]
@@ -111,7 +110,7 @@ def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Res
         states = states_of(local, agent.machine.containers)
         told: Any
         if what in ([], ["task"], ["taskWithTags"]):
-            status = _status(agent, local, states)
+            status = status_now(agent, local)[0]
             containers = {
                 each.name: _container(agent, names, local, each, states) for each in status.containers
             }
@@ -126,19 +125,6 @@ def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Res
         return Reply(json.dumps(told).encode(), HTTPStatus.OK, JSON)
 
     return respond
-
-
-def _status(agent: Agent, local: LocalTask, states: dict[str, ContainerState]) -> TaskStatus:
-    end, reported = essential_end(local.containers, states), agent.reported.get(local.id)
-    return task_status(
-        local,
-        states,
-        before=reported.record if reported else None,
-        stopping=local.task.desired_status is DesiredStatus.STOPPED or end is not None,
-        end=end,
-        waits_for={},
-        wall=time.time(),
-    )
 
 
 def _task(

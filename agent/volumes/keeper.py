@@ -19,6 +19,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import guarded_writes, start_problem, surveyed
+from agent.repeat import repeat
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Found, Store, StoreUnavailable, VolumeError, flush
 from cluster import keys, offers
@@ -81,20 +82,19 @@ class VolumeKeeper:
         """Keep the inventory up to date, from when the instance is ``registered`` until cancelled."""
         await registered.wait()
         known: object = None
-        due_at, trouble = float("-inf"), ""
-        while True:
-            try:
-                await self._claim_used()
-                now = await self._survey()
-                if now != known or trio.current_time() >= due_at:
-                    await self.report()
-                    known, due_at = now, trio.current_time() + REPORT_S
-                trouble = ""
-            except (VolumeError, JournalError) as error:
-                if str(error) != trouble:
-                    self._log.warning("volumes.not_reported", reason=str(error))
-                trouble = str(error)
-            await trio.sleep(SURVEY_S)
+        due_at = float("-inf")
+
+        async def step() -> None:
+            nonlocal known, due_at
+            await self._claim_used()
+            now = await self._survey()
+            if now != known or trio.current_time() >= due_at:
+                await self.report()
+                known, due_at = now, trio.current_time() + REPORT_S
+
+        await repeat(
+            step, SURVEY_S, (VolumeError, JournalError), partial(self._log.warning, "volumes.not_reported")
+        )
 
     def lock(self, name: str) -> trio.Lock:
         """Return what is held by whoever creates, copies or deletes a volume."""

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from agent.docker.credentials import Credentials, read_credentials
+from agent.docker.credentials import Credentials, credentials_of, read_config
 from agent.docker.spec import Image
 from journal.program.logs import get_logger
 
@@ -37,7 +37,7 @@ def login(user: str, password: str, registry: str) -> dict[str, str]:
 
 def test_credentials_of_docker_login(tmp_path: Path) -> None:
     file = tmp_path / "config.json"
-    assert read_credentials(file) == {}
+    assert credentials_of(read_config(file)) == {}
     auths: dict[str, Any] = {
         "r.test": entry(),
         "https://old.test/v2/": {"username": "a", "password": "b"},
@@ -48,7 +48,7 @@ def test_credentials_of_docker_login(tmp_path: Path) -> None:
         "worse.test": 1,
     }
     file.write_text(json.dumps({"auths": auths}))
-    assert read_credentials(file) == {
+    assert credentials_of(read_config(file)) == {
         "r.test": login("u", "p", "r.test"),
         "old.test": login("a", "b", "https://old.test/v2/"),
         "azure.test": {"identitytoken": "t0ken", "serveraddress": "azure.test"},
@@ -56,7 +56,7 @@ def test_credentials_of_docker_login(tmp_path: Path) -> None:
     }
     for text in ("[]", "{", '{"auths": []}'):
         file.write_text(text)
-        assert read_credentials(file) == {}
+        assert credentials_of(read_config(file)) == {}
 
 
 async def test_a_login_counts_from_the_next_pull_on(tmp_path: Path) -> None:

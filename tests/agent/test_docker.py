@@ -213,7 +213,9 @@ async def test_health_is_told_by_events(
                 state = await runtime.changed(local.id, "main", state)
             assert state.health is HealthStatus.UNHEALTHY
             exec_id = await here.api.exec_create(str(state.runtime_id), {"Cmd": ["touch", "/well"]})
-            await here.api.exec_run(exec_id)
+            async with here.api.exec_attach(exec_id, tty=False) as output:
+                while await output.read(4096):
+                    pass
             state = await runtime.changed(local.id, "main", state)
             assert (state.phase, state.health) == (Phase.RUNNING, HealthStatus.HEALTHY)
             nursery.cancel_scope.cancel()
