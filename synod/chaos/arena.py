@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import shutil
 import signal
 import sys
@@ -21,11 +20,13 @@ from typing import Any
 import psutil
 import trio
 
+from agent.host.folder import sync_path
 from journal.client import Journal, connect
 from journal.client.members import is_made
 from journal.connection import Connection, Connector
 from journal.errors import InvalidRequest, JournalError
 from journal.paxos.changes import AddLearner, Remove
+from journal.program.process import leaves
 from journal.rpc.client.connector import new_connector
 from journal.status import NodeStatus
 from journal.types import NodeId
@@ -37,7 +38,9 @@ from synod.chaos.network import CLIENTS, Cuts, Network, inside
 from synod.chaos.network import endpoint as place_of
 from synod.history import Recorder
 from synod.history.client import error_json, record_end
-from synod.local import LocalCluster
+from synod.local import LocalCluster, LocalClusterError
+from synod.local.processes import last_lines
+from synod.local.view import ballot_of
 
 SAMPLE_INTERVAL_S = 0.5
 SAMPLE_TIMEOUT_S = 0.4
@@ -55,6 +58,10 @@ STORAGE_FAILED = 3
 
 class NoProgress(Exception):
     """Harm was undone, and yet the journal does not go on."""
+
+
+FAILURES = NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSlowError
+"""What ends a run early, and fails it."""
 
 
 class ChaosCluster(LocalCluster):
@@ -143,6 +150,10 @@ class Arena:
         self.recorder.note(f"PROBLEM: {text}", problem=text)
         self.say(f"PROBLEM: {text}")
 
+    def failed(self, group: BaseExceptionGroup[Any]) -> None:
+        error = leaves(group)[0]
+        self.problem(f"{type(error).__name__}: {error}")
+
     @contextlib.contextmanager
     def fault(self, kind: str, text: str, nodes: Sequence[int]) -> Iterator[int]:
         """Note that harm is done, and when it is undone."""
@@ -166,7 +177,7 @@ class Arena:
 
     def leader(self) -> int | None:
         """Return who leads by the highest ballot of what was sampled last."""
-        leaders = [(_ballot(said), node) for node, said in self.said.items() if said.role == "leader"]
+        leaders = [(ballot_of(said), node) for node, said in self.said.items() if said.role == "leader"]
         return max(leaders)[1] if leaders else None
 
     def by_rank(self, ranks: Sequence[int]) -> list[int]:
@@ -284,10 +295,8 @@ class Arena:
 
     # -- what an operator does ---------------------------------------------------------------
 
-    @contextlib.asynccontextmanager
-    async def journal(self) -> Any:
-        async with connect(self.cluster.endpoints, cluster=self.cluster.cluster_id) as journal:
-            yield journal
+    def journal(self) -> contextlib.AbstractAsyncContextManager[Journal]:
+        return connect(self.cluster.endpoints, cluster=self.cluster.cluster_id)
 
     async def compact(self) -> None:
         """Forget history that every client's tail has had for some seconds."""
@@ -297,7 +306,6 @@ class Arena:
             return
         number = self.recorder.number()
         self.recorder.invoke("chaos", number, "compact", revision=revision)
-        journal: Journal
         async with self.journal() as journal:
             try:
                 self.compacted = revision
@@ -307,7 +315,6 @@ class Arena:
                 self.recorder.complete("chaos", number, **error_json(error))
 
     async def transfer(self, to: int) -> str:
-        journal: Journal
         async with self.journal() as journal:
             try:
                 number = self.numbers.get(to, to)
@@ -328,7 +335,6 @@ class Arena:
             self.network.join(self.joining)
             self.cluster.set_clock(self.joining, 0.0)
         node, place = self.joining, place_of(self.joining)
-        journal: Journal
         try:
             async with self.journal() as journal:
                 await ensure(journal, AddLearner(NodeId(node), place))
@@ -347,7 +353,6 @@ class Arena:
 
     async def shrink(self, node: int) -> str:
         """Remove a node for good, and stop it when it is no member any more."""
-        journal: Journal
         change = Remove(NodeId(self.numbers.get(node, node)))
         try:
             async with self.journal() as journal:
@@ -383,19 +388,14 @@ class Arena:
                 await connector.aclose()
 
     async def _ask(self, connector: Connector, connections: dict[int, Connection], node: int) -> None:
-        if node in self.down | self.paused:
-            self.said.pop(node, None)
-            return
-        with trio.move_on_after(SAMPLE_TIMEOUT_S) as scope:
-            try:
+        with trio.move_on_after(SAMPLE_TIMEOUT_S), contextlib.suppress(JournalError):
+            if node not in self.down | self.paused:
                 if node not in connections:
                     connections[node] = await connector.connect(self.cluster.endpoint(node))
                 self.said[node] = await connections[node].status()
                 self.numbers[node] = self.said[node].node
-            except JournalError:
-                self.said.pop(node, None)
-        if scope.cancelled_caught:
-            self.said.pop(node, None)
+                return
+        self.said.pop(node, None)
 
     def _look(self) -> None:
         running = self.cluster.running()
@@ -430,7 +430,7 @@ class Arena:
         if node in self.may_end and code == STORAGE_FAILED:
             self.recorder.note(f"node {node} ended because of its disk, as it must")
             return
-        tail = "\n".join(f"    {line[:300]}" for line in _last(self.cluster.log(f"node-{node}")))
+        tail = "\n".join(f"    {line[:300]}" for line in last_lines(self.cluster.log(f"node-{node}"), 6))
         self.problem(f"node {node} ended by itself with exit code {code}:\n{tail}")
 
     def start_client(
@@ -528,26 +528,10 @@ def clients_cut(nodes: Sequence[int]) -> dict[tuple[int, int], float]:
     return {way: 1.0 for node in nodes for way in ((node, CLIENTS), (CLIENTS, node))}
 
 
-def first_of(error: BaseException) -> BaseException:
-    """Return the first real one of nested groups of exceptions."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
-
-
-def _ballot(said: NodeStatus) -> tuple[int, int]:
-    number, _, node = said.ballot.partition(".")
-    return int(number), int(node or 0)
-
-
 def _remove(folder: Path) -> None:
     """Remove a folder for good: no loss of power brings it back."""
     shutil.rmtree(folder)
-    parent = os.open(folder.parent, os.O_RDONLY)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
+    sync_path(folder.parent)
 
 
 def _rss(pid: int | None) -> int:
@@ -555,9 +539,3 @@ def _rss(pid: int | None) -> int:
         return int(psutil.Process(pid).memory_info().rss) if pid else 0
     except psutil.Error:
         return 0
-
-
-def _last(log: Path) -> list[str]:
-    from synod.local.processes import last_lines
-
-    return last_lines(log, 6)

@@ -41,6 +41,7 @@ from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_c
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
+from synod.local.processes import poll
 from synod.local.state import free_ports
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ HEALTHY_AFTER_S = 1.0
 """Schedulers take a running task for healthy after so long, so that many updates fit into a run."""
 READY_S = 60.0
 STEADY_S = 180.0
+FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause": 1, "api": 1, "balancer": 2}
 REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 SCRIPT = (
     'echo "begin $SYNOD_TASK" >> {file}; trap \'echo "end $SYNOD_TASK" >> {file}; kill $!; exit 0\' TERM;'
@@ -131,7 +133,7 @@ class ControlChaos:
         cluster.start_extras()
         cluster.start_api(free_ports(1)[0])
         self.ecs = aws.client(cluster)
-        self._until_answered(lambda: self.ecs.list_clusters(), READY_S)
+        self._call("list_clusters")
         for service, tasks in ((WEB, WEB_TASKS), (WORKER, 3), (DAEMON, None)):
             self.create(service, tasks)
         (port,) = free_ports(1)
@@ -142,14 +144,14 @@ class ControlChaos:
         wait_served(routes)
         self._load = Load(routes, REQUESTS_PER_S)
 
-    def _until_answered(self, call: Callable[[], Any], within_s: float) -> Any:
-        """Repeat a call that only faults of the control plane may fail."""
+    def _call(self, operation: str, **parameters: Any) -> Any:
+        """Call ECS, and repeat the call while faults of the control plane fail it."""
         from botocore.exceptions import BotoCoreError, ClientError
 
-        deadline = time.monotonic() + within_s
+        deadline = time.monotonic() + READY_S
         while True:
             try:
-                return call()
+                return getattr(self.ecs, operation)(**parameters)
             except (BotoCoreError, ClientError) as error:
                 if (
                     isinstance(error, ClientError)
@@ -173,18 +175,12 @@ class ControlChaos:
             "command": ["sh", "-c", SCRIPT.format(file=self.file, command=command)],
             "stopTimeout": 5,
         }
-        answer = self._until_answered(
-            lambda: self.ecs.register_task_definition(family=service, containerDefinitions=[container]),
-            READY_S,
-        )
+        answer = self._call("register_task_definition", family=service, containerDefinitions=[container])
         return str(answer["taskDefinition"]["taskDefinitionArn"])
 
     def create(self, service: str, tasks: int | None) -> None:
         wanted = {"desiredCount": tasks} if tasks is not None else {"schedulingStrategy": "DAEMON"}
-        definition = self.define(service)
-        self._until_answered(
-            lambda: self.ecs.create_service(serviceName=service, taskDefinition=definition, **wanted), READY_S
-        )
+        self._call("create_service", serviceName=service, taskDefinition=self.define(service), **wanted)
 
     def update(self) -> None:
         """Ask for something new; where the API is down, ask again later."""
@@ -193,7 +189,7 @@ class ControlChaos:
             {"desiredCount": self.rng.randint(1, 6)} if service == WORKER and self.rng.random() < 0.6 else {}
         )
         definition = {} if count else {"taskDefinition": self.define(service)}
-        self._until_answered(lambda: self.ecs.update_service(service=service, **count, **definition), READY_S)
+        self._call("update_service", service=service, **count, **definition)
         self.report.updates += 1
         self.tell(f"update {service} {count or definition['taskDefinition'].rpartition('/')[2]}")
 
@@ -222,20 +218,7 @@ class ControlChaos:
             heapq.heappop(self._later)[2]()
 
     def _harm(self) -> None:
-        what = self.rng.choice(
-            [
-                "agent",
-                "agent",
-                "scheduler",
-                "scheduler",
-                "node",
-                "pause",
-                "api",
-                "schedulers",
-                "balancer",
-                "balancer",
-            ]
-        )
+        what = self.rng.choices(list(FAULT_WEIGHTS), list(FAULT_WEIGHTS.values()))[0]
         match what:
             case "agent":
                 number = self.rng.randint(1, AGENTS)
@@ -305,16 +288,12 @@ class ControlChaos:
         return self.report
 
     def _wait_steady(self) -> None:
-        deadline = time.monotonic() + STEADY_S
-        while True:
-            services = self._until_answered(
-                lambda: self.ecs.describe_services(services=[WEB, WORKER, DAEMON]), READY_S
-            )["services"]
-            if all(steady(service) for service in services):
-                return
-            if time.monotonic() > deadline:
-                raise Broken("not steady: " + "; ".join(shown(s) for s in services if not steady(s)))
-            time.sleep(0.2)
+        def unsteady() -> list[str]:
+            services = self._call("describe_services", services=[WEB, WORKER, DAEMON])["services"]
+            return [shown(service) for service in services if not steady(service)]
+
+        if services := poll(unsteady, STEADY_S, pause_s_max=0.2):
+            raise Broken("not steady: " + "; ".join(services))
 
     def _history(self) -> tuple[list[Commit], set[str]]:
         """Return every commit there ever was, and the tasks that run."""

@@ -25,24 +25,23 @@ async def inflict(arena: Arena, fault: Fault) -> None:
     """Do one fault of a round, from its begin to its end."""
     await trio.sleep(fault.after_s)
     nodes = arena.by_rank(fault.ranks)
-    if not nodes:
-        return
-    await _KINDS[fault.kind](arena, fault, nodes)
+    if nodes:
+        await _KINDS[fault.kind](arena, fault, nodes)
 
 
 async def round_of(arena: Arena, each: Round) -> float:
     """Do a round's harm, undo it, and wait for progress; return how many seconds that took."""
     failures: list[Exception] = []
 
-    async def attempt(number: int) -> None:
+    async def attempt(fault: Fault) -> None:
         try:
-            await inflict(arena, each.faults[number])
+            await inflict(arena, fault)
         except (NoProgress, ClientFailed, LocalClusterError) as error:
             failures.append(error)
 
     async with trio.open_nursery() as nursery:
-        for number in range(len(each.faults)):
-            nursery.start_soon(attempt, number)
+        for fault in each.faults:
+            nursery.start_soon(attempt, fault)
     await arena.heal()
     # While another harm goes on, no progress is no fault; it must come when all of it is undone.
     if failures and not all(isinstance(failure, NoProgress) for failure in failures):

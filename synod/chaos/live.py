@@ -21,17 +21,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from journal.client import Journal, connect
-from journal.errors import JournalError
 from journal.offers import prefix_range
+from journal.program.process import leaves
 from synod.chaos import faults
-from synod.chaos.arena import Arena, NoProgress, first_of
-from synod.chaos.clients import ClientFailed
+from synod.chaos.arena import FAILURES, Arena
 from synod.chaos.judge import Verdict, judge
 from synod.chaos.schedule import MILD, Round, rounds
 from synod.history.client import record_json, text
 from synod.local import LocalCluster
-from synod.local.cluster import LocalClusterError
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -77,7 +74,7 @@ def harm(cluster: LocalCluster, seed: int, *, tell: Callable[[str], None], is_tt
     try:
         trio.run(_harm, cluster, seed, tell, is_tty)
     except BaseExceptionGroup as group:
-        raise first_of(group) from None
+        raise leaves(group)[0] from None
 
 
 async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], is_tty: bool) -> None:
@@ -126,7 +123,7 @@ async def _episode(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(arena.watch)
                 live.phase = "reading the base"
-                arena.after = await _base(cluster, arena)
+                arena.after = await _base(arena)
                 arena.first_op = number * EPISODE_OPS
                 for name, kinds in PROCESSES:
                     arena.start_client(name, kinds, live.seed * 1000 + number, pause_s=PAUSE_S)
@@ -138,8 +135,8 @@ async def _episode(
                 live.phase = "collecting"
                 await arena.finish()
                 nursery.cancel_scope.cancel()
-        except* (NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSlowError) as group:
-            arena.problem(f"{type(first_of(group)).__name__}: {first_of(group)}")
+        except* FAILURES as group:
+            arena.failed(group)
         live.phase = "judging"
         return await trio.to_thread.run_sync(judge, arena.files(), arena.problems)
     finally:
@@ -148,11 +145,10 @@ async def _episode(
         arena.close()
 
 
-async def _base(cluster: LocalCluster, arena: Arena) -> int:
+async def _base(arena: Arena) -> int:
     """Record what the space holds under the load's prefixes at one revision; return that."""
     items = []
-    journal: Journal
-    async with connect(cluster.endpoints, cluster=cluster.cluster_id) as journal:
+    async with arena.journal() as journal:
         revision = await journal.revision()
         for prefix in PREFIXES:
             start, end = prefix_range(prefix)
@@ -208,15 +204,8 @@ def _screen(live: Live) -> RenderableType:
     if arena is not None:
         for node in arena.nodes:
             said = arena.said.get(node)
-            state = (
-                "paused"
-                if node in arena.paused
-                else "down"
-                if node in arena.down
-                else said.role
-                if said
-                else "unreachable"
-            )
+            state = "paused" if node in arena.paused else "down" if node in arena.down else ""
+            state = state or (said.role if said else "unreachable")
             facts = (said.ballot, f"{said.revision:,}") if said else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
     now = Text("now: " + ("; ".join(arena.active.values()) if arena and arena.active else "no harm"))

@@ -17,22 +17,20 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from journal.errors import JournalError
 from synod.chaos import faults
-from synod.chaos.arena import Arena, ChaosCluster, NoProgress, first_of
-from synod.chaos.clients import ClientFailed
+from synod.chaos.arena import FAILURES, Arena, ChaosCluster
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk, FuseMissing, python
 from synod.chaos.judge import Verdict, judge
 from synod.chaos.network import ChaosImpossible, Network, enclosed, endpoint, require
 from synod.chaos.page import write_page
 from synod.chaos.schedule import BY_NAME, rounds
-from synod.local.cluster import LocalClusterError
 
 EXIT_FAILED = 1
 EXIT_IMPOSSIBLE = 3
@@ -175,10 +173,10 @@ def _run_inside(options: Options) -> int:
         for node in [node for node in nodes if node not in disks]:
             folder = options.folder / f"disk-{node}"
             fuse[node] = FuseDisk(folder, log=options.folder / f"disk-{node}.log")
-    cluster.disks = {each: disk.folder for each, disk in disks.items()} | {
-        each: disk.folder for each, disk in fuse.items()
-    }
-    arena = Arena(options.folder, cluster, network=network, disks=disks, fuse=fuse, say=_say)
+    cluster.disks = {node: options.folder / f"disk-{node}" for node in (*disks, *fuse)}
+    arena = Arena(
+        options.folder, cluster, network=network, disks=disks, fuse=fuse, say=partial(print, flush=True)
+    )
     try:
         with cluster.as_operator():
             facts = trio.run(_run, arena, options)
@@ -192,10 +190,6 @@ def _run_inside(options: Options) -> int:
     return 0 if verdict.ok else EXIT_FAILED
 
 
-def _say(text: str) -> None:
-    print(text, flush=True)
-
-
 async def _run(arena: Arena, options: Options) -> dict[str, Any]:
     facts: dict[str, Any] = {"rounds": 0, "recovery_s": []}
     with trio.move_on_after(options.seconds + EXTRA_S) as bound:
@@ -204,7 +198,8 @@ async def _run(arena: Arena, options: Options) -> dict[str, Any]:
                 await trio.to_thread.run_sync(arena.cluster.start)
                 await trio.to_thread.run_sync(arena.cluster.wait_ready, 60.0)
                 nursery.start_soon(arena.watch)
-                _start_clients(arena, options)
+                for number, (name, kinds) in enumerate(PROCESSES):
+                    arena.start_client(name, kinds, options.seed * 100 + number)
                 await arena.progress(30)
                 end = trio.current_time() + options.seconds
                 for each in rounds(options.seed, options.nodes, options.kinds):
@@ -213,24 +208,17 @@ async def _run(arena: Arena, options: Options) -> dict[str, Any]:
                     facts["rounds"] = each.number
                     facts["recovery_s"].append(round(await faults.round_of(arena, each), 2))
                 await arena.finish()
-            except* (NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSlowError) as group:
-                error = first_of(group)
-                arena.problem(f"{type(error).__name__}: {error}")
+            except* FAILURES as group:
+                arena.failed(group)
             nursery.cancel_scope.cancel()
     if bound.cancelled_caught:
         arena.problem(f"the run was not over {EXTRA_S:g} s after its time")
     return facts
 
 
-def _start_clients(arena: Arena, options: Options) -> None:
-    for number, (name, kinds) in enumerate(PROCESSES):
-        arena.start_client(name, kinds, options.seed * 100 + number)
-
-
 def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, Any]) -> None:
     """Write what remains of the run, and say where."""
-    files = [*arena.files()]
-    _merge(files, options.folder / "history.jsonl")
+    _merge(arena.files(), options.folder / "history.jsonl")
     about = {
         "seed": options.seed,
         "nodes": options.nodes,

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from synod.local import LocalCluster
+from synod.local.processes import poll
 
 HANGS_S = 15.0
 EXPOSE_S = 120.0
@@ -60,12 +61,10 @@ def expose(cluster: LocalCluster, service: str, port: int, *options: str) -> Non
 
 def wait_served(routes: Sequence[Route]) -> None:
     """Return when every route answers: ``expose`` knows nothing of a balancer that is still starting."""
-    load, deadline = Load(routes, RATE_PER_CLIENT), time.monotonic() + EXPOSE_S
+    load = Load(routes, RATE_PER_CLIENT)
     try:
-        while silent := set(routes) - {one.route for one in load.outcomes if one.answer}:
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"no answer within {EXPOSE_S:g} s: {min(silent)}")
-            time.sleep(0.1)
+        if silent := poll(lambda: set(routes) - {one.route for one in load.outcomes if one.answer}, EXPOSE_S):
+            raise RuntimeError(f"no response within {EXPOSE_S:g} s: {min(silent)}")
     finally:
         load.stop()
 

@@ -51,9 +51,9 @@ from synod.history.seen import Seen, observations
 from synod.history.tails import filter_fault, shape_fault
 
 EXPIRY_LABEL = re.compile(r"lease (\d+) expired")
+"""How a leader labels the one kind of offer that is nobody's."""
 FLOOR_LABEL = "above the forgotten clients"
 """A revision that the leader makes so that new clients are believed (``journal.node.floor``): it is empty."""
-"""How a leader labels the one kind of offer that is nobody's."""
 
 
 def check(history: History, *, clock_rates: float = 0.0) -> Report:

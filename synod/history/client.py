@@ -6,8 +6,9 @@ decides nothing, so that what is checked is what the journal's own client did.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -92,7 +93,6 @@ def verdict_json(verdict: Verdict) -> dict[str, Any]:
 def record_json(record: Record | None) -> list[Any] | None:
     if record is None:
         return None
-    assert record.value is not None
     return [record.create, record.mod, record.version, record.lease, text(record.value)]
 
 
@@ -153,21 +153,24 @@ class RecordingClient:
 
         An offer of unknown outcome is asked about after ``on_answer``; that answer is recorded too.
         """
-        number, named = self._invoke(offer)
-        if timeout_s is DEFAULT:
-            timeout_s = self._patience_s()
-        outcome: Verdict | JournalError
-        try:
-            outcome = await self.journal.offer(named, timeout_s=timeout_s)
-        except OfferRejected as rejected:
-            outcome = rejected.receipt
-        except JournalError as error:
-            outcome = error
-        self._complete(number, outcome)
+        label, outcome = await self._offer(offer, timeout_s)
         on_answer()
         if isinstance(outcome, OfferUnknown):
-            await self._settle(outcome, named.label)
-        return outcome
+            await self._settle(outcome, label)
+        return outcome.receipt if isinstance(outcome, OfferRejected) else outcome
+
+    async def _offer(self, offer: Offer, timeout_s: Timeout) -> tuple[str, Revision | JournalError]:
+        """Return the label that it was given, and its revision or what was raised."""
+        number, named = self._invoke(offer)
+        outcome: Revision | JournalError
+        try:
+            outcome = await self.journal.offer(
+                named, timeout_s=self._patience_s() if timeout_s is DEFAULT else timeout_s
+            )
+        except JournalError as error:
+            outcome = error
+        self._complete(number, outcome.receipt if isinstance(outcome, OfferRejected) else outcome)
+        return named.label, outcome
 
     async def offer_many(self, offers: Sequence[Offer]) -> Sequence[Verdict | JournalError]:
         """Make offers that travel together."""
@@ -193,6 +196,22 @@ class RecordingClient:
         answer = error_json(outcome) if isinstance(outcome, JournalError) else verdict_json(outcome)
         self._recorder.complete(self.name, number, **answer)
 
+    @contextmanager
+    def _operation(
+        self, name: str, kind: str, timeout_s: float = math.inf, **asked: Any
+    ) -> Iterator[Callable[..., None]]:
+        """Record an invocation, and yield what records its result. A failure is recorded, not raised."""
+        number = self._recorder.number()
+        self._recorder.invoke(name, number, kind, **asked)
+        complete = partial(self._recorder.complete, name, number)
+        try:
+            with trio.fail_after(timeout_s):
+                yield complete
+        except JournalError as error:
+            complete(**error_json(error))
+        except trio.TooSlowError:
+            complete(unknown=f"no response within {timeout_s:g} s")
+
     async def _settle(self, unknown: OfferUnknown, label: str) -> None:
         number = self._recorder.number()
         self._recorder.invoke(self.name, number, "outcome", label=label)
@@ -208,78 +227,49 @@ class RecordingClient:
         self, keys: Sequence[bytes], consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> tuple[Revision, list[Record | None]] | None:
         """Read keys; None: no answer (recorded as such)."""
-        number = self._recorder.number()
-        asked = _asked(consistency, at)
-        self._recorder.invoke(self.name, number, "get", keys=[text(key) for key in keys], **asked)
-        try:
+        with self._operation(
+            self.name, "get", keys=[*map(text, keys)], **_asked(consistency, at)
+        ) as complete:
             reply = await self.journal.get_many(keys, consistency=consistency, at=at)
-        except JournalError as error:
-            self._recorder.complete(self.name, number, **error_json(error))
-            return None
-        records = [record_json(record) for record in reply.records]
-        self._recorder.complete(self.name, number, revision=reply.revision, records=records)
-        return reply.revision, reply.records
+            complete(revision=reply.revision, records=[*map(record_json, reply.records)])
+            return reply.revision, reply.records
+        return None
 
     async def scan(
         self, start: bytes, end: bytes, consistency: Consistency = LINEARIZABLE, at: int | None = None
     ) -> Revision | None:
         """Read a whole range; returns its revision. None: no answer."""
-        number = self._recorder.number()
-        asked = _asked(consistency, at)
-        self._recorder.invoke(self.name, number, "scan", start=text(start), end=text(end), **asked)
-        try:
+        asked = {"start": text(start), "end": text(end), **_asked(consistency, at)}
+        with self._operation(self.name, "scan", **asked) as complete:
             reply = await self.journal.scan(start, end, consistency=consistency, at=at)
-        except JournalError as error:
-            self._recorder.complete(self.name, number, **error_json(error))
-            return None
-        items = [[text(key), record_json(record)] for key, record in reply.items]
-        next_key = None if reply.next_key is None else text(reply.next_key)
-        self._recorder.complete(self.name, number, revision=reply.revision, items=items, next=next_key)
-        return reply.revision
+            items = [[text(key), record_json(record)] for key, record in reply.items]
+            next_key = None if reply.next_key is None else text(reply.next_key)
+            complete(revision=reply.revision, items=items, next=next_key)
+            return reply.revision
+        return None
 
     async def get_from(self, node: Connection, keys: Sequence[bytes], timeout_s: float) -> None:
         """Read linearizably at one certain node, whoever leads: nothing of the client library is
         between it and us."""
-        number, name = self._recorder.number(), f"{self.name}-direct"
-        asked = _asked(LINEARIZABLE, None)
-        asked["endpoint"] = node.endpoint
-        self._recorder.invoke(name, number, "get", keys=[text(key) for key in keys], **asked)
-        try:
-            with trio.fail_after(timeout_s):
-                reply = await node.get(keys, at=None, consistency=LINEARIZABLE)
-        except JournalError as error:
-            self._recorder.complete(name, number, **error_json(error))
-        except trio.TooSlowError:
-            self._recorder.complete(name, number, unknown=f"no answer within {timeout_s:g} s")
-        else:
-            records = [record_json(record) for record in reply.records]
-            self._recorder.complete(name, number, revision=reply.revision, records=records)
+        asked = {"keys": [*map(text, keys)], "endpoint": node.endpoint, **_asked(LINEARIZABLE, None)}
+        with self._operation(f"{self.name}-direct", "get", timeout_s, **asked) as complete:
+            reply = await node.get(keys, at=None, consistency=LINEARIZABLE)
+            complete(revision=reply.revision, records=[*map(record_json, reply.records)])
 
     async def keep_alive(
         self, lease: int, node: Connection | None = None, timeout_s: float = 10.0
     ) -> bool | None:
         """Give a lease a full term, at whoever leads or at one certain node; False: it is gone; None:
         nobody knows."""
-        number = self._recorder.number()
-        asked = {} if node is None else {"endpoint": node.endpoint}
-        self._recorder.invoke(self.name, number, "keep_alive", lease=lease, **asked)
-        try:
-            if node is None:
-                ttl_ms = await self.journal.keep_alive(lease)
-            else:
-                with trio.fail_after(timeout_s):
-                    ttl_ms = await node.lease_keep_alive(lease)
-        except LeaseNotFound:
-            self._recorder.complete(self.name, number, lease_gone=True)
-            return False
-        except JournalError as error:
-            self._recorder.complete(self.name, number, **error_json(error))
-            return None
-        except trio.TooSlowError:
-            self._recorder.complete(self.name, number, unknown=f"no answer within {timeout_s:g} s")
-            return None
-        self._recorder.complete(self.name, number, ttl_ms=ttl_ms)
-        return True
+        asked: dict[str, Any] = {} if node is None else {"endpoint": node.endpoint, "timeout_s": timeout_s}
+        with self._operation(self.name, "keep_alive", lease=lease, **asked) as complete:
+            try:
+                complete(ttl_ms=await (node.lease_keep_alive if node else self.journal.keep_alive)(lease))
+            except LeaseNotFound:
+                complete(lease_gone=True)
+                return False
+            return True
+        return None
 
     async def tail(self, after: int, prefixes: Sequence[bytes] = (), keys: Sequence[bytes] = ()) -> None:
         """Follow until cancelled, or until the history before is compacted away."""
@@ -306,18 +296,9 @@ class RecordedJournal(Journal):
         self._client = client
 
     async def offer(self, offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
-        number, named = self._client._invoke(offer)
-        patience_s = self._client._patience_s() if timeout_s is DEFAULT else timeout_s
-        outcome: Verdict | JournalError
-        try:
-            outcome = await super().offer(named, timeout_s=patience_s)
-        except OfferRejected as rejected:
-            self._client._complete(number, rejected.receipt)
-            raise
-        except JournalError as error:
-            self._client._complete(number, error)
-            raise
-        self._client._complete(number, outcome)
+        _, outcome = await self._client._offer(offer, timeout_s)
+        if isinstance(outcome, JournalError):
+            raise outcome
         return outcome
 
 

@@ -302,11 +302,6 @@ def _asked(kind: str, o: Mapping[str, Any]) -> Asked:
     raise HistoryInvalid(f"unknown kind {kind!r}")
 
 
-def _record(o: list[Any]) -> Record:
-    create, mod, version, lease, value = o
-    return Record(create, mod, version, lease, value)
-
-
 def _answer(o: Mapping[str, Any]) -> Answer:
     if "accepted" in o:
         return Accepted(o["accepted"])
@@ -317,9 +312,9 @@ def _answer(o: Mapping[str, Any]) -> Answer:
     if "refused" in o:
         return Refused(o["refused"])
     if "records" in o:
-        return GetAnswered(o["revision"], tuple(_record(r) if r else None for r in o["records"]))
+        return GetAnswered(o["revision"], tuple(Record(*r) if r else None for r in o["records"]))
     if "items" in o:
-        items = tuple((key, _record(record)) for key, record in o["items"])
+        items = tuple((key, Record(*record)) for key, record in o["items"])
         return ScanAnswered(o["revision"], items, o.get("next"))
     if "absent" in o:
         return Absent()
@@ -401,7 +396,7 @@ def _take(history: History, running: dict[tuple[str, int], Operation], o: Mappin
     elif event == "base":
         if history.base.revision:
             raise HistoryInvalid("a second base: a history has one beginning")
-        items = tuple((key, _record(record)) for key, record in o["items"])
+        items = tuple((key, Record(*record)) for key, record in o["items"])
         history.base = Base(o["revision"], items)
     elif event == "chain":
         history.chains.append(Chain(o["t"], o["node"], o["slot"], o["chain"]))

@@ -26,7 +26,7 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import msgpack
 import trio
@@ -67,16 +67,11 @@ DIRECT_TIMEOUT_S = 8.0
 """How long a certain node is waited for: a paused one answers when it wakes, and must be right then."""
 
 
-class Kind(Protocol):
-    """One worker of a kind: ``setup`` makes the keys it needs, ``step`` does one thing."""
-
-    async def setup(self) -> None: ...
-
-    async def step(self) -> None: ...
-
-
 @dataclass(slots=True)
-class _Base:
+class Kind:
+    """One worker: ``setup`` creates the keys that it needs, ``step`` does one thing. Its randomness is its
+    own, so a seed fixes what it tries."""
+
     client: RecordingClient
     rng: random.Random
     name: str
@@ -85,6 +80,9 @@ class _Base:
 
     async def setup(self) -> None:
         pass
+
+    async def step(self) -> None:
+        raise NotImplementedError
 
     async def _create(self, items: dict[bytes, bytes]) -> None:
         """Make these keys in one offer, unless another worker has made them."""
@@ -105,7 +103,7 @@ class _Base:
         return found[1]
 
 
-class Register(_Base):
+class Register(Kind):
     async def step(self) -> None:
         key = self.rng.choice(REGISTERS)
         draw = self.rng.random()
@@ -120,7 +118,7 @@ class Register(_Base):
             )
 
 
-class Bank(_Base):
+class Bank(Kind):
     async def setup(self) -> None:
         await self._create(dict.fromkeys(BANK, b"%d" % BALANCE))
 
@@ -132,8 +130,6 @@ class Bank(_Base):
         found = await self._get([source, target], self._consistency())
         if not found or found[0] is None or found[1] is None:
             return
-        assert found[0].value is not None
-        assert found[1].value is not None
         has, other = int(found[0].value), int(found[1].value)
         amount = self.rng.randint(0, min(has, 20))
         puts = (Put(source, b"%d" % (has - amount)), Put(target, b"%d" % (other + amount)))
@@ -143,7 +139,7 @@ class Bank(_Base):
             await self.client.offer(Offer(puts, expect=((source, found[0].mod), (target, found[1].mod))))
 
 
-class Lists(_Base):
+class Lists(Kind):
     generation = 0
 
     async def step(self) -> None:
@@ -152,7 +148,7 @@ class Lists(_Base):
         if not found:
             return
         record = found[0]
-        value = record.value if record is not None and record.value is not None else b""
+        value = record.value if record else b""
         if value.count(b",") >= LIST_ELEMENTS_MAX:
             self.generation += 1
             return
@@ -162,7 +158,7 @@ class Lists(_Base):
         )
 
 
-class Counters(_Base):
+class Counters(Kind):
     async def setup(self) -> None:
         for key in COUNTERS:
             await self._create({key: msgpack.packb({"a": 0, "b": 10})})
@@ -179,7 +175,7 @@ class Counters(_Base):
         )
 
 
-class Sets(_Base):
+class Sets(Kind):
     async def setup(self) -> None:
         for key in SETS:
             await self._create({key: msgpack.packb({"members": []})})
@@ -193,7 +189,7 @@ class Sets(_Base):
         await self.client.offer(Offer((kind(key, "members", (member,)),)))
 
 
-class Leases(_Base):
+class Leases(Kind):
     """Grants, keeps alive for a while, then revokes, or forgets: that lease must end by itself, and
     not before its term is over."""
 
@@ -209,8 +205,7 @@ class Leases(_Base):
             if isinstance(await self.client.offer(Offer((grant, *puts))), int):
                 self.lease, self.renewals = lease, self.rng.randrange(12)
             return
-        with trio.move_on_after(self.rng.uniform(0.1, 0.6)):
-            await trio.sleep_forever()
+        await trio.sleep(self.rng.uniform(0.1, 0.6))
         if self.renewals > 0:
             self.renewals -= 1
             # Half of them at one certain node: one that led a moment ago must not say yes any more.
@@ -228,7 +223,7 @@ class Leases(_Base):
         self.lease = 0
 
 
-class Scheduler(_Base):
+class Scheduler(Kind):
     """Claims capacity from what it has read, which may be old: the offer's bounds and sets decide."""
 
     async def setup(self) -> None:
@@ -260,7 +255,6 @@ class Scheduler(_Base):
         await self.client.offer(Offer(claims, expect=tuple((place, 0) for place in places)))
 
     async def _stop(self, instance: int, place: bytes, record: Record) -> None:
-        assert record.value is not None
         held: dict[str, Any] = msgpack.unpackb(record.value)
         key = b"capacity/%d" % instance
         released: tuple[Mutation, ...] = (
@@ -271,7 +265,7 @@ class Scheduler(_Base):
         await self.client.offer(Offer(released, expect=((place, record.mod),)))
 
 
-class Readers(_Base):
+class Readers(Kind):
     """Asks each node by itself, whoever leads: a node that is cut off or behind must not answer."""
 
     async def step(self) -> None:
@@ -280,7 +274,7 @@ class Readers(_Base):
         await self.client.get_from(node, keys, DIRECT_TIMEOUT_S)
 
 
-class Recipes(_Base):
+class Recipes(Kind):
     """Works with ``journal.recipes``, and misuses them as programs do that stood still: what a lock protects
     is offered again after the lock was given back, and counts only if nobody else has had it since."""
 
@@ -327,7 +321,7 @@ class Recipes(_Base):
         await journal.put(b"tally/got", b"%d" % count)
 
 
-class Tails(_Base):
+class Tails(Kind):
     async def step(self) -> None:
         count = self.rng.choice([0, 1, 2])
         prefixes = self.rng.sample(TAIL_PREFIXES, count)
@@ -338,7 +332,7 @@ class Tails(_Base):
             await self.client.tail(after, prefixes, keys)
 
 
-KINDS: dict[str, type[_Base]] = {
+KINDS: dict[str, type[Kind]] = {
     "register": Register,
     "bank": Bank,
     "lists": Lists,
@@ -350,8 +344,3 @@ KINDS: dict[str, type[_Base]] = {
     "recipes": Recipes,
     "tails": Tails,
 }
-
-
-def make(kind: str, client: RecordingClient, rng: random.Random, name: str) -> Kind:
-    worker: Kind = KINDS[kind](client, rng, name)  # type: ignore[assignment]
-    return worker

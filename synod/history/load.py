@@ -25,7 +25,6 @@ import trio
 
 from journal.client import Journal, TailMessage, connect
 from journal.client.journal import DEFAULT, Timeout
-from journal.connection import LINEARIZABLE, LOCAL, Consistency, at_least
 from journal.endpoints import parse_endpoints
 from journal.offers import (
     Adjust,
@@ -41,7 +40,7 @@ from journal.offers import (
 )
 from journal.rpc.client.connector import new_connector
 from synod.history.client import RecordingClient, commit_json
-from synod.history.kinds import KINDS, Kind, make
+from synod.history.kinds import KINDS, Kind
 from synod.history.record import Recorder
 
 MIXED = "mixed"
@@ -55,26 +54,17 @@ TAIL_TIMEOUT_S = 20.0
 """How far behind its own client's offers a tail may be in the end."""
 
 
-@dataclass(slots=True)
-class Worker:
-    """One loop of operations. Its randomness is its own, so a seed fixes what it tries."""
+class Worker(Kind):
+    """The kind ``mixed``."""
 
-    client: RecordingClient
-    rng: random.Random
-    claimed: int = 0
-    lease: int = 0
-    seen: int = 0
-    """The revision of its last read."""
+    claimed = 0
+    lease = 0
 
     async def setup(self) -> None:
-        capacity = msgpack.packb({"cpu": CAPACITY_CPU, "ports": []})
-        await self.client.offer(Offer((Put(CAPACITY, capacity),), expect=((CAPACITY, 0),)))
+        await self._create({CAPACITY: msgpack.packb({"cpu": CAPACITY_CPU, "ports": []})})
 
     def _value(self) -> bytes:
         return self.rng.randbytes(VALUE_BYTES // 2).hex().encode()
-
-    def _consistency(self) -> Consistency:
-        return self.rng.choice([LINEARIZABLE, LINEARIZABLE, LOCAL, at_least(self.seen)])
 
     async def step(self) -> None:
         steps = [
@@ -174,10 +164,6 @@ class Worker:
         await self.client.scan(b"load/", b"load0", self._consistency())
 
 
-def _worker(kind: str, client: RecordingClient, rng: random.Random, name: str) -> Kind:
-    return Worker(client, rng) if kind == MIXED else make(kind, client, rng, name)
-
-
 def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
     """Let a part of the offers give up early: their outcome is unknown then, and asked about."""
     rng = random.Random(seed)
@@ -186,7 +172,7 @@ def _patience(load: Load, seed: float) -> Callable[[], Timeout]:
 
 async def _client(
     name: str,
-    kind: str,
+    kind: type[Kind],
     endpoints: Sequence[str],
     cluster: str | None,
     recorder: Recorder,
@@ -196,7 +182,7 @@ async def _client(
     rng = random.Random(f"{load.seed}/{name}")
     async with connect(endpoints, cluster=cluster) as journal, AsyncExitStack() as closing:
         setup = RecordingClient(journal, recorder, f"{name}-setup")
-        await _worker(kind, setup, rng, name).setup()
+        await kind(setup, rng, name).setup()
         connector = new_connector(cluster=cluster)
         closing.push_async_callback(connector.aclose)
         nodes = [await connector.connect(endpoint) for endpoint in endpoints]
@@ -209,7 +195,7 @@ async def _client(
             async with trio.open_nursery() as workers:
                 for number in range(load.workers):
                     client = RecordingClient(journal, recorder, name, _patience(load, rng.random()), nodes)
-                    worker = _worker(kind, client, random.Random(rng.random()), f"{name}.{number}")
+                    worker = kind(client, random.Random(rng.random()), f"{name}.{number}")
                     workers.start_soon(_work, worker, load.pause_s, random.Random(rng.random()), stop)
             if load.tail:
                 await tail.reach(journal.seen)
@@ -299,7 +285,7 @@ async def run(
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"
-                    kind = load.kinds[number % len(load.kinds)]
+                    kind = {MIXED: Worker, **KINDS}[load.kinds[number % len(load.kinds)]]
                     clients.start_soon(_client, name, kind, endpoints, cluster, recorder, load, stop)
             nursery.cancel_scope.cancel()
 

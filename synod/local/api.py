@@ -41,15 +41,13 @@ def view_api(cluster: LocalCluster, timeout_s: float = 2.0) -> ApiView | None:
 
 def wait_api(cluster: LocalCluster, timeout_s: float = 30.0) -> None:
     """Wait until the API answers. Raises ``NotReady``; at once, where its process has ended."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        cluster.raise_for_ended()
-        view = view_api(cluster, max(0.1, min(2.0, deadline - time.monotonic())))
-        if view is None or view.health == "ok":
-            return
-        if time.monotonic() >= deadline:
-            raise NotReady(f"the API at {view.endpoint} is not ready after {timeout_s:.0f} s: {view.health}")
-        time.sleep(0.05)
+
+    def problem() -> str:
+        view = view_api(cluster, max(0.1, min(2.0, timeout_s)))
+        return "" if view is None or view.health == "ok" else view.health or "empty response"
+
+    if why := cluster.wait_for(problem, timeout_s):
+        raise NotReady(f"the API at {cluster.api_endpoint} is not ready after {timeout_s:.0f} s: {why}")
 
 
 def trusted_by(cluster: LocalCluster) -> Path | None:

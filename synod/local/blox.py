@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 from journal.endpoints import host_port
 from synod.local.api import health, trusted_by
-from synod.local.state import HOST, NotReady, PortInUse, port_is_free
+from synod.local.state import HOST, NotReady, require_port
 
 if TYPE_CHECKING:
     from synod.local.cluster import LocalCluster
@@ -31,11 +30,7 @@ def plan_blox(cluster: LocalCluster, wanted: bool | None, ports: tuple[int, int]
         return
     state, scheduler = ports or planned or PORTS
     for port in {state, scheduler} - set(planned if BLOX in cluster.running() else ()):
-        if not port_is_free(port):
-            raise PortInUse(
-                f"Blox cannot listen on {HOST}:{port}: another process has that port. "
-                "Stop that one, or choose others with --blox-ports"
-            )
+        require_port(port, "Blox", "--blox-ports")
     cluster.set_extra(
         BLOX, ["--state-listen", f"{HOST}:{state}", "--scheduler-listen", f"{HOST}:{scheduler}"]
     )
@@ -43,10 +38,12 @@ def plan_blox(cluster: LocalCluster, wanted: bool | None, ports: tuple[int, int]
 
 def wait_blox(cluster: LocalCluster, timeout_s: float) -> None:
     """Wait until both ports answer, if they are planned. Raises ``NotReady``."""
-    deadline = time.monotonic() + timeout_s
-    for endpoint in blox_endpoints(cluster):
-        while (said := health(endpoint, 2.0, trusted_by(cluster))) != "ok":
-            cluster.raise_for_ended()
-            if time.monotonic() >= deadline:
-                raise NotReady(f"Blox at {endpoint} is not ready after {timeout_s:.0f} s: {said}")
-            time.sleep(0.05)
+
+    def unready() -> list[tuple[str, str]]:
+        asked = (
+            (endpoint, health(endpoint, 2.0, trusted_by(cluster))) for endpoint in blox_endpoints(cluster)
+        )
+        return [(endpoint, why) for endpoint, why in asked if why != "ok"]
+
+    for endpoint, why in cluster.wait_for(unready, timeout_s):
+        raise NotReady(f"Blox at {endpoint} is not ready after {timeout_s:.0f} s: {why}")

@@ -20,17 +20,16 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from synod.local.balancers import stop_proxies
-from synod.local.commands import agent_words, api_words, extra_words, node_words, scheduler_words
+from synod.local.commands import agent_words, node_words, program_words
 from synod.local.kinds import KINDS, kind_of
 from synod.local.plan import API, SCHEDULER, ClusterPlan
-from synod.local.processes import Children, ProcessRef, last_lines, stop_all, wait_ended, wait_paused
+from synod.local.processes import Children, ProcessRef, last_lines, poll, stop_all, wait_ended
 from synod.local.state import (
     ADD,
     HOST,
@@ -41,9 +40,8 @@ from synod.local.state import (
     NotReady,
     PortInUse,
     State,
-    http_port,
     require_free,
-    require_free_for_api,
+    require_port,
 )
 from synod.local.tasks import stop_tasks, supervisors
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
@@ -52,6 +50,8 @@ if TYPE_CHECKING:
     from journal.status import NodeStatus
 
 __all__ = ["LocalCluster", "LocalClusterError", "NoCluster", "NodeView", "NotReady", "PortInUse"]
+
+T = TypeVar("T")
 
 STOP_PATIENCE_S = 10.0
 UP = "up"
@@ -187,16 +187,13 @@ class LocalCluster(ClusterPlan):
 
     def start_schedulers(self, count: int | None = None) -> list[str]:
         """Start the schedulers that do not run, ``count`` in all (None: as planned); return their names."""
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             state.schedulers = state.schedulers if count is None else count
-            self._file.write(state)
             alive = self._alive(state)
             names = [f"{SCHEDULER}{number}" for number in range(1, state.schedulers + 1)]
             idle = [name for name in names if name not in alive]
             for name in idle:
-                state.http_ports[name] = http_port(state, name)
-                self._spawn(state, name, scheduler_words(state, name))
+                self._spawn(state, name, program_words(state, name))
             return idle
 
     def set_extra(self, name: str, options: Sequence[str] | None) -> None:
@@ -218,8 +215,7 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             idle = sorted(state.extras.keys() - self._alive(state).keys())
             for name in idle:
-                state.http_ports[name] = http_port(state, name)
-                self._spawn(state, name, extra_words(state, name))
+                self._spawn(state, name, program_words(state, name))
         return idle
 
     # -- the API --------------------------------------------------------------------
@@ -228,7 +224,7 @@ class LocalCluster(ClusterPlan):
         """Raise ``PortInUse`` where ``start_api(port)`` would: to know it before anything is started."""
         state = self._file.read()
         if API not in self._alive(state):
-            require_free_for_api(state.api_port if port is None else port)
+            require_port(state.api_port if port is None else port, "the API", "--api-port")
 
     def start_api(self, port: int | None = None) -> str:
         """Start the API process, unless it runs, on ``port`` (None: as planned), and return its endpoint.
@@ -245,9 +241,8 @@ class LocalCluster(ClusterPlan):
             if not state.api_port:
                 raise LocalClusterError("the API needs a port")
             if not alive:
-                require_free_for_api(state.api_port)
-                state.http_ports[API] = http_port(state, API)
-                self._spawn(state, API, api_words(state, API))
+                require_port(state.api_port, "the API", "--api-port")
+                self._spawn(state, API, program_words(state, API))
             return f"{HOST}:{state.api_port}"
 
     def drop_api(self) -> None:
@@ -265,17 +260,19 @@ class LocalCluster(ClusterPlan):
 
         Raises ``LocalClusterError``, and what ``Journal.change_members`` raises.
         """
+        from synod.admin.probe import in_thread
         from synod.local.growth import grow
 
-        return grow(self, nodes, timeout_s, on_wait or (lambda _text: None))
+        if not any(plan.todo for plan in self.plans()) and len(self.nodes) >= nodes:
+            return []
+        return in_thread(lambda: grow(self, nodes, timeout_s, on_wait or (lambda _text: None)))
 
     def move_node(self, was: str, endpoint: str) -> None:
         """The cluster reaches the node that is at ``was`` at ``endpoint`` from now on: start it there.
 
         Raises ``PortInUse`` or ``LocalClusterError``.
         """
-        with self._file.locked():
-            plan = next((plan for plan in self._file.read().nodes if plan.endpoint == was), None)
+        plan = next((plan for plan in self.plans() if plan.endpoint == was), None)
         if plan is None:
             raise LocalClusterError(f"none of the nodes in {self.folder} is at {was}")
         require_free(replace(plan, endpoint=endpoint))
@@ -295,15 +292,26 @@ class LocalCluster(ClusterPlan):
 
     def kill_node(self, node: int, sig: signal.Signals = signal.SIGKILL) -> None:
         """Send a signal to a node; with one that ends it, wait until it has ended."""
-        self._kill(f"node-{node}", sig)
+        self.kill(f"node-{node}", sig)
 
     def kill_agent(self, agent: int, sig: signal.Signals = signal.SIGKILL) -> None:
         """As ``kill_node``. Its tasks go on running: they outlive their agent."""
-        self._kill(f"agent-{agent}", sig)
+        self.kill(f"agent-{agent}", sig)
 
     def kill(self, name: str, sig: signal.Signals = signal.SIGKILL) -> None:
         """As ``kill_node``, for any process by its name, such as ``scheduler-1``."""
-        self._kill(name, sig)
+        with self._file.locked():
+            state = self._file.read()
+            ref = self._alive(state).get(name)
+            if ref is None or not ref.signal(sig):
+                raise LocalClusterError(f"{name} does not run")
+            if sig == signal.SIGSTOP:
+                poll(lambda: ref.alive and not ref.paused, STOP_PATIENCE_S)
+            if sig in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):
+                if wait_ended([ref], self._children, STOP_PATIENCE_S):
+                    raise LocalClusterError(f"{name} (pid {ref.pid}) did not exit after {sig.name}")
+                state.running.pop(name, None)
+                self._file.write(state)
 
     def kill_all(self) -> None:
         """SIGKILL everything at once, as a loss of power would; the plan stays."""
@@ -314,10 +322,10 @@ class LocalCluster(ClusterPlan):
 
     def pause_node(self, node: int) -> None:
         """Stop a node with SIGSTOP; returns when it stands still."""
-        self._kill(f"node-{node}", signal.SIGSTOP)
+        self.kill(f"node-{node}", signal.SIGSTOP)
 
     def resume_node(self, node: int) -> None:
-        self._kill(f"node-{node}", signal.SIGCONT)
+        self.kill(f"node-{node}", signal.SIGCONT)
 
     # -- stopping ---------------------------------------------------------------------
 
@@ -378,8 +386,9 @@ class LocalCluster(ClusterPlan):
 
     def leader(self, timeout_s: float = 2.0) -> int | None:
         """Return the node that leads by the highest ballot, if any says that it does."""
-        leaders = [view for view in self.status(timeout_s) if view.role == "leader" and view.said]
-        return max(leaders, key=ballot_of).node if leaders else None
+        views = self.status(timeout_s)
+        leaders = [(ballot_of(view.said), view.node) for view in views if view.role == "leader" and view.said]
+        return max(leaders)[1] if leaders else None
 
     def wait_ready(self, timeout_s: float = 30.0, *, on_wait: Callable[[str], None] | None = None) -> None:
         """Wait until every node that runs agrees on a leader and none lags behind it.
@@ -387,46 +396,43 @@ class LocalCluster(ClusterPlan):
         ``on_wait`` is told now and then what is waited for. Raises ``NotReady``; at once, where a
         process that was started here has ended by itself.
         """
-        deadline = time.monotonic() + timeout_s
-        pause_s = 0.05
-        while True:
-            self.raise_for_ended()
+
+        def missing() -> str:
             views = self.status(timeout_s=min(1.0, timeout_s))
-            waiting = what_is_missing(views)
-            if not waiting:
+            if not (waiting := what_is_missing(views)):
                 self.mark_created([view.node for view in views if view.said])
-                return
-            if time.monotonic() >= deadline:
-                raise NotReady(self._explain(f"not ready after {timeout_s:.0f} s: {waiting}"))
-            if on_wait:
+            elif on_wait:
                 on_wait(waiting)
-            time.sleep(pause_s)
-            pause_s = min(pause_s * 1.5, 0.25)
+            return waiting
+
+        if waiting := self.wait_for(missing, timeout_s):
+            raise NotReady(self._explain(f"not ready after {timeout_s:.0f} s: {waiting}"))
 
     def wait_agents(self, timeout_s: float = 30.0) -> None:
         """Wait until every agent that runs is connected: tasks can be placed on it then.
 
         Raises ``NotReady``; at once, where one that was started here has ended by itself.
         """
-        deadline = time.monotonic() + timeout_s
-        pause_s = 0.05
-        while True:
-            self.raise_for_ended()
+
+        def missing() -> list[str]:
             running = self.running()
-            wanted = {n: self.instance_of(n) for n in self.agents if f"agent-{n}" in running}
-            missing = sorted(wanted)
-            if wanted:
-                connected = self._connected(max(0.1, min(2.0, deadline - time.monotonic())))
-                missing = sorted(n for n, instance in wanted.items() if instance not in connected)
-            if not missing:
-                return
-            if time.monotonic() >= deadline:
-                names = [f"agent-{n}" for n in missing]
-                raise NotReady(
-                    self._explain(f"not connected after {timeout_s:.0f} s: {', '.join(names)}", *names)
-                )
-            time.sleep(pause_s)
-            pause_s = min(pause_s * 1.5, 0.25)
+            expected = {f"agent-{n}": self.instance_of(n) for n in self.agents if f"agent-{n}" in running}
+            connected = self._connected(max(0.1, min(2.0, timeout_s))) if expected else ()
+            return [name for name, instance in expected.items() if instance not in connected]
+
+        if names := self.wait_for(missing, timeout_s):
+            raise NotReady(
+                self._explain(f"not connected after {timeout_s:.0f} s: {', '.join(names)}", *names)
+            )
+
+    def wait_for(self, missing: Callable[[], T], timeout_s: float) -> T:
+        """As ``poll``, but raises ``NotReady`` at once if a process that was started here has exited."""
+
+        def checked() -> T:
+            self.raise_for_ended()
+            return missing()
+
+        return poll(checked, timeout_s, pause_s_max=0.2)
 
     # -- the foreground `synod up` ----------------------------------------------------
 
@@ -461,7 +467,6 @@ class LocalCluster(ClusterPlan):
         return self._spawn(state, plan.name, node_words(state, plan, self.node_folder(plan.node)))
 
     def _spawn_agent(self, state: State, plan: AgentPlan) -> ProcessRef:
-        state.http_ports[plan.name] = http_port(state, plan.name)
         return self._spawn(state, plan.name, agent_words(state, plan, self.agent_folder(plan.agent)))
 
     def _spawn(self, state: State, name: str, command: Sequence[str]) -> ProcessRef:
@@ -483,20 +488,6 @@ class LocalCluster(ClusterPlan):
     def _command(self, _name: str, command: Sequence[str]) -> list[str]:
         """Return how ``synod COMMAND`` is run on this machine."""
         return [sys.executable, "-P", "-m", "synod", *command]
-
-    def _kill(self, name: str, sig: signal.Signals) -> None:
-        with self._file.locked():
-            state = self._file.read()
-            ref = self._alive(state).get(name)
-            if ref is None or not ref.signal(sig):
-                raise LocalClusterError(f"{name} does not run")
-            if sig == signal.SIGSTOP:
-                wait_paused(ref, STOP_PATIENCE_S)
-            if sig in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):
-                if wait_ended([ref], self._children, STOP_PATIENCE_S):
-                    raise LocalClusterError(f"{name} (pid {ref.pid}) did not exit after {sig.name}")
-                state.running.pop(name, None)
-                self._file.write(state)
 
     def _connected(self, timeout_s: float) -> set[str]:
         from journal.errors import JournalError

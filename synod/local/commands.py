@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from synod.local.kinds import kind_of
-from synod.local.state import ADD, HOST, AgentPlan, NodePlan, State
+from synod.local.state import ADD, HOST, AgentPlan, NodePlan, State, http_port
 
 
 def node_words(state: State, plan: NodePlan, folder: Path) -> list[str]:
@@ -48,25 +48,22 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
     return [*words, *state.agent_args]
 
 
-def scheduler_words(state: State, name: str) -> list[str]:
-    words = ["scheduler", "--endpoints", _endpoints(state), "--cluster", state.cluster]
+def program_words(state: State, name: str) -> list[str]:
+    """For a scheduler, the API, or a process of ``LocalCluster.set_extra``."""
+    kind = kind_of(name)
+    words = [kind, "--endpoints", _endpoints(state), "--cluster", state.cluster, *http_words(state, name)]
+    if kind == "api":
+        return [*words, "--listen", f"{HOST}:{state.api_port}", *state.api_args]
+    if kind != "scheduler":
+        return [*words, *state.extras[name]]
     if state.healthy_after_s is not None:
         words += ["--healthy-after", f"{state.healthy_after_s:g}"]
-    return [*words, *http_words(state, name), *state.scheduler_args]
-
-
-def api_words(state: State, name: str) -> list[str]:
-    words = ["api", "--endpoints", _endpoints(state), "--cluster", state.cluster]
-    return [*words, "--listen", f"{HOST}:{state.api_port}", *http_words(state, name), *state.api_args]
-
-
-def extra_words(state: State, name: str) -> list[str]:
-    words = [kind_of(name), "--endpoints", _endpoints(state), "--cluster", state.cluster]
-    return [*words, *http_words(state, name), *state.extras[name]]
+    return [*words, *state.scheduler_args]
 
 
 def http_words(state: State, name: str) -> list[str]:
-    """Return where a process that is no node is to serve its metrics."""
+    """Assign a process that is not a node the port for its metrics, and return the option for it."""
+    state.http_ports[name] = http_port(state, name)
     return ["--http-listen", f"{HOST}:{state.http_ports[name]}"]
 
 

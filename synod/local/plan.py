@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from journal.endpoints import host_of
 from journal.security.access import IDENTITY_VARIABLE, TLS_VARIABLE, Access, Terms, find_access, terms
@@ -26,9 +26,6 @@ from synod.local.state import (
     next_joiner,
 )
 from synod.local.tasks import instance_of
-
-if TYPE_CHECKING:
-    pass
 
 NODES_MAX = 9
 SCHEDULER = "scheduler-"
@@ -253,24 +250,20 @@ class ClusterPlan:
 
     def plan_joiner(self) -> NodePlan:
         """Plan a node that is to be added to the cluster, under a number that no node had."""
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             if len(state.nodes) >= NODES_MAX:
                 raise LocalClusterError(f"a cluster here has up to {NODES_MAX} nodes")
             plan = next_joiner(state)
             state.nodes.append(plan)
             state.last_node = plan.node
-            self._file.write(state)
-            return plan
+        return plan
 
     def add_joiner(self, node: int, endpoint: str) -> None:
         """Take a node that was added to the cluster into the plan. Nothing where it is in it."""
-        with self._file.locked():
-            state = self._file.read()
+        with self._file.changing() as state:
             if all(plan.node != node for plan in state.nodes):
                 state.nodes.append(NodePlan(node, endpoint, joins=True))
                 state.last_node = max(state.last_node, node)
-                self._file.write(state)
 
     def set_todo(self, node: int, todo: str) -> None:
         with self._file.changing() as state:

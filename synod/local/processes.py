@@ -13,11 +13,14 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from synod.local.started import started
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,29 +110,24 @@ class Children:
         return process.poll() if process else None
 
 
-def wait_paused(process: ProcessRef, timeout_s: float) -> bool:
-    """Wait until a process that was sent SIGSTOP stands still; return whether it does."""
-    deadline = time.monotonic() + timeout_s
-    while not process.paused:
-        if not process.alive or time.monotonic() >= deadline:
-            return False
-        time.sleep(0.002)
-    return True
+def poll(pending: Callable[[], T], timeout_s: float, pause_s_max: float = 0.05) -> T:
+    """Call ``pending`` until it returns nothing or the time is up; return what it returned last."""
+    deadline, pause_s = time.monotonic() + timeout_s, pause_s_max / 10
+    while (left := pending()) and time.monotonic() < deadline:
+        time.sleep(pause_s)
+        pause_s = min(pause_s * 1.5, pause_s_max)
+    return left
 
 
 def wait_ended(processes: Sequence[ProcessRef], children: Children, timeout_s: float) -> list[ProcessRef]:
     """Wait until all have ended; return those that have not when the time is over."""
-    deadline = time.monotonic() + timeout_s
-    left = list(processes)
-    pause_s = 0.005
-    while True:
-        for process in left:
+
+    def left() -> list[ProcessRef]:
+        for process in processes:
             children.exit_code(process.pid)
-        left = [process for process in left if process.alive]
-        if not left or time.monotonic() >= deadline:
-            return left
-        time.sleep(pause_s)
-        pause_s = min(pause_s * 1.5, 0.05)
+        return [process for process in processes if process.alive]
+
+    return poll(left, timeout_s)
 
 
 def stop_all(
@@ -140,13 +138,9 @@ def stop_all(
     Returns those that had to be killed. ``force`` kills at once. A paused process is woken so
     that it can end in order.
     """
-    if force:
-        for process in processes:
-            process.signal(signal.SIGKILL)
-    else:
-        for process in processes:
-            process.signal(signal.SIGTERM)
-            process.signal(signal.SIGCONT)
+    for process in processes:
+        process.signal(signal.SIGKILL if force else signal.SIGTERM)
+        process.signal(signal.SIGCONT)
     stubborn = wait_ended(processes, children, 10.0 if force else patience_s)
     for process in stubborn:
         process.signal(signal.SIGKILL)

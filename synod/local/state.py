@@ -159,27 +159,10 @@ class State:
         data = json.loads(text)
         if data.pop("format") != FORMAT:
             raise ValueError(f"its format is not {FORMAT}")
-        return cls(
-            cluster=data["cluster"],
-            nodes=[NodePlan(**plan) for plan in data["nodes"]],
-            agents=[AgentPlan(**plan) for plan in data["agents"]],
-            node_args=data["node_args"],
-            agent_args=data["agent_args"],
-            running={name: ProcessRef(**ref) for name, ref in data["running"].items()},
-            last_node=data.get("last_node", 0),
-            schedulers=data.get("schedulers", 0),
-            scheduler_args=data.get("scheduler_args", []),
-            api_args=data.get("api_args", []),
-            healthy_after_s=data.get("healthy_after_s"),
-            dns_port=data.get("dns_port", 0),
-            api_port=data.get("api_port", 0),
-            agent_cpu=data.get("agent_cpu", AGENT_CPU),
-            agent_memory=data.get("agent_memory", AGENT_MEMORY),
-            http_ports=data.get("http_ports", {}),
-            rejoin=data.get("rejoin", ""),
-            tls=data.get("tls", ""),
-            extras=data.get("extras", {}),
-        )
+        data["nodes"] = [NodePlan(**plan) for plan in data["nodes"]]
+        data["agents"] = [AgentPlan(**plan) for plan in data["agents"]]
+        data["running"] = {name: ProcessRef(**ref) for name, ref in data["running"].items()}
+        return cls(**{name: value for name, value in data.items() if name in cls.__dataclass_fields__})
 
 
 class StateFile:
@@ -267,12 +250,12 @@ def require_free(plan: NodePlan) -> None:
             )
 
 
-def require_free_for_api(port: int) -> None:
-    """Raise ``PortInUse`` where another process has the API's port; 0 is none."""
+def require_port(port: int, program: str, option: str) -> None:
+    """Raise ``PortInUse`` if another process has a program's port; 0 is none."""
     if port and not port_is_free(port):
         raise PortInUse(
-            f"the API cannot listen on {HOST}:{port}: another process has that port. "
-            "Stop that one, or choose another with --api-port"
+            f"{program} cannot listen on {HOST}:{port}: another process has that port. "
+            f"Stop that one, or choose another with {option}"
         )
 
 

@@ -84,12 +84,10 @@ def votes_of(views: Sequence[NodeView]) -> dict[str, str]:
 
     A node that answers is the number that it says: one that rejoined has another than its place has.
     """
-    said = [view for view in views if view.said]
+    said = [view.said for view in views if view.said]
     if not said:
         return {}
-    leaders = [view for view in said if view.role == "leader"]
-    best = max(leaders or said, key=ballot_of).said
-    assert best is not None
+    best = max([status for status in said if status.role == "leader"] or said, key=ballot_of)
     numbers = {member.node: "voter" if member.voter else "learner" for member in best.members}
     places = {member.endpoint: numbers[member.node] for member in best.members}
     votes = {
@@ -99,10 +97,9 @@ def votes_of(views: Sequence[NodeView]) -> dict[str, str]:
     return {endpoint: vote for endpoint, vote in votes.items() if vote is not None}
 
 
-def ballot_of(view: NodeView) -> tuple[int, int]:
-    """Return (round, node) of the ballot that a node which answered stands at."""
-    assert view.said is not None
-    ballot_round, _, node = view.said.ballot.partition(".")
+def ballot_of(status: NodeStatus) -> tuple[int, int]:
+    """Return (round, node) of a node's ballot."""
+    ballot_round, _, node = status.ballot.partition(".")
     return int(ballot_round), int(node or 0)
 
 

@@ -27,7 +27,7 @@ def test_a_node_is_what_its_process_and_its_answer_say() -> None:
     assert view_of(plan, REF, False, None).why == "does not answer"
     assert view_of(plan, REF, False, "no route").why == "no route"
     assert view_of(plan, REF, False, said(1)).role == "leader"
-    assert ballot_of(view(1, ballot="12.3")) == (12, 3)
+    assert ballot_of(view(1, ballot="12.3").said) == (12, 3)
     assert view(1).as_json()["members"] == [{"node": 1, "endpoint": "127.0.0.1:1", "voter": True}]
 
 
