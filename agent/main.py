@@ -101,7 +101,7 @@ def instance_of(access: Access) -> str:
     """Return the container instance that an identity is for. Raises ``FolderError`` where it is for none."""
     who = access.credentials.identity
     if who.role is not Role.AGENT:
-        raise FolderError(f"the identity in {access.credentials.folder} is {who.short}, and no agent's")
+        raise FolderError(f"the identity in {access.credentials.folder} is {who.short}, not an agent's")
     return who.name
 
 
@@ -173,7 +173,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         )
         if registration.task_subnet and not registration.address:
             log.warning(
-                "network.unreachable", why="others get no route here: --endpoints names only loopback"
+                "network.unreachable",
+                why="other machines have no route to its tasks: --endpoints has only loopback",
             )
         clock = watched.clock
         agent = Agent(

@@ -139,7 +139,7 @@ class AgentOptions(ProgramOptions):
             except ValueError as error:
                 raise ValueError(f"task_subnet: {error}") from None
         if self.dns_upstreams and self.dns == OFF:
-            raise ValueError("dns_upstreams are of no use while dns is off")
+            raise ValueError("dns_upstreams cannot be used while dns is off")
         for name, texts in (("dns", {self.dns} - {OFF}), ("dns_upstreams", self.dns_upstreams)):
             for text in texts:
                 try:
@@ -148,7 +148,7 @@ class AgentOptions(ProgramOptions):
                     raise ValueError(f"{name}: {error}") from None
         for name, folder in self.file_systems.items():
             if not folder.startswith("/"):
-                raise ValueError(f"folder {folder!r} of file system {name} must begin with a slash")
+                raise ValueError(f"directory {folder!r} of file system {name} must be an absolute path")
 
     def _validate_confinement(self) -> None:
         confines_processes = self.confine and self.runtime is RuntimeKind.PROCESS

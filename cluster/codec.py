@@ -83,7 +83,7 @@ class Record:
             field_of = known.get(wire)
             if field_of is None:
                 if not isinstance(wire, str):
-                    raise RecordInvalid(where, "a field's name is not text")
+                    raise RecordInvalid(where, "a field's name is not a string")
                 rest[wire] = item
             elif item is not None:
                 name, check = field_of

@@ -32,6 +32,8 @@ from journal.offers import Offer
 MEMBER_OF = "MemberOf placement constraint unsatisfied"
 DISTINCT_INSTANCE = "DistinctInstance placement constraint unsatisfied"
 VOLUME = "VOLUME"
+MEMBER_OF_MARK = "memberOf("
+"""In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
 ROOM_MAX = 1_000_000
 """Tasks that claim nothing: so many of them fit."""
 
@@ -242,8 +244,8 @@ def _member_of(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
             yield Refusal(MEMBER_OF, reason, "simpler patterns", is_certain=False)
             return
         if not is_meant:
-            reason = f"is not meant by {query.text} ({_found(query, facts)})"
-            yield Refusal(MEMBER_OF, reason, f"what {query.text} asks for")
+            reason = f"does not satisfy {MEMBER_OF_MARK}{query.text}) ({_found(query, facts)})"
+            yield Refusal(MEMBER_OF, reason, f"a match for {query.text}")
 
 
 def _has_volumes(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:

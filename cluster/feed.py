@@ -179,7 +179,7 @@ class SharedFeed:
 
     def _check(self) -> None:
         if self._lost is not None:
-            raise FeedLost(f"the cluster's state is not fed any more: {self._lost!r}") from self._lost
+            raise FeedLost(f"the cluster's state is no longer updated: {self._lost!r}") from self._lost
 
 
 @asynccontextmanager

@@ -181,7 +181,9 @@ def find_instance(state: ClusterState, cluster: str, text: str) -> InstanceView:
         return found[0]
     if found:
         some = ", ".join(view.id[:INSTANCE_SHOWN] for view in found[:NEAR_MAX])
-        raise InstanceAmbiguous(f"{text} means {len(found)} container instances of cluster {cluster}: {some}")
+        raise InstanceAmbiguous(
+            f"{text} matches {len(found)} container instances of cluster {cluster}: {some}"
+        )
     names = [view.id[:INSTANCE_SHOWN] for view in there] + sorted({view.record.host for view in there} - {""})
     raise InstanceNotFound(f"cluster {cluster} has no container instance {text}{near(text, names)}")
 

@@ -71,7 +71,7 @@ class Roles:
         who = caller.identity
         if who is None or who.owns_lease(lease) or who.role in LEASES_OF_OTHERS:
             return ""
-        return f"{caller} may not use the lease of somebody else ({lease}): {_any_of(LEASES_OF_OTHERS)} may"
+        return f"{caller} may not use another identity's lease ({lease}): {_any_of(LEASES_OF_OTHERS)} may"
 
     def may_open(self, caller: Caller, name: bytes, reason: bytes, read: Read) -> str:
         who = caller.identity

@@ -128,7 +128,7 @@ def query(state: ClusterState, statement: str, *, rows_max: int = ROWS_MAX) -> A
         connection.set_progress_handler(count, _STEPS_AT_ONCE)
         cursor = connection.execute(statement)
         if cursor.description is None:
-            raise SqlInvalid("only SELECT says something here")
+            raise SqlInvalid("expected a SELECT statement")
         rows = cursor.fetchmany(rows_max + 1)
         columns = tuple(column[0] for column in cursor.description)
     except (sqlite3.Error, sqlite3.Warning) as error:
@@ -184,7 +184,7 @@ def _why(error: Exception, steps: int) -> str:
     if "no such column" in text:
         return f"{text}; `synod sql` without a statement lists them"
     if "not authorized" in text or "prohibited" in text:
-        return f"the state is only read: {text}"
+        return f"the database is read-only: {text}"
     return text
 
 

@@ -140,7 +140,7 @@ async def run_tasks(
         await feed.reached(done.newest)
     else:
         left = request.count - len(placed) - len(failures)
-        why = f"gave up after {ROUNDS_MAX} plans that met conflicts"
+        why = f"gave up after {ROUNDS_MAX} attempts that conflicted with other writers"
         failures += [Failure(code="CONFLICT", reason=why)] * left
     return RunResult(
         placed=tuple(placed),

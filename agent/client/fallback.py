@@ -101,7 +101,7 @@ class _Direct:
     async def read(self, wanted: Wanted, *, has_stopped: bool) -> Lines:
         """Return a page. Raises ``OSError`` and ``LogsRemoved``."""
         if not has_files(self._place):
-            raise LogsRemoved(f"{self._place.folder} has nothing of task {self._place.task} any more")
+            raise LogsRemoved(f"{self._place.folder} has no logs of task {self._place.task} any more")
         if self._api is None and self._logs is None:
             return await trio.to_thread.run_sync(files.read, self._place.folder, *self._key, wanted)
         store, collector = self._copy = self._copy or self._begin_copy()

@@ -67,7 +67,7 @@ class LogReader:
         except AgentAway as error:
             raise LogsAway(f"{where} does not answer at {error}") from error
         if response.status_code == httpx.codes.NOT_FOUND:
-            raise LogsRemoved(f"{where} has nothing of task {view.id} any more")
+            raise LogsRemoved(f"{where} has no logs of task {view.id} any more")
         if response.status_code != httpx.codes.OK:
             raise LogsAway(f"{where}: {response.text[:200].strip()}")
         try:

@@ -55,7 +55,7 @@ def names_of(state: ClusterState, view: TaskView, container: str | None) -> tupl
     if container is None:
         return names
     if container not in names:
-        raise ClusterError(f"task {view.id} has no container {container}, but {', '.join(names)}")
+        raise ClusterError(f"task {view.id} has no container {container}, only {', '.join(names)}")
     return (container,)
 
 
@@ -89,7 +89,7 @@ def find_place(state: ClusterState, view: TaskView, container: str | None = None
     folder = Path(registration.folder)
     if registration.host != socket.gethostname() or not registration.folder or not os.access(folder, os.R_OK):
         raise TaskElsewhere(
-            f"task {view.id} is on {registration.host or 'another machine'}, in {folder}: ask there"
+            f"task {view.id} is on {registration.host or 'another machine'}, in {folder}: run it there"
         )
     names = names_of(state, view, container)
     try:

@@ -49,8 +49,8 @@ def check_agent(certificate: Any, instance: str) -> None:
     """Raise ``AgentAway`` where a verified certificate is not that of an instance's agent."""
     found = identity_of(certificate)
     if found is None or (found.role, found.name) != (Role.AGENT, instance):
-        who = found.short if found else "somebody unknown"
-        raise AgentAway(f"the agent of container instance {instance} was expected, but {who} answers there")
+        who = found.short if found else "an unknown identity"
+        raise AgentAway(f"the agent of container instance {instance} was expected, but found {who}")
 
 
 def why_broken(error: BaseException) -> str:
@@ -62,4 +62,4 @@ def why_broken(error: BaseException) -> str:
         return SPEAKS_PLAIN
     if isinstance(cause, ssl.SSLError) and "ALERT" in (cause.reason or ""):
         return f"it does not accept this identity: {cause.reason.lower().replace('_', ' ')}"
-    return "the connection broke off"
+    return "the connection was lost"

@@ -114,7 +114,7 @@ async def _upgrade(
         try:
             event = talk.next_event()
         except h11.RemoteProtocolError as error:
-            raise AgentAway(f"{peer} breaks the protocol: {error}") from None
+            raise AgentAway(f"{peer}: protocol error: {error}") from None
         if event is h11.NEED_DATA:
             talk.receive_data(bytes(await stream.receive_some(DATA_MAX)))
         elif isinstance(event, h11.InformationalResponse):
@@ -125,7 +125,9 @@ async def _upgrade(
         elif isinstance(event, h11.Data) and len(why) < REFUSAL_BYTES_MAX:
             why += event.data
         else:
-            raise CannotRun(why.decode("utf-8", "replace").strip() or f"{peer} answers {status}")
+            raise CannotRun(
+                why.decode("utf-8", "replace").strip() or f"{peer} responded with status {status}"
+            )
 
 
 class _Elsewhere:
@@ -156,7 +158,7 @@ class _Elsewhere:
                         await say(frame.kind, frame.data)
                 data = await self._stream.receive_some(DATA_MAX)
                 if not data:
-                    raise AgentAway(f"{self._peer} hung up: the command has ended")
+                    raise AgentAway(f"{self._peer} disconnected: the command has ended")
         except trio.BrokenResourceError as error:
             raise AgentAway(f"{self._peer}: {why_broken(error)}") from None
         except FrameInvalid as error:

@@ -185,7 +185,9 @@ class Machine:
                 return  # its restart policy had it started
             if state.phase is not Phase.RUNNING:
                 continue
-            self._log.warning("container.revived", task=task, container=container, why="somebody started it")
+            self._log.warning(
+                "container.revived", task=task, container=container, why="it was started outside of the agent"
+            )
             self.signalled.pop(where, None)
             self.containers[where] = replace(first, phase=Phase.REVIVED)
             self._look_at(task)

@@ -166,8 +166,8 @@ class Presence:
             return record.mod
         if present.status is InstanceStatus.INACTIVE:
             raise Deregistered(
-                f"container instance {self._instance} was deregistered; its directory {self._folder.path} is"
-                " of no more use: start the agent on a new one"
+                f"container instance {self._instance} was deregistered; its directory {self._folder.path}"
+                " cannot be used again: start the agent on a new one"
             )
         self._folder.update(registered=True)
         wanted = replace(
@@ -191,9 +191,9 @@ class Presence:
                 return await self._register()
             raise ResourcesTaken(
                 f"container instance {self._instance} was registered with {present.cpu} CPU units and"
-                f" {present.memory} MiB, and its tasks hold more than {wanted.cpu} CPU units and"
-                f" {wanted.memory} MiB leave (or another resource, or a port that is now reserved):"
-                " stop tasks first, or start the agent with as much as before"
+                f" {present.memory} MiB, and its tasks hold more than the {wanted.cpu} CPU units and"
+                f" {wanted.memory} MiB that it has now (or another resource, or a port that is now reserved):"
+                " stop tasks first, or start the agent with its previous resources"
             ) from rejected
 
     async def _change(self, old: ContainerInstance, new: ContainerInstance, at: Revision) -> Revision:
@@ -224,7 +224,7 @@ class Presence:
             "instance.size_kept",
             registered=f"{cpu} CPU units, {memory} MiB",
             found=f"{self.room[0]} CPU units, {self.room[1]} MiB",
-            why="its tasks hold more than this machine was found to have",
+            why="its tasks hold more than the measured size of this machine",
         )
         wanted, self.room = self._wanted, (cpu, memory)
         kept = resources(cpu, memory, ports=wanted.ports, ports_udp=wanted.ports_udp, named=wanted.named)
@@ -234,7 +234,7 @@ class Presence:
     async def _register_new(self) -> Revision:
         if self._folder.identity.registered:
             raise Deregistered(
-                f"the journal does not know container instance {self._instance} any more; its folder"
+                f"the journal does not know container instance {self._instance} any more; its directory"
                 f" {self._folder.path} cannot be used again: start the agent on a new one"
             )
         try:

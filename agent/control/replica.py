@@ -105,7 +105,7 @@ class InstanceReplica:
         if revision < seen:
             raise StaleState(
                 f"the journal is at revision {revision}, and this agent has acted on revision {seen}: it was"
-                " restored from an older copy, or is another journal; nothing is touched"
+                " restored from an older copy, or is another journal; its tasks keep running"
             )
         self.desired, self.unreadable = {}, set()
         self.reported, self.unreadable_reports = {}, {}

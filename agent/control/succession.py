@@ -78,7 +78,7 @@ async def succeed(
     followed = folder.identity.journal
     say_at = trio.current_time()
     while True:
-        found = "nobody who answers"
+        found = "no node responds"
         try:
             async with connect(endpoints, **terms(access)) as journal:
                 said = await find_successor(journal, followed)
@@ -97,7 +97,7 @@ async def succeed(
         if not waits:
             return False
         if trio.current_time() >= say_at:
-            log.error("agent.waits", reason=adoptable(followed, found), tasks="they run on as they are")
+            log.error("agent.waits", reason=adoptable(followed, found), tasks="they keep running")
             say_at = trio.current_time() + SAY_S
         await trio.sleep(LOOK_S)
 
@@ -129,15 +129,15 @@ async def until_adopted(
                         return endpoint
                     if trio.current_time() >= say_at:
                         reason = adoptable(followed, other.cluster)
-                        log.error("agent.waits", reason=reason, tasks="they run on as they are")
+                        log.error("agent.waits", reason=reason, tasks="they keep running")
                         say_at = trio.current_time() + SAY_S
 
 
 def adoptable(followed: str, found: object) -> str:
     """Return why an agent does not go on, and how it would: ``found`` is where its journal was."""
     return (
-        f"this agent follows the journal {followed}, and at its address is another: {found}. If that takes"
-        f" the place of {followed}, say so once for all agents: `synod agent adopt {followed} --endpoints …`"
+        f"this agent follows the journal {followed}, but found another at its address: {found}. If that"
+        f" replaces {followed}, run this once for all agents: `synod agent adopt {followed} --endpoints …`"
     )
 
 

@@ -17,5 +17,5 @@ def why_not(caller: Caller, *, plain_too: bool) -> str:
         return ""
     if plain_too and not caller.is_secret:
         return ""
-    who = str(caller) if caller.identity is not None else "whoever shows no identity"
-    return f"{who} may not do this: it takes the role {' or '.join(MAY)}"
+    who = str(caller) if caller.identity is not None else "an unauthenticated caller"
+    return f"{who} may not do this: it requires the role {' or '.join(MAY)}"

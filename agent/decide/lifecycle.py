@@ -30,9 +30,9 @@ States = Mapping[str, ContainerState]
 _TIMED = (DependencyCondition.COMPLETE, DependencyCondition.SUCCESS, DependencyCondition.HEALTHY)
 """The conditions for which the other container's ``startTimeout`` runs."""
 _AWAITED = {
-    DependencyCondition.COMPLETE: "it is to end",
-    DependencyCondition.SUCCESS: "it is to end with exit code 0",
-    DependencyCondition.HEALTHY: "it is to be HEALTHY",
+    DependencyCondition.COMPLETE: "it must exit",
+    DependencyCondition.SUCCESS: "it must exit with code 0",
+    DependencyCondition.HEALTHY: "it must be HEALTHY",
 }
 
 
@@ -153,7 +153,7 @@ def _holds(
         return Wait(reason=reason)
     deadline = state.started_at + other.start_timeout
     if wall >= deadline:
-        return f"which was not there within its startTimeout of {other.start_timeout} s"
+        return f"which was not ready within its startTimeout of {other.start_timeout} s"
     return Wait(deadline, reason)
 
 

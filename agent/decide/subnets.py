@@ -30,11 +30,11 @@ def parse_subnet(text: str) -> IPv4Network:
     try:
         subnet = IPv4Network(text)
     except ValueError as error:
-        raise ValueError(f"{error}; a subnet is such as 10.5.1.0/24") from None
+        raise ValueError(f"{error}; example: 10.5.1.0/24") from None
     if not BITS_MIN <= subnet.prefixlen <= BITS_MAX:
         raise ValueError(f"{text} is not between /{BITS_MIN} and /{BITS_MAX}")
     if subnet.is_loopback or subnet.is_multicast or subnet.is_link_local or subnet.is_unspecified:
-        raise ValueError(f"{text} is not for the addresses of machines")
+        raise ValueError(f"{text} is a reserved address range")
     return subnet
 
 

@@ -37,7 +37,7 @@ def shared_folder(volume: Volume, file_systems: Mapping[str, str]) -> str | None
     ``file_systems``: where each of them is on this machine, by its id. Raises ``Unfit``.
     """
     if volume.unknown:
-        raise Unfit(f"volume {volume.name}: there is no {volume.unknown} here")
+        raise Unfit(f"volume {volume.name}: {volume.unknown} is not supported")
     system = volume.file_system
     if system is None:
         return None

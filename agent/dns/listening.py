@@ -40,7 +40,7 @@ def parse_server(text: str) -> Address:
     if not (port.isascii() and port.isdecimal() and len(port) <= 5 and 0 < int(port) <= PORT_MAX):
         raise ValueError(f"the port of {text!r} is not between 1 and {PORT_MAX}")
     if address.is_unspecified:  # a reply has to come from the address that was asked
-        raise ValueError(f"{text!r} means all addresses: name one")
+        raise ValueError(f"{text!r} is a wildcard address; expected a specific one")
     return str(address), int(port)
 
 

@@ -243,7 +243,7 @@ class DockerApi:
             "POST", f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty}, headers=headers
         ) as response:
             if response.status_code != 101:
-                raise DockerRefused(response.status_code, "the engine did not hand the connection over")
+                raise DockerRefused(response.status_code, "the engine did not upgrade the connection")
             yield cast(NetworkStream, response.extensions["network_stream"])
 
     async def exec_resize(self, exec_id: str, rows: int, columns: int) -> None:

@@ -70,11 +70,11 @@ class Credentials:
             told = json.loads(done.stdout)
             user, secret = str(told["Username"]), str(told["Secret"])
         except trio.TooSlowError:
-            why = f"no answer within {HELPER_S_MAX:.0f} s"
+            why = f"no response within {HELPER_S_MAX:.0f} s"
         except OSError as error:
             why = str(error.strerror)
         except (ValueError, KeyError, TypeError):
-            why = "its answer cannot be read"
+            why = "its response is invalid"
         else:
             if user == TOKEN_USER:
                 return {"identitytoken": secret, "serveraddress": registry}

@@ -53,7 +53,7 @@ zombies, and is the parent of all that lose theirs."""
 def program(architecture: str) -> bytes:
     """Return the program, an ELF file. Raises ``Unfit`` for a machine that it is not written for."""
     if architecture not in PROGRAMS:
-        raise Unfit(f"pidMode and ipcMode task are not there for {architecture or 'this machine'}")
+        raise Unfit(f"pidMode and ipcMode task are not supported on {architecture or 'this machine'}")
     machine, code = PROGRAMS[architecture]
     size = _HEADERS + len(code) + len(_IGNORE)
     kind = b"\x7fELF" + bytes([2, 1, 1, 0]) + bytes(8)  # 64 bits, little-endian
@@ -98,7 +98,7 @@ class Pauses:
                 try:
                     await self._api.create(name, config)
                 except DockerRefused as refused:
-                    raise Unfit(f"what the task's containers share: {refused}") from None
+                    raise Unfit(f"the task's pause container: {refused}") from None
             await self._api.start(name)
             if self._connect is not None and has_own_network(local.definition):
                 found = await self._api.inspect(name)

@@ -103,9 +103,7 @@ class AgentFolder:
             identity = read_identity(path)
             if identity is None:
                 if any((path / "tasks").iterdir()):
-                    raise FolderError(
-                        f"agent directory {path} holds tasks and no agent.json: whose are they?"
-                    )
+                    raise FolderError(f"agent directory {path} has tasks but no agent.json to identify it")
                 identity = Identity(check_name(new_instance, "container instance"), cluster, runtime=runtime)
                 _write_identity(path, identity)
             if identity.cluster != cluster:

@@ -102,7 +102,7 @@ class TaskNetwork:
             found = look(name)
             subnet = _choose(folder / NOTE, instance, told, found)
             if subnet is None:
-                return "no subnet is free here: name one"
+                return "no subnet is free: set one with --task-subnet"
         except OSError as error:
             return str(error.strerror or error)
         network = Network(name=name, subnet=subnet, is_open=bool(told))
@@ -287,7 +287,7 @@ def run(*command: str) -> str:
             env={**os.environ, "PATH": path},
         )
     except subprocess.TimeoutExpired:
-        raise OSError(errno.ETIMEDOUT, f"`{' '.join(command)}` takes too long") from None
+        raise OSError(errno.ETIMEDOUT, f"`{' '.join(command)}` timed out") from None
     if done.returncode and "del" not in command[:3]:
         raise OSError(errno.EIO, f"`{' '.join(command)}`: {done.stderr.strip()[-500:]}")
     return done.stdout
@@ -320,7 +320,7 @@ def _choose(note: Path, instance: str, told: str, found: Found) -> IPv4Network |
     if subnet is not None and subnet != known:
         if known is not None and has_tasks(name, found):
             raise SubnetRefused(
-                f"tasks that run have addresses of {known}: stop them before it becomes {told}"
+                f"running tasks have addresses in {known}: stop them before changing it to {told}"
             )
         clear(instance)
         write_json(str(note), {"subnet": str(subnet)})

@@ -66,7 +66,7 @@ def pick_range(protocol: Protocol, count: int, taken: Iterable[int] = ()) -> tup
             return begin, begin + count - 1
         looked_at += busy + 1 - begin
         begin = busy + 1
-    raise OSError(errno.EADDRINUSE, f"there are no {count} free {protocol} ports in a row")
+    raise OSError(errno.EADDRINUSE, f"no range of {count} {protocol} ports is free")
 
 
 def _ephemeral() -> tuple[int, int]:

@@ -186,7 +186,7 @@ def log_limits(container: ContainerDefinition, default: LogLimits) -> LogLimits:
     if size is not None:
         bytes_max = size_of(size)
         if not bytes_max:
-            raise Unfit(f"log option max-size {size!r} is not such as 10m")
+            raise Unfit(f"log option max-size {size!r} is invalid; example: 10m")
     if count is not None:
         if not (count.isascii() and count.isdigit() and 1 <= int(count) <= LOG_FILES_MAX):
             raise Unfit(f"log option max-file {count!r} is not a number from 1 to {LOG_FILES_MAX}")
@@ -333,7 +333,7 @@ def _volume_path(
     shared = shared_folder(volume, file_systems)
     if shared is not None:
         if not Path(shared).is_dir():
-            raise Unfit(f"volume {volume.name}: folder {shared} does not exist")
+            raise Unfit(f"volume {volume.name}: directory {shared} does not exist")
         return Path(shared)
     if volume.host and volume.host.source_path:
         return Path(volume.host.source_path)
@@ -351,7 +351,7 @@ def read_only_paths(
     writable = {mount.source_volume for mount in mounts if not mount.read_only}
     names = sorted({mount.source_volume for mount in mounts} - writable)
     if names and os.geteuid() != 0:
-        raise Unfit(f"volume {names[0]} is read-only, which only an agent that runs as root can keep")
+        raise Unfit(f"volume {names[0]} is read-only, which only an agent that runs as root can enforce")
     return [str(volumes[name]) for name in names if volumes[name].exists()]
 
 

@@ -106,7 +106,7 @@ def answering(agent: Agent, names: Names, stats: Stats, zone: str | None) -> Res
         what = [each for each in what if each]
         local = agent.local.get(task)
         if root != ROOT or local is None or name not in [each.name for each in local.containers]:
-            return text("not found: ask at the address that the environment names", HTTPStatus.NOT_FOUND)
+            return text("not found: use the URL in ECS_CONTAINER_METADATA_URI_V4", HTTPStatus.NOT_FOUND)
         states = states_of(local, agent.machine.containers)
         told: Any
         if what in ([], ["task"], ["taskWithTags"]):

@@ -98,10 +98,10 @@ class Frames:
         while len(buffer) >= _HEAD.size:
             number, length = _HEAD.unpack_from(buffer)
             if number not in self._kinds:
-                raise FrameInvalid(f"a frame of kind {number} does not come from there")
+                raise FrameInvalid(f"unexpected frame of kind {number}")
             kind = Kind(number)
             if length > DATA_MAX or length != _LENGTHS.get(kind, length):
-                raise FrameInvalid(f"a frame {kind.name} has no {length} bytes")
+                raise FrameInvalid(f"invalid length {length} for a frame {kind.name}")
             end = _HEAD.size + length
             if len(buffer) < end:
                 return

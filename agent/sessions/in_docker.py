@@ -85,7 +85,7 @@ class _InContainer:
         try:
             return await self._stream.read(DATA_MAX)
         except httpcore.NetworkError as error:
-            raise CannotRun(f"the Docker engine hung up: {error}") from error
+            raise CannotRun(f"the Docker engine closed the connection: {error}") from error
 
     async def hear(self, data: bytes) -> None:
         try:

@@ -160,7 +160,7 @@ class _Conversation:
             try:
                 await self._stream.send_all(frame.pack())
             except trio.BrokenResourceError:
-                self._leave("the connection broke off")
+                self._leave("the connection was lost")
                 await trio.sleep_forever()  # until that is heard
 
     async def _listen(self) -> None:
@@ -170,11 +170,11 @@ class _Conversation:
             while data := await self._stream.receive_some(DATA_MAX):
                 for frame in frames.feed(data):
                     self._take(frame)
-            self._leave("the other end hung up")
+            self._leave("the client disconnected")
         except trio.BrokenResourceError:
-            self._leave("the connection broke off")
+            self._leave("the connection was lost")
         except FrameInvalid as error:
-            self._leave(f"the other end broke the protocol: {error}")
+            self._leave(f"protocol error: {error}")
 
     def _take(self, frame: Frame) -> None:
         if frame.kind is Kind.SIZE:
@@ -184,12 +184,12 @@ class _Conversation:
             self._is_interrupted = True
             self._has_orders.set()
         elif self._is_all:
-            raise FrameInvalid("input follows its end")
+            raise FrameInvalid("input after the end of input")
         else:
             self._given += frame.data
             self._is_all = not frame.data
             if len(self._given) > AHEAD_MAX:
-                raise FrameInvalid(f"more than {AHEAD_MAX} bytes of input are ahead")
+                raise FrameInvalid(f"more than {AHEAD_MAX} bytes of input are unacknowledged")
             self._has_input.set()
 
     async def _obey(self) -> None:

@@ -72,7 +72,7 @@ def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str) -> None:
     tar.addfile(member)
     if member.isdir():
         if packed_as.count("/") > DEPTH_MAX:
-            raise VolumeError(f"it has more than {DEPTH_MAX} directories within one another")
+            raise VolumeError(f"it has more than {DEPTH_MAX} levels of directories")
         with _opened(name, os.O_DIRECTORY, parent) as handle:
             for each in sorted(os.listdir(handle)):  # noqa: PTH208  (an open directory)
                 _add(tar, handle, each, f"{packed_as}/{each}")

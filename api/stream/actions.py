@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, VOLUME
+from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, VOLUME
 from schedulers.service.events import STUCK, UNABLE, UNHEALTHY
 
 PLACEMENT_FAILURE = "SERVICE_TASK_PLACEMENT_FAILURE"
@@ -36,7 +36,8 @@ _REASONS = (
     (r"needs UDP host port", "RESOURCE:PORTS_UDP"),
     (r"needs \d+ (\S+), \d+ left|has no (\S+) left", r"RESOURCE:\1\2"),
     (r"has a task of group", DISTINCT_INSTANCE),
-    (r"is not meant by", MEMBER_OF),
+    (re.escape(MEMBER_OF_MARK), MEMBER_OF),
+    (r"is not meant by", MEMBER_OF),  # as stored by 0.2.0
     (r"\bvolume \S+ (?:is|has|may|exists|that)\b|\bvolume \S+[:,] ", VOLUME),
     (r"has no agent connected", "AGENT"),
     (r"has no container instances|, not ACTIVE", "RESOURCE:INSTANCE"),

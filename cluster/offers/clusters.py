@@ -62,7 +62,7 @@ def forget_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offe
     """Delete the record of an INACTIVE cluster that was seen empty at revision ``at``."""
     cluster = record.cluster_name
     if record.status is not ClusterStatus.INACTIVE:
-        raise IllegalTransition(f"cluster {cluster} is {record.status}: it cannot be forgotten")
+        raise IllegalTransition(f"cluster {cluster} is {record.status}: its record cannot be erased")
     key = keys.cluster(cluster)
     forgotten = delete_if(key, revision, f"forget cluster {cluster}")
     return forgotten._replace(ranges=(prefix_range(key + b"/"),), at=at)
@@ -92,7 +92,7 @@ def change_task_definition(old: TaskDefinition, new: TaskDefinition, revision: R
         delete_requested_at=old.delete_requested_at,
     )
     if same != old:
-        raise IllegalTransition(f"task definition {old.name}: what it says is never changed")
+        raise IllegalTransition(f"task definition {old.name}: its content is immutable")
     return put_if(keys.task_definition(old.name), revision, new, f"task definition {old.name}: {new.status}")
 
 

@@ -109,7 +109,9 @@ def forget_instance(
 ) -> Offer:
     """Delete all records of an INACTIVE instance that was seen without tasks at revision ``at``."""
     if record.status is not InstanceStatus.INACTIVE:
-        raise IllegalTransition(f"container instance {instance} is {record.status}: it cannot be forgotten")
+        raise IllegalTransition(
+            f"container instance {instance} is {record.status}: its records cannot be erased"
+        )
     key = keys.instance(cluster, instance)
     others = (
         keys.settings(cluster, instance),

@@ -70,7 +70,7 @@ def forget_service(cluster: str, service: Service, revision: Revision, *, at: Re
     """Delete the records of an INACTIVE service that was seen without tasks at revision ``at``."""
     name = service.service_name
     if service.status is not ServiceStatus.INACTIVE:
-        raise IllegalTransition(f"service {name} is {service.status}: it cannot be forgotten")
+        raise IllegalTransition(f"service {name} is {service.status}: its records cannot be erased")
     key = keys.service(cluster, name)
     return Offer(
         mutations=(Delete(key), Delete(keys.rollout(cluster, name))),

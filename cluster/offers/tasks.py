@@ -156,7 +156,7 @@ def forget(
 ) -> Offer:
     """Delete the records of a task that has STOPPED (so its claim is released already)."""
     if status.last_status is not LastStatus.STOPPED:
-        raise IllegalTransition(f"task {task_id} is {status.last_status}: it cannot be forgotten yet")
+        raise IllegalTransition(f"task {task_id} is {status.last_status}: its records cannot be erased yet")
     task_key, status_key = keys.task(cluster, instance, task_id), keys.status(cluster, instance, task_id)
     return Offer(
         mutations=(Delete(task_key), Delete(status_key)),

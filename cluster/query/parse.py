@@ -41,7 +41,7 @@ from cluster.query.errors import TEXT_CHARACTERS_MAX, QueryInvalid
 from cluster.query.values import ValueUnreadable, check_value
 
 NESTING_MAX = 50
-"""Parentheses and negations within one another."""
+"""Parentheses and negations are nested."""
 NAME_CHARACTERS_MAX = 128
 
 _NAME = re.compile(r"[A-Za-z0-9_./\-]+")
@@ -103,7 +103,7 @@ class _Parser:
         self.blanks()
         start = self.at
         if self.depth >= NESTING_MAX:
-            raise self.error(f"more than {NESTING_MAX} parentheses and negations within one another")
+            raise self.error(f"more than {NESTING_MAX} parentheses and negations are nested")
         self.depth += 1
         try:
             if self.takes_word("not") or self.takes("!"):
@@ -191,7 +191,7 @@ class _Parser:
         if quote in ("'", '"'):
             end = self.text.find(quote, start + 1)
             if end < 0:
-                raise self.error(f"a {quote} without its end")
+                raise self.error(f"missing closing {quote}")
             value, self.at = self.text[start + 1 : end], end + 1
         else:
             word = (_BARE if operator else _BARE_IN_LIST).match(self.text, start)

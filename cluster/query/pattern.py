@@ -99,7 +99,7 @@ class _Reader:
     def alternatives(self) -> Part:
         self.depth += 1
         if self.depth > NESTING_MAX:
-            raise self.error(f"more than {NESTING_MAX} groups within one another")
+            raise self.error(f"more than {NESTING_MAX} nested groups")
         branches = [self.sequence()]
         while self.peek() == "|":
             self.at += 1
@@ -121,7 +121,7 @@ class _Reader:
         if self.peek() == "?":
             self.at += 1
         if self.peek() in _REPEATS:
-            raise self.error("a repetition of a repetition (or a possessive one) is not known here")
+            raise self.error("a repetition of a repetition (or a possessive one) is not supported")
         return repeat(part, low, high)
 
     def bounds(self) -> tuple[int, int | None]:
@@ -131,11 +131,11 @@ class _Reader:
         end = self.text.find("}", self.at)
         low, comma, high = self.text[self.at : end if end >= 0 else self.at].partition(",")
         if not low.isdecimal() or (high and not high.isdecimal()):
-            raise self.error("after '{' comes a number, as in {2}, {2,} or {2,3}")
+            raise self.error("expected a number after '{', as in {2}, {2,} or {2,3}")
         self.at = end + 1
         bounds = int(low[:6]), (int(high[:6]) if high else None) if comma else int(low[:6])
         if max(bounds[0], bounds[1] or 0) > REPEAT_MAX or (bounds[1] is not None and bounds[1] < bounds[0]):
-            raise self.error(f"a repetition goes from less to more, and to {REPEAT_MAX} at most")
+            raise self.error(f"the bounds of a repetition must be ascending, and at most {REPEAT_MAX}")
         return bounds
 
     def atom(self) -> Part:
@@ -155,15 +155,13 @@ class _Reader:
                 return END
             case "*" | "+" | "?" | "{":
                 self.at -= 1
-                raise self.error(
-                    f"nothing stands before {character!r} that could be repeated", PatternMalformed
-                )
+                raise self.error(f"nothing to repeat before {character!r}", PatternMalformed)
         return sequence([one(each.__eq__) for each in (character.lower() if self.folds else character)])
 
     def group(self) -> Part:
         if self.peek() == "?":
             if not self.text.startswith("?:", self.at):
-                raise self.error("of groups with '?', only (?:…) is known here")
+                raise self.error("of groups with '?', only (?:…) is supported")
             self.at += 2
         part = self.alternatives()
         if self.peek() != ")":
@@ -188,7 +186,7 @@ class _Reader:
                 self.at += 1
                 last = self.take()
                 if last == "\\" or last < first:
-                    raise self.error("a range goes from one character to a later one")
+                    raise self.error("invalid character range")
                 tests.append(self.between(first, last))
             else:
                 tests.append(self.between(first, first))
@@ -203,13 +201,13 @@ class _Reader:
     def escape(self) -> Test:
         character = self.take()
         if not character:
-            raise self.error("nothing comes after the last '\\'", PatternMalformed)
+            raise self.error("the pattern ends with '\\'", PatternMalformed)
         known = _CLASSES.get(character)
         if known is not None:
             return known
         literal = {"t": "\t", "n": "\n", "r": "\r"}.get(character, character)
         if literal == character and character.isalnum():
-            raise self.error(f"'\\{character}' is not known here")
+            raise self.error(f"'\\{character}' is not supported")
         return lambda c: c == literal
 
     def peek(self) -> str:

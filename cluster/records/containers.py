@@ -70,11 +70,11 @@ class PortMapping(Record):
         if self.container_port_range:
             first, dash, last = self.container_port_range.partition("-")
             if not (dash and first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 65536):
-                return f"containerPortRange {self.container_port_range!r} is not such as 8000-8010"
+                return f"containerPortRange {self.container_port_range!r} is invalid; example: 8000-8010"
             if int(last) - int(first) >= PORTS_OF_RANGE_MAX:
                 return f"containerPortRange {self.container_port_range} has over {PORTS_OF_RANGE_MAX} ports"
             if self.container_port or self.host_port:
-                return "containerPortRange stands for containerPort and hostPort: give one or the other"
+                return "containerPortRange cannot be combined with containerPort or hostPort"
         if not 0 <= self.host_port < 65536:
             return f"hostPort {self.host_port} is outside 1 to 65535"
         if not 0 <= self.container_port < 65536:

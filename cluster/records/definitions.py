@@ -242,7 +242,7 @@ def _volume_problem(definition: TaskDefinition) -> str | None:
                 return f"container {container.name}: volume {mount.source_volume!r} is not defined"
         for source in container.volumes_from:
             if source.source_container not in names - {container.name}:
-                return f"container {container.name}: volumesFrom {source.source_container!r} is not there"
+                return f"container {container.name}: volumesFrom {source.source_container!r} is not defined"
     return next(filter(None, map(_pin_problem, definition.volumes)), None)
 
 
@@ -272,13 +272,13 @@ def _dependency_problem(definition: TaskDefinition) -> str | None:
             other = by_name.get(name)
             if other is None or other is container:
                 what = "dependsOn" if dependency in container.depends_on else "links"
-                return f"container {container.name}: {what} {name!r} is not there"
+                return f"container {container.name}: {what} {name!r} is not defined"
             if condition is DependencyCondition.HEALTHY and other.health_check is None:
                 return f"container {container.name}: dependsOn {name} HEALTHY, which has no healthCheck"
             if other.essential and condition in _ENDS:
                 return f"container {container.name}: dependsOn {name} {condition}, which is essential"
     circle = _circle({c.name: {d.container_name for d in c.dependencies} for c in by_name.values()})
-    return f"dependsOn goes in a circle: {' -> '.join(circle)}" if circle else None
+    return f"dependsOn has a cycle: {' -> '.join(circle)}" if circle else None
 
 
 _ENDS = (DependencyCondition.COMPLETE, DependencyCondition.SUCCESS)

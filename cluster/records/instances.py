@@ -126,7 +126,7 @@ class InstanceSettings(Record):
 
     def problem(self) -> str | None:
         names = [attribute.name for attribute in self.attributes]
-        return "attributes names one twice" if len(set(names)) != len(names) else None
+        return "attributes has a duplicate name" if len(set(names)) != len(names) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

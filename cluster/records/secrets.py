@@ -89,4 +89,4 @@ class StoredParameter(Record):
         )
 
     def problem(self) -> str | None:
-        return None if self.versions else "a parameter has a version at least"
+        return None if self.versions else "a parameter must have at least one version"

@@ -170,10 +170,10 @@ def levels_of(strategy: Sequence[PlacementStrategy]) -> tuple[Level, ...]:
                 levels.append(Level(LevelKind(wanted)))
             case StrategyType.SPREAD:
                 raise StrategyInvalid(
-                    f"spread is by instanceId, host or attribute:<name>, not by {one.field!r}"
+                    f"spread expects instanceId, host or attribute:<name>, got {one.field!r}"
                 )
             case _:
-                raise StrategyInvalid(f"binpack is by cpu or memory, not by {one.field!r}")
+                raise StrategyInvalid(f"binpack expects cpu or memory, got {one.field!r}")
     kinds = [level.kind for level in levels]
     if LevelKind.RANDOM in kinds:  # it decides, so nothing is left for what follows
         levels = levels[: kinds.index(LevelKind.RANDOM)]

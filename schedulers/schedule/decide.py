@@ -50,7 +50,7 @@ FAILURE_KEPT_S = 86_400
 FULL_RETRY_S = 5.0
 RAN_EARLY_MAX = 1_000
 RAN_EARLY = "it has run already, while a clock was ahead"
-MISSED = "nobody was there to start it"
+MISSED = "no scheduler was running when it was due"
 
 Zones = Callable[[str], tzinfo]
 """Returns a time zone by its name. Raises ``ExpressionInvalid``."""
@@ -252,9 +252,9 @@ def _start(due: _Due, state: ClusterState) -> Offer:
     schedule, name = view.schedule, keys.due_name(due_at)
     assert schedule.run is not None
     if progress.open and schedule.overlap is Overlap.FORBID:
-        return due.over(RunState.SKIPPED, f"the run of {progress.open[-1]} still goes")
+        return due.over(RunState.SKIPPED, f"the run of {progress.open[-1]} has not finished")
     if len(progress.open) >= OPEN_MAX and schedule.overlap is Overlap.ALLOW:
-        return due.over(RunState.SKIPPED, f"{len(progress.open)} runs of it still go")
+        return due.over(RunState.SKIPPED, f"{len(progress.open)} earlier runs have not finished")
     definition = state.definition(schedule.run.task_definition)
     if definition is None:
         return due.given_up(f"there is no task definition {schedule.run.task_definition}")
@@ -327,7 +327,7 @@ def _stops(view: ScheduleView, state: ClusterState, name: str, now: float) -> li
                     task.task,
                     task.desired.revision,
                     code=StopCode.USER_INITIATED,
-                    reason=f"The next run of schedule {view.name} took its place",
+                    reason=f"Replaced by the next run of schedule {view.name}",
                     now=now,
                 )
             )
@@ -344,7 +344,7 @@ def _ended(view: ScheduleView, state: ClusterState, name: str, now: float) -> Sc
     if run.queued in state.queue(view.cluster) or not all(task.stopped for task in tasks):
         return None
     if not tasks:
-        why = "it was taken out of the queue, or its tasks are forgotten"
+        why = "it was removed from the queue, or the records of its tasks have expired"
         return replace(run, state=RunState.FAILED, ended_at=now, reason=why)
     statuses = [task.status for task in tasks if task.status]
     bad = next((status for status in statuses if status.exit_code != 0), None)

@@ -76,7 +76,7 @@ def times(text: str, zone: tzinfo = UTC, since: datetime | None = None) -> Times
         return _of_moment(inside, zone)
     found = _RATE.fullmatch(inside.strip())
     if found is None or (found[1] == "1") is bool(found[3]):
-        raise ExpressionInvalid(f"rate({inside}) is not such as rate(1 hour) or rate(5 minutes)")
+        raise ExpressionInvalid(f"rate({inside}) is invalid; example: rate(1 hour) or rate(5 minutes)")
     if int(found[1]) > RATE_MAX:
         raise ExpressionInvalid(f"rate({inside}): at most {RATE_MAX}")
     step = timedelta(seconds=int(found[1]) * UNITS[found[2]])
@@ -160,7 +160,7 @@ def _of_aws(text: str, zone: tzinfo) -> Cron:
         raise ExpressionInvalid(f"cron({text}) has {len(parts)} fields, not 6: {what}")
     minutes, hours, day, month, weekday, year = parts
     if (day == "?") is (weekday == "?"):
-        raise ExpressionInvalid(f"cron({text}): one of day of month and day of week is ?, not both or none")
+        raise ExpressionInvalid(f"cron({text}): exactly one of day of month and day of week must be ?")
     return Cron(
         sorted(MINUTES.numbers(minutes)),
         sorted(HOURS.numbers(hours)),
@@ -174,7 +174,7 @@ def _of_aws(text: str, zone: tzinfo) -> Cron:
 def _of_unix(text: str, zone: tzinfo) -> Cron:
     parts = text.split()
     if len(parts) != 5:
-        raise ExpressionInvalid(f"{text[:80]!r} is not such as {GRAMMAR}")
+        raise ExpressionInvalid(f"{text[:80]!r} is invalid; example: {GRAMMAR}")
     minutes, hours, day, month, weekday = parts
     days = DAY.numbers(day)
     weekdays = frozenset(number % 7 + 1 for number in UNIX_WEEKDAY.numbers(weekday))
@@ -192,7 +192,7 @@ def _of_unix(text: str, zone: tzinfo) -> Cron:
 
 def _of_moment(text: str, zone: tzinfo) -> Once:
     if not _AT.fullmatch(text):
-        raise ExpressionInvalid(f"at({text}) is not such as at(2030-01-31T03:00:00)")
+        raise ExpressionInvalid(f"at({text}) is invalid; example: at(2030-01-31T03:00:00)")
     try:
         naive = datetime.fromisoformat(text)
     except ValueError as error:

@@ -112,7 +112,7 @@ def day_of_week(text: str) -> Fits:
     if "#" in text:
         name, _, count = text.partition("#")
         if count not in ("1", "2", "3", "4", "5"):
-            raise WEEKDAY.invalid(f"{text!r}: behind # there is 1 to 5")
+            raise WEEKDAY.invalid(f"{text!r}: expected 1 to 5 after #")
         wanted, nth = WEEKDAY.number(name), int(count)
         return lambda day: weekday_of(day) == wanted and (day.day - 1) // 7 + 1 == nth
     numbers = WEEKDAY.numbers(text)

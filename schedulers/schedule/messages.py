@@ -71,5 +71,5 @@ def sending(
         attributes={name: Attribute(data_type="String", value=text.encode()) for name, text in said.items()},
     )
     if message.size > queue.maximum_message_size:
-        raise NotSent(f"queue {queue.name} takes no message of {message.size} bytes")
+        raise NotSent(f"queue {queue.name} does not accept a message of {message.size} bytes")
     return send(queue, [message], now)

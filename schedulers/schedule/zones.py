@@ -20,4 +20,4 @@ def zone_of(name: str) -> tzinfo:
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, OSError, ValueError):
         pass
-    raise ExpressionInvalid(f"there is no time zone {name[:80]!r}, such as Europe/Berlin")
+    raise ExpressionInvalid(f"unknown time zone {name[:80]!r}; example: Europe/Berlin")

@@ -240,7 +240,7 @@ class Arena:
                 said = {node: f"{s.role} {s.health}" for node, s in sorted(self.said.items())}
                 raise NoProgress(
                     f"nodes {missing} were wiped, and do not vote again {REJOIN_TIMEOUT_S:g} s after all"
-                    f" harm was undone; the nodes say {said}"
+                    f" faults were healed; the nodes report {said}"
                 )
             await trio.sleep(0.1)
         for node, number in self.wiped.items():
@@ -428,10 +428,10 @@ class Arena:
         self.down.add(node)
         code = self.cluster.exit_code(f"node-{node}")
         if node in self.may_end and code == STORAGE_FAILED:
-            self.recorder.note(f"node {node} ended because of its disk, as it must")
+            self.recorder.note(f"node {node} exited because its disk failed, as expected")
             return
         tail = "\n".join(f"    {line[:300]}" for line in last_lines(self.cluster.log(f"node-{node}"), 6))
-        self.problem(f"node {node} ended by itself with exit code {code}:\n{tail}")
+        self.problem(f"node {node} exited unexpectedly with code {code}:\n{tail}")
 
     def start_client(
         self, name: str, kinds: Sequence[str], seed: int, *, pause_s: float = 0.04, late: bool = False
@@ -475,8 +475,8 @@ class Arena:
             if trio.current_time() > at + PROGRESS_TIMEOUT_S:
                 states = {n: f"{s.role} {s.ballot} {s.health}" for n, s in sorted(self.said.items())}
                 raise NoProgress(
-                    f"{now - began} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s after all harm was "
-                    f"undone; the nodes say {states}"
+                    f"{now - began} offers acknowledged in {PROGRESS_TIMEOUT_S:g} s after all faults were "
+                    f"healed; the nodes report {states}"
                 )
             await trio.sleep(0.05)
         return trio.current_time() - at
@@ -487,7 +487,7 @@ class Arena:
         """End the load in order, bring everything back, and record what every node holds."""
         await self.heal()
         if self.joining is not None and "votes" not in (said := await self.grow()):
-            self.problem(f"after all harm was undone: {said}")
+            self.problem(f"after all faults were healed: {said}")
         for client in self.clients:
             try:
                 await trio.to_thread.run_sync(client.stop, FINISH_TIMEOUT_S)

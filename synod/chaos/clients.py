@@ -71,7 +71,7 @@ class ClientProcess:
 
     def require_alive(self) -> None:
         if not self.killed and self.process.poll() is not None:
-            raise ClientFailed(self._explain("ended by itself"))
+            raise ClientFailed(self._explain("exited unexpectedly"))
 
     def stop(self, timeout_s: float) -> None:
         """Let it end what it has begun. Raises ``ClientFailed``."""
@@ -81,7 +81,7 @@ class ClientProcess:
         try:
             self.process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            raise ClientFailed(self._explain(f"has not ended {timeout_s:g} s after SIGTERM")) from None
+            raise ClientFailed(self._explain(f"has not exited {timeout_s:g} s after SIGTERM")) from None
         self._close()
         if self.process.returncode:
             raise ClientFailed(self._explain("failed"))

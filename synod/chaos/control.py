@@ -88,7 +88,7 @@ class Report:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
         return (
             f"{harm}; {self.updates} updates ({self.calls_failed} calls failed), {self.started} tasks"
-            f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last harm;"
+            f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
             f" {self.requests} requests, all answered by their service"
         )
 
@@ -261,7 +261,7 @@ class ControlChaos:
     def _away(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
         self.report.harm[what] += 1
         self._down.add(name)
-        self.tell(f"{what} {name} away for {away_s:.1f} s")
+        self.tell(f"{what} {name} down for {away_s:.1f} s")
 
         def return_() -> None:
             self._down.discard(name)
@@ -462,18 +462,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     chaos = ControlChaos(folder, seed, tell, options.tls)
     try:
         chaos.start()
-        tell("everything runs; the harm begins")
+        tell("everything is running; injecting faults")
         chaos.run(options.minutes * 60)
         report = chaos.judge()
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1
     except LocalClusterError as error:
-        print(f"the run could not be made: {error}")
+        print(f"cannot run the test: {error}")
         return 2
     finally:
         chaos.stop()
-    print(f"all of it holds: {report}")
+    print(f"all checks passed: {report}")
     shutil.rmtree(folder, ignore_errors=True)
     return 0
 

@@ -85,17 +85,17 @@ async def _split(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 async def _isolate(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     others = [node for node in arena.nodes if node not in nodes]
     cuts = dict(_between(nodes, others)) | clients_cut(nodes)
-    await _cut_for(arena, fault, f"{_names(nodes)} cut off from everybody", nodes, cuts)
+    await _cut_for(arena, fault, f"{_names(nodes)} isolated", nodes, cuts)
 
 
 async def _one_way(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     node, others = nodes[0], nodes[1:] or [node for node in arena.nodes if node != nodes[0]]
     if fault.facts["way"] == "in":
         cuts = {(other, node): 1.0 for other in others}
-        text = f"one way: node {node} hears nothing from {_names(others)}"
+        text = f"one way: node {node} receives nothing from {_names(others)}"
     else:
         cuts = {(node, other): 1.0 for other in others}
-        text = f"one way: {_names(others)} hear nothing from node {node}"
+        text = f"one way: {_names(others)} receive nothing from node {node}"
     await _cut_for(arena, fault, text, nodes, cuts)
 
 
@@ -163,7 +163,7 @@ async def _clock_jump(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 
 async def _transfer(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     target = nodes[0]
-    with arena.fault(fault.kind, f"leadership is to go to node {target}", nodes):
+    with arena.fault(fault.kind, f"leadership transfer to node {target}", nodes):
         arena.say(f"  {await arena.transfer(target)}")
         await trio.sleep(fault.for_s)
 
@@ -191,7 +191,7 @@ async def _disk_full(arena: Arena, fault: Fault, nodes: list[int]) -> None:
             await trio.to_thread.run_sync(disk.empty)
             arena.recorder.note(f"{taken >> 20} MiB are free again")
             if f"node-{node}" not in arena.cluster.running():
-                arena.say(f"  node {node} had ended")
+                arena.say(f"  node {node} had exited")
                 await arena.start(node)
             arena.may_end.discard(node)
 
@@ -200,7 +200,7 @@ async def _power_loss(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """The power of these nodes goes at once: with it goes what was not synced, where their disks know."""
     keep = fault.facts["keep"]
     left = "the last write to each file is torn" if keep == "torn" else "all that was not synced is lost"
-    with arena.fault(fault.kind, f"the power of {_names(nodes)} goes: {left}", nodes):
+    with arena.fault(fault.kind, f"power loss on {_names(nodes)}: {left}", nodes):
         for node in nodes:
             await arena.kill(node)
         for node in nodes:
@@ -298,7 +298,7 @@ async def _wipe(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     able = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
     if not able or able[0] in arena.paused:
         return
-    with arena.fault(fault.kind, f"node {able[0]} loses its folder, and is started as ever", able[:1]):
+    with arena.fault(fault.kind, f"node {able[0]} loses its directory, and is restarted", able[:1]):
         await arena.wipe(able[0])
         await trio.sleep(fault.for_s)
 
@@ -308,7 +308,7 @@ async def _put_back(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     able = [node for node in [*nodes, *arena.nodes] if node in arena.said and node != arena.joining]
     if not able or able[0] in arena.paused or able[0] in arena.down:
         return
-    with arena.fault(fault.kind, f"node {able[0]} is put back from a copy of its folder", able[:1]):
+    with arena.fault(fault.kind, f"node {able[0]} is restored from a copy of its directory", able[:1]):
         copy = await arena.copy(able[0])
         await trio.sleep(fault.for_s)
         if able[0] in arena.said:

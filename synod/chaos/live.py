@@ -130,7 +130,7 @@ async def _episode(
                 live.phase = "load"
                 await arena.progress()
                 for _ in range(EPISODE_ROUNDS):
-                    live.phase = "harm"
+                    live.phase = "faults"
                     await faults.round_of(arena, next(harms))
                 live.phase = "collecting"
                 await arena.finish()
@@ -208,7 +208,7 @@ def _screen(live: Live) -> RenderableType:
             state = state or (said.role if said else "unreachable")
             facts = (said.ballot, f"{said.revision:,}") if said else ("-", "-")
             nodes.add_row(str(node), Text(state, style=_STYLES.get(state, "")), *facts)
-    now = Text("now: " + ("; ".join(arena.active.values()) if arena and arena.active else "no harm"))
+    now = Text("now: " + ("; ".join(arena.active.values()) if arena and arena.active else "no fault"))
     verdicts = [
         Text(f"episode {number}: {_words(verdict)}", style="green" if verdict.ok else "bold red")
         for number, verdict in live.episodes[-SHOWN_EPISODES:]

@@ -56,9 +56,9 @@ def require() -> None:
     )
     if done.returncode:
         raise ChaosImpossible(
-            "chaos cannot make its namespaces here: run it as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN "
+            "chaos cannot create its namespaces here: run it as root, with CAP_SYS_ADMIN and CAP_NET_ADMIN "
             "(docker run --privileged), or where the kernel allows user namespaces.\n"
-            f"  tried: unshare, a bridge, an iptables rule; it said: {done.stderr.strip()[-500:]}"
+            f"  tried: unshare, a bridge, an iptables rule; error: {done.stderr.strip()[-500:]}"
         )
 
 

@@ -105,7 +105,7 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
             (duration(median), "median latency"),
             (duration(slow), "99 % latency"),
             (f"{timeline.longest_gap_s:.1f} s", "longest time without an acknowledgement"),
-            (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest return after harm"),
+            (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest recovery"),
             (f"{rss:.0f} MiB", "most memory of a node"),
             (f"{elections}", "changes of the leader"),
         ]

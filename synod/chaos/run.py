@@ -116,10 +116,10 @@ def with_or_without_fuse(
 def _parse(arguments: list[str]) -> Options:
     parser = argparse.ArgumentParser(prog="python -m synod.chaos", description=__doc__)
     parser.add_argument("--minutes", type=float, default=5.0)
-    parser.add_argument("--seed", default="", help="draws what happens; default: a new one")
+    parser.add_argument("--seed", default="", help="determines the faults; default: random")
     parser.add_argument("--nodes", type=int, default=3, choices=[3, 5, 7])
-    parser.add_argument("--dir", default="", help="where the report goes; default: a new folder in /tmp")
-    parser.add_argument("--kinds", default="", help="kinds of faults, with commas; default: all")
+    parser.add_argument("--dir", default="", help="where the report goes; default: a new directory in /tmp")
+    parser.add_argument("--kinds", default="", help="comma-separated kinds of faults; default: all")
     parser.add_argument(
         "--fuse",
         choices=["auto", "yes", "no"],
@@ -133,7 +133,7 @@ def _parse(arguments: list[str]) -> Options:
     try:
         seed = int(o.seed) if o.seed else random.SystemRandom().randrange(10**6)
     except ValueError:
-        parser.error(f"--seed: {o.seed!r} is no whole number")
+        parser.error(f"--seed: expected an integer, got {o.seed!r}")
     kinds = tuple(o.kinds.split(","))
     if not o.kinds:
         kinds = tuple(kind for kind in faults.kinds() if o.fuse != "no" or not BY_NAME[kind].fuse)
@@ -244,7 +244,7 @@ def _leave(arena: Arena, options: Options, verdict: Verdict, facts: dict[str, An
     for problem in arena.problems:
         print(f"PROBLEM: {problem}")
     slowest = max(facts["recovery_s"], default=0.0)
-    print(f"chaos: {facts['rounds']} rounds; at most {slowest:.1f} s from the end of harm to progress")
+    print(f"chaos: {facts['rounds']} rounds; at most {slowest:.1f} s from the end of a fault to progress")
     print(f"chaos: report {options.folder / 'report.html'}")
     if verdict.ok:
         print(f"chaos: PASSED, seed {options.seed}")

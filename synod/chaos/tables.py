@@ -44,7 +44,7 @@ def kinds_table(timeline: Timeline) -> str:
     names = ["clients", "accepted", "rejected", "unknown", "refused", "reads, tails, …", "median", "99 %"]
     head = "<th>kind</th><th>what they do</th>" + "".join(f"<th class='n'>{name}</th>" for name in names)
     rows = "".join(_kind(name, timeline.kinds[name]) for name in WHAT if name in timeline.kinds)
-    return f"<h2>Who was at work</h2><table><tr>{head}</tr>{rows}</table>"
+    return f"<h2>Clients</h2><table><tr>{head}</tr>{rows}</table>"
 
 
 def _kind(name: str, kind: Kind) -> str:

@@ -191,7 +191,7 @@ class _Check:
             ids.setdefault((commit.client, commit.sequence), commit)
             if operation is None:
                 if not self.history.foreign_any and commit.client:
-                    text = f"revision {revision} is {_name(commit)}, which nobody is recorded to have offered"
+                    text = f"revision {revision} is {_name(commit)}, which no recorded client offered"
                     self.violated(time, Rule.INVENTED, text)
                 continue
             if commit.label not in labels:
@@ -244,7 +244,7 @@ class _Check:
             if highest >= revision:
                 assert witness is not None
                 text = (
-                    f"{operation.name} stands at revision {revision}, but {witness.name} had seen "
+                    f"{operation.name} is at revision {revision}, but {witness.name} had seen "
                     f"revision {highest} before {operation.name} was invoked"
                 )
                 self.violated(operation.completed or invoked, Rule.REAL_TIME, text, witness, operation)
@@ -474,7 +474,7 @@ class _Check:
             expected = [*state.scan(asked.start, answer.next_key or asked.end)]
             got = [*answer.items]
         else:
-            raise HistoryInvalid(f"operation {operation.name}: the answer is not of the question's kind")
+            raise HistoryInvalid(f"operation {operation.name}: the response does not match the request")
         if expected != got:
             pairs = zip_longest(expected, got, fillvalue="nothing")
             should, did = next(pair for pair in pairs if pair[0] != pair[1])
@@ -499,7 +499,7 @@ class _Check:
             else:
                 continue
             if wrong:
-                text = f"{asked.label!r} stands at {revision or 'no revision'}"
+                text = f"{asked.label!r} is at {revision or 'no revision'}"
                 offer = self.offers.get(asked.label)
                 self.violated(operation.completed or 0, Rule.OUTCOME, text, offer, operation)
 

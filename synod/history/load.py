@@ -303,9 +303,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--no-tail", action="store_true")
     parser.add_argument("--kinds", default=MIXED, help=f"{MIXED}, {', '.join(KINDS)}; with commas")
     parser.add_argument("--after", type=int, default=0, help="from which revision on its tails follow")
-    parser.add_argument("--impatient", type=float, default=0.0, help="part of offers that give up early")
+    parser.add_argument("--impatient", type=float, default=0.0, help="fraction of offers that time out early")
     parser.add_argument("--first-op", type=int, default=0, help="its operations are counted from there on")
-    parser.add_argument("--leashed", action="store_true", help="end when the standard input does")
+    parser.add_argument("--leashed", action="store_true", help="exit when standard input closes")
     o = parser.parse_args(arguments)
     kinds = tuple(o.kinds.split(","))
     if unknown := [kind for kind in kinds if kind != MIXED and kind not in KINDS]:

@@ -37,9 +37,9 @@ class Rule(Enum):
     TAILS_EQUAL = "all tails deliver the same commits"
     TAIL_END = "every final tail reaches the end of the history"
     TAIL_FILTER = "a filtered tail delivers what touches its prefixes, and only that"
-    LOST = "an acknowledged offer is in the history at the revision it was told"
+    LOST = "an acknowledged offer is in the history at its acknowledged revision"
     DOUBLED = "an offer is in the history at most once"
-    INVENTED = "every commit was offered by somebody"
+    INVENTED = "every commit was offered by a client"
     NOT_ACCEPTED = "a rejected or refused offer is not in the history"
     IDENTITY = "a commit carries the id of its offer"
     REAL_TIME = "an offer invoked after something was seen has a higher revision than it"
@@ -50,7 +50,7 @@ class Rule(Enum):
     BACKWARDS = "a client never goes backwards"
     READ_CONTENT = "a read returns the space at its revision"
     LEASE_TERM = "a lease lives for a full term after it was granted or kept alive"
-    LEASE_GONE = "a lease is said to be gone only when it is"
+    LEASE_GONE = "a lease is reported as gone only when it is"
     OUTCOME = "an outcome query agrees with the history"
     CHAINS = "nodes that folded the same slots have the same chain"
 
@@ -102,7 +102,7 @@ class Report:
         others = Counter(violation.rule.name for violation in self.violations if violation is not first)
         if others:
             lines.append("  and also: " + ", ".join(f"{count} {name}" for name, count in others.items()))
-        lines.append(f"  looked at: {looked}")
+        lines.append(f"  checked: {looked}")
         return "\n".join(lines)
 
 

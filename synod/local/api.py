@@ -60,7 +60,7 @@ def health(endpoint: str, timeout_s: float, trusted: Path | None = None) -> str:
     try:
         status, said = _ask_ready(endpoint, timeout_s, trusted)
     except ConnectionRefusedError:
-        return "does not listen (yet)"
+        return "not listening (yet)"
     except OSError as error:
         return str(error) or type(error).__name__
     if not status:

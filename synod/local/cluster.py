@@ -304,7 +304,7 @@ class LocalCluster(ClusterPlan):
             state = self._file.read()
             ref = self._alive(state).get(name)
             if ref is None or not ref.signal(sig):
-                raise LocalClusterError(f"{name} does not run")
+                raise LocalClusterError(f"{name} is not running")
             if sig == signal.SIGSTOP:
                 poll(lambda: ref.alive and not ref.paused, STOP_PATIENCE_S)
             if sig in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):
@@ -506,7 +506,7 @@ class LocalCluster(ClusterPlan):
         for name, ref in state.running.items():
             code = self._children.exit_code(ref.pid)
             if code is not None and name not in gone:
-                raise NotReady(self._explain(f"{name} ended by itself with exit code {code}", name))
+                raise NotReady(self._explain(f"{name} exited unexpectedly with code {code}", name))
 
     def _explain(self, what: str, *names: str) -> str:
         """Return ``what`` with the last lines of the logs that may say why."""

@@ -197,7 +197,7 @@ class StateFile:
             raise NoCluster(f"there is no cluster in {self.folder}") from None
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise LocalClusterError(
-                f"{self.path} cannot be understood ({error!r}): it was not written by this version of synod"
+                f"{self.path} cannot be parsed ({error!r}): it was not written by this version of synod"
             ) from error
 
     def write(self, state: State) -> None:

@@ -107,7 +107,7 @@ def what_is_missing(views: Sequence[NodeView]) -> str:
     """Say what a ready cluster still lacks; empty where it lacks nothing."""
     running = [view for view in views if view.role not in ("down", "paused")]
     if not running:
-        return "no node runs"
+        return "no node is running"
     for view in running:
         if view.said is None:
             return f"node {view.node} does not answer yet ({view.why})"

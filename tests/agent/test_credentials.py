@@ -95,5 +95,5 @@ async def test_credential_helpers_are_asked(tmp_path: Path, monkeypatch: pytest.
     assert [each["reason"] for each in said] == [
         "No such file or directory",
         "the keychain is locked",
-        "its answer cannot be read",
+        "its response is invalid",
     ]

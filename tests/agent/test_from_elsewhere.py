@@ -110,7 +110,7 @@ def test_into_a_task_from_another_machine(cluster: Cluster) -> None:
     script = "cat; echo oops >&2; exit 3"
     assert cluster.ask("exec", task, "--", "sh", "-c", script, given=b"hello\n") == (3, "hello\n", "oops\n")
     code, _, err = cluster.ask("exec", task, "--", "true", who=("reader", "rob"))
-    assert code == 1 and "reader/rob may not do this: it takes the role operator or api" in err
+    assert code == 1 and "reader/rob may not do this: it requires the role operator or api" in err
 
     lasting = f"{600 + time.time() % 1:.9f}"
     with Terminal(cluster.command("exec", task, "--", "sh")) as shell:

@@ -137,7 +137,7 @@ def test_a_start_timeout_ends_the_task_and_wakes_for_it() -> None:
     assert isinstance(report, Report) and in_time.wake_at == 1001.0
     task = written(decide(local, containers=states(first=RUNNING), wall=130.0))
     assert task.stopped_reason is not None
-    assert task.stopped_reason.endswith("first HEALTHY, which was not there within its startTimeout of 30 s")
+    assert task.stopped_reason.endswith("first HEALTHY, which was not ready within its startTimeout of 30 s")
     # It is written down, so that a health check that passes now changes nothing any more.
     late = replace(local, task=task)
     healthy = replace(RUNNING, health=HealthStatus.HEALTHY)
@@ -161,7 +161,7 @@ def test_a_task_that_waits_for_another_container_says_so_and_shows_that_one_as_i
         (
             LastStatus.PENDING,
             None,
-            "waits for container first: it is to be HEALTHY, and is UNHEALTHY",
+            "waits for container first: it must be HEALTHY, and is UNHEALTHY",
         ),
     ]
     told = {"t": At(status, Revision(5))}
@@ -204,9 +204,9 @@ def test_links_and_volumes_from_others_are_dependencies_too() -> None:
         revision=1,
         container_definitions=(container("a", links=("b",)), container("b", ("a", START))),
     )
-    assert circle.problem() == "dependsOn goes in a circle: a -> b -> a"
+    assert circle.problem() == "dependsOn has a cycle: a -> b -> a"
     alone = replace(circle, container_definitions=(container("a", links=("b",)),))
-    assert alone.problem() == "container a: links 'b' is not there"
+    assert alone.problem() == "container a: links 'b' is not defined"
 
 
 def test_what_others_depend_on_stops_last() -> None:

@@ -107,5 +107,5 @@ def test_what_is_shared_is_set_where_it_is_shared() -> None:
 
 def test_the_program_is_there_for_two_kinds_of_machines() -> None:
     assert program("amd64")[:4] == program("arm64")[:4] == b"\x7fELF"
-    with pytest.raises(Unfit, match="pidMode and ipcMode task are not there for riscv64"):
+    with pytest.raises(Unfit, match="pidMode and ipcMode task are not supported on riscv64"):
         program("riscv64")

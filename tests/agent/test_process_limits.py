@@ -241,7 +241,7 @@ async def test_ulimits_user_and_volumes_are_the_processs_own(machine: Machine, t
         ({"ulimits": (Ulimit(name="what", soft_limit=1, hard_limit=1),)}, "ulimit 'what' is unknown"),
         (
             {"log_configuration": LogConfiguration(log_driver="json-file", options={"max-size": "ten"})},
-            "log option max-size 'ten' is not such as 10m",
+            "log option max-size 'ten' is invalid; example: 10m",
         ),
     ],
 )

@@ -260,7 +260,7 @@ def test_a_damaged_folder_says_so(tmp_path: Path) -> None:
     with pytest.raises(FolderError, match="cannot be read"):
         AgentFolder.open(tmp_path, CLUSTER, "i")
     (tmp_path / "agent.json").unlink()
-    with pytest.raises(FolderError, match=r"holds tasks and no agent\.json"):
+    with pytest.raises(FolderError, match=r"has tasks but no agent\.json"):
         AgentFolder.open(tmp_path, CLUSTER, "i")
 
 

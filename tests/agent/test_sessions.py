@@ -234,7 +234,7 @@ async def nothing_left_running(there: There, terminal: bool) -> None:
             await running.run(say)
     ended = await there.all_ended()
     assert not _running(mark)
-    assert ended[-1]["how"] in ("the other end hung up", "the connection broke off")
+    assert ended[-1]["how"] in ("the client disconnected", "the connection was lost")
 
 
 def _running(mark: str) -> list[int]:
@@ -274,7 +274,7 @@ async def test_strangers_and_nonsense_are_refused_in_words(tmp_path: Path) -> No
                     async with there.start(there.identity(role, name))(there.wanted("true")):
                         pass
             assert [each["who"] for each in there.audited("refused")][:2] == ["agent/i-1", "scheduler/s"]
-            with pytest.raises(AgentAway, match="i-2 was expected, but agent/i-1 answers there"):
+            with pytest.raises(AgentAway, match="i-2 was expected, but found agent/i-1"):
                 async with there.start(instance="i-2")(there.wanted("true")):
                     pass
             there.task = "t2"
@@ -364,8 +364,8 @@ class Deaf:
         (Frame(Kind.OUTPUT, b"x").pack(), "kind 16"),
         (b"\0\xff\xff\xff\xff", "no 4294967295 bytes"),
         (b"\x01\0\0\0\x05", "no 5 bytes"),
-        (Frame(Kind.INPUT).pack() + Frame(Kind.INPUT, b"x").pack(), "input follows its end"),
-        (Frame(Kind.INPUT, bytes(DATA_MAX)).pack() * 5, "bytes of input are ahead"),
+        (Frame(Kind.INPUT).pack() + Frame(Kind.INPUT, b"x").pack(), "input after the end of input"),
+        (Frame(Kind.INPUT, bytes(DATA_MAX)).pack() * 5, "bytes of input are unacknowledged"),
     ],
 )
 async def test_what_is_no_frame_ends_the_session(sent: bytes, why: str) -> None:
@@ -377,4 +377,4 @@ async def test_what_is_no_frame_ends_the_session(sent: bytes, why: str) -> None:
     with trio.fail_after(DEADLINE_S):
         await ours.send_all(sent)
         ended = await converse(theirs, start, Wanted(task="t1", container="main", command=("true",)))
-    assert ended.startswith("the other end broke the protocol") and why in ended
+    assert ended.startswith("protocol error") and why in ended

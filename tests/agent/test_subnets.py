@@ -47,12 +47,12 @@ def instance(subnet: str, address: str = "", **fields: Any) -> ContainerInstance
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("10.5.1.7/24", "has host bits set; a subnet is such as 10.5.1.0/24"),
+        ("10.5.1.7/24", "has host bits set; example: 10.5.1.0/24"),
         ("10.5.1.0", "is not between /16 and /29"),
         ("0.0.0.0/0", "is not between /16 and /29"),
-        ("127.0.0.0/24", "not for the addresses of machines"),
-        ("fd00::/64", "a subnet is such as"),
-        ("web", "a subnet is such as"),
+        ("127.0.0.0/24", "a reserved address range"),
+        ("fd00::/64", "example: 10.5.1.0/24"),
+        ("web", "example: 10.5.1.0/24"),
     ],
 )
 def test_what_is_no_subnet_for_tasks_is_refused(text: str, why: str) -> None:

@@ -71,7 +71,8 @@ from tests.support.work import calls_during
             request(1, "", "attribute:zone == a and attribute:rack exists"),
             Refusal(
                 "MemberOf placement constraint unsatisfied",
-                "is not meant by attribute:zone == a and attribute:rack exists (no rack; zone is b)",
+                "does not satisfy memberOf(attribute:zone == a and attribute:rack exists)"
+                " (no rack; zone is b)",
             ),
         ),
         (
@@ -86,7 +87,7 @@ from tests.support.work import calls_during
             request(1, "", "not(task:group == family:f)"),
             Refusal(
                 "MemberOf placement constraint unsatisfied",
-                "is not meant by not(task:group == family:f) (groups family:f, 0 running)",
+                "does not satisfy memberOf(not(task:group == family:f)) (groups family:f, 0 running)",
             ),
         ),
     ],

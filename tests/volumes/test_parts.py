@@ -84,7 +84,7 @@ def test_a_link_swapped_in_during_a_copy_is_not_followed(
 
 def test_a_volume_that_is_too_deep_is_refused(tmp_path: Path) -> None:
     tmp_path.joinpath(*"d" * (archive.DEPTH_MAX + 1)).mkdir(parents=True)
-    with pytest.raises(VolumeError, match="within one another"):
+    with pytest.raises(VolumeError, match="levels of directories"):
         trio.run(archive.piped, partial(archive.pack, tmp_path), archive.checksum)
 
 

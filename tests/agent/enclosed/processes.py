@@ -114,7 +114,7 @@ async def test_a_task_has_a_network_of_its_own_and_leaves_nothing(tmp_path: Path
         assert await run_beside(tmp_path / "tasks" / "t1" / "other" / "restart.1", asks, DEADLINE_S)
         clear("i-1")
         assert name_of("i-1") in traces(), "it is not removed while tasks are in it"
-        with pytest.raises(SubnetRefused, match="tasks that run have addresses"):
+        with pytest.raises(SubnetRefused, match="running tasks have addresses"):
             opened(tmp_path, "10.5.1.0/24")
     finally:
         for local in tasks:

@@ -120,7 +120,7 @@ CONTAINER = {"name": "a", "image": "b", "memory": 64}
                     {**CONTAINER, "dependsOn": [{"containerName": "z", "condition": "START"}]}
                 ]
             },
-            "dependsOn 'z' is not there",
+            "dependsOn 'z' is not defined",
         ),
         (
             {

@@ -120,6 +120,11 @@ async def test_a_placement_failure_has_the_reason_that_run_task_gives(autojump_c
         assert [one["reason"] for one in details(await here.events(), Type.SERVICE)] == list(cases)
 
 
+@pytest.mark.parametrize("why", ["is not meant by attribute:a == b", "fails memberOf(attribute:a == b)"])
+def test_a_member_of_refusal_is_recognized_in_any_stored_wording(why):
+    assert action(said.unable("s", f"instance i {why} (no a)"))["reason"] == MEMBER_OF
+
+
 @pytest.mark.parametrize("was_completed", [True, False])
 async def test_a_failure_comes_before_its_rollback(autojump_clock, tmp_path, was_completed):
     old, new = (Deployment(id=name, task_definition="f:1") for name in ("old", "new"))

@@ -225,7 +225,10 @@ async def test_runs_that_are_missed_or_cannot_start_are_dead_letters(tmp_path, a
         await trio.sleep_until(66)
         here.nursery.start_soon(scheduler, here, "schedule")
         await trio.sleep(2)
-        assert await errors_in(dead) == ["nobody was there to start it", "cluster other is deleted"]
+        assert await errors_in(dead) == [
+            "no scheduler was running when it was due",
+            "cluster other is deleted",
+        ]
         (run,) = (await here.now()).schedule(CLUSTER, "s").runs.values()
         assert run.record.reason == "queue q does not exist; dead-letter queue q does not exist"
 

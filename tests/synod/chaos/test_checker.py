@@ -652,7 +652,7 @@ def test_report_names_the_first_violation_and_who_was_involved(tmp_path: Path) -
     events.insert(1, {"event": "note", "t": 2, "text": "SIGKILL to node 1"})
     lost_in_the_middle(events)
     text = str(judged(events, tmp_path))
-    assert "an acknowledged offer is in the history at the revision it was told [LOST]" in text
+    assert "an acknowledged offer is in the history at its acknowledged revision [LOST]" in text
     assert f"{asked['client']}/{asked['op']} [" in text
     assert f"accepted at {done['accepted']}" in text
     assert "SIGKILL to node 1" in text

@@ -407,7 +407,7 @@ def test_verdict_is_good_only_if_nothing_at_all_was_wrong(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["--seed", "x"], "'x' is no whole number"),
+        (["--seed", "x"], "expected an integer, got 'x'"),
         (["--kinds", "kill,dance"], "there is no kind 'dance'"),
         (["--minutes", "0"], "between 0.1 and 600"),
     ],

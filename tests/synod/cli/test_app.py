@@ -167,7 +167,7 @@ def test_a_cluster_file_of_something_else_is_refused(
     for text in ("{", "[]", '{"format": 99}', '{"format": 1}', '{"format": 1, "cluster": 1, "nodes": [3]}'):
         (tmp_path / "cluster.json").write_text(text)
         assert run(["status", "--dir", str(tmp_path)]) == 1
-        assert "cannot be understood" in capsys.readouterr().err
+        assert "cannot be parsed" in capsys.readouterr().err
 
 
 def test_a_bug_of_ours_is_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:

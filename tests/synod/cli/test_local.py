@@ -219,7 +219,7 @@ def test_a_node_that_lost_its_folder_says_so(small: LocalCluster, synod: Synod) 
     shutil.rmtree(small.node_folder(1))
     done = synod("up", "--detach", "--dir", str(small.folder))
     assert done.code == 3
-    assert "node-1 ended by itself with exit code 1" in done.err
+    assert "node-1 exited unexpectedly with code 1" in done.err
     assert "lost" in done.err and "promises" in done.err
     assert small.running() == {}
 
@@ -354,7 +354,7 @@ def test_a_node_that_ends_at_once_is_named_with_its_log(folder: Path, synod: Syn
     cluster = LocalCluster.create(folder, nodes=1, node_args=["--log-level", "shout"])
     done = synod("up", "--detach", "--dir", str(folder))
     assert (done.code, done.out) == (3, "")
-    assert "node-1 ended by itself with exit code 64" in done.err and "'shout' is not one of" in done.err
+    assert "node-1 exited unexpectedly with code 64" in done.err and "'shout' is not one of" in done.err
     assert cluster.running() == {}
 
 

@@ -54,7 +54,7 @@ def test_a_node_that_rejoined_is_known_by_the_number_that_it_says() -> None:
         ([view(1), view(2, lag=3)], ""),
         ([view(1), view_of(NodePlan(2, "a:1"), None, False, None)], ""),
         ([view(1), view_of(NodePlan(2, "a:1"), REF, True, None)], ""),
-        ([view_of(NodePlan(2, "a:1"), None, False, None)], "no node runs"),
+        ([view_of(NodePlan(2, "a:1"), None, False, None)], "no node is running"),
         ([view(1), view_of(NodePlan(2, "a:1"), REF, False, "why")], "node 2 does not answer yet (why)"),
         ([view(1, leader=None), view(2, leader=None)], "the nodes have not elected a leader yet"),
         ([view(1), view(2, leader=2)], "the nodes have not elected a leader yet"),

@@ -109,7 +109,7 @@ def test_constraints_and_strategies(synod: Synod) -> None:
     assert done.code == 0
     refused = synod("run", "--constraint", "attribute:rack == r9", *SLEEP)
     assert refused.code == 2
-    assert "is not meant by attribute:rack == r9 (rack is r2)" in refused.err
+    assert "does not satisfy memberOf(attribute:rack == r9) (rack is r2)" in refused.err
     several = synod("run", "--constraint", "distinctInstance", "--family", "one", "--count", "3", *SLEEP)
     assert several.code == 2
     assert "1 task not placed" in several.err
