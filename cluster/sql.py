@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 
-from cluster.codec import Record
-from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
+from cluster.records import Capacity, ContainerInstance, DeploymentRollout, Service, Tag, TaskDefinition
+from cluster.state import ClusterState, Counts, InstanceView, ServiceView, TaskView
 from journal.types import Revision
 
 ROWS_MAX = 100_000
@@ -22,83 +22,7 @@ STEPS_MAX = 200_000_000
 VALUE_BYTES_MAX = 10_000_000
 _STEPS_AT_ONCE = 100_000
 
-TABLES: Mapping[str, Mapping[str, str]] = {
-    "instances": {
-        "cluster": "text",
-        "id": "text",
-        "status": "text",
-        "connected": "integer",
-        "away_since": "real",
-        "zone": "text",
-        "instance_type": "text",
-        "host": "text",
-        "ec2_instance_id": "text",
-        "agent_version": "text",
-        "cpu": "integer",
-        "memory": "integer",
-        "cpu_left": "integer",
-        "memory_left": "integer",
-        "running_tasks": "integer",
-        "pending_tasks": "integer",
-        "registered_at": "real",
-        "ports": "text",
-        "ports_udp": "text",
-        "resources_left": "text",
-        "attributes": "text",
-        "tags": "text",
-    },
-    "attributes": {"cluster": "text", "instance": "text", "name": "text", "value": "text"},
-    "tasks": {
-        "cluster": "text",
-        "id": "text",
-        "instance": "text",
-        "definition": "text",
-        "family": "text",
-        "task_group": "text",
-        "service": "text",
-        "started_by": "text",
-        "desired_status": "text",
-        "last_status": "text",
-        "health": "text",
-        "cpu": "integer",
-        "memory": "integer",
-        "ports": "text",
-        "created_at": "real",
-        "started_at": "real",
-        "stopped_at": "real",
-        "stop_code": "text",
-        "reason": "text",
-        "exit_code": "integer",
-        "tags": "text",
-    },
-    "task_definitions": {
-        "family": "text",
-        "revision": "integer",
-        "status": "text",
-        "cpu": "integer",
-        "memory": "integer",
-        "network_mode": "text",
-        "registered_at": "real",
-        "containers": "text",
-        "tags": "text",
-    },
-    "services": {
-        "cluster": "text",
-        "name": "text",
-        "status": "text",
-        "strategy": "text",
-        "definition": "text",
-        "desired": "integer",
-        "running": "integer",
-        "pending": "integer",
-        "rollout": "text",
-        "created_at": "real",
-        "deployments": "text",
-        "tags": "text",
-    },
-}
-"""Columns and types, by table. Lists and maps are JSON, for ``json_extract`` and ``json_each``;
-times are seconds since the epoch. ``group`` is a word of SQL, so a task's is ``task_group``."""
+T = TypeVar("T")
 
 
 class SqlInvalid(ValueError):
@@ -144,17 +68,11 @@ def database(state: ClusterState) -> sqlite3.Connection:
     """Return a database of the state that can only be read; close it."""
     connection = sqlite3.connect(":memory:")
     connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)
-    fillers: Mapping[str, Iterable[Sequence[Any]]] = {
-        "instances": _instances(state),
-        "attributes": _attributes(state),
-        "tasks": _tasks(state),
-        "task_definitions": _definitions(state),
-        "services": _services(state),
-    }
-    for table, columns in TABLES.items():
-        connection.execute(f"create table {table} ({', '.join(f'{n} {t}' for n, t in columns.items())})")
-        marks = ", ".join("?" * len(columns))
-        connection.executemany(f"insert into {table} values ({marks})", fillers[table])
+    for name, table in _TABLES.items():
+        columns = ", ".join(f"{column} {kind}" for column, kind in TABLES[name].items())
+        connection.execute(f"create table {name} ({columns})")
+        rows = ([value(row) for _, value in table.columns.values()] for row in table.rows(state))
+        connection.executemany(f"insert into {name} values ({', '.join('?' * len(table.columns))})", rows)
     for function in ("json_each", "json_tree"):  # the first use sets one up, which is no reading
         connection.execute(f"select * from {function}('[]')").fetchall()
     connection.commit()
@@ -188,133 +106,145 @@ def _why(error: Exception, steps: int) -> str:
     return text
 
 
-# -- rows ------------------------------------------------------------------------------
+# -- tables ----------------------------------------------------------------------------
 
 
-def _instances(state: ClusterState) -> Iterator[Sequence[Any]]:
+class _Table(Generic[T]):
+    """``rows`` yields what each row is made from. A column is its type, and its value for one of these."""
+
+    def __init__(
+        self, rows: Callable[[ClusterState], Iterable[T]], **columns: tuple[str, Callable[[T], object]]
+    ) -> None:
+        self.rows, self.columns = rows, columns
+
+
+class _Instance(NamedTuple):
+    view: InstanceView
+    record: ContainerInstance
+    left: Capacity | None
+    tasks: Counts
+
+
+class _Service(NamedTuple):
+    view: ServiceView
+    record: Service
+    rollout: DeploymentRollout | None
+    tasks: Counts
+
+
+def _instances(state: ClusterState) -> Iterator[_Instance]:
     for cluster in state.cluster_names():
         for view in state.instances(cluster):
-            yield _instance(state, view)
+            left = view.capacity.record if view.capacity else None
+            yield _Instance(view, view.record, left, state.counts(cluster, instance=view.id))
 
 
-def _instance(state: ClusterState, view: InstanceView) -> Sequence[Any]:
-    record, left = view.record, view.capacity.record if view.capacity else None
-    counts = state.counts(view.cluster, instance=view.id)
-    return (
-        view.cluster,
-        view.id,
-        str(record.status),
-        int(view.connected),
-        view.away_since,
-        view.attributes.get("ecs.availability-zone"),
-        view.attributes.get("ecs.instance-type"),
-        record.host or None,
-        record.ec2_instance_id or None,
-        record.version_info.agent_version if record.version_info else None,
-        record.cpu,
-        record.memory,
-        left.cpu if left else None,
-        left.memory if left else None,
-        counts.running,
-        counts.pending,
-        record.registered_at,
-        _json(left.ports if left else ()),
-        _json(left.ports_udp if left else ()),
-        _json({name: max(number, 0) for name, number in left.resources.items()} if left else {}),
-        _json(dict(view.attributes)),
-        _json(_pairs(view.settings.record.tags if view.settings else ())),
-    )
-
-
-def _attributes(state: ClusterState) -> Iterator[Sequence[Any]]:
-    for cluster in state.cluster_names():
-        for view in state.instances(cluster):
-            for name, value in sorted(view.attributes.items()):
-                yield cluster, view.id, name, value
-
-
-def _tasks(state: ClusterState) -> Iterator[Sequence[Any]]:
-    for cluster in state.cluster_names():
-        for view in state.tasks(cluster):
-            yield _task(view)
-
-
-def _task(view: TaskView) -> Sequence[Any]:
-    task, status = view.task, view.status
-    return (
-        view.cluster,
-        view.id,
-        view.instance,
-        task.task_definition,
-        task.family,
-        task.group,
-        task.service or None,
-        task.started_by,
-        str(task.desired_status),
-        str(view.last_status),
-        str(status.health_status) if status and status.health_status else None,
-        task.cpu,
-        task.memory,
-        _json(task.ports),
-        task.created_at,
-        status.started_at if status else None,
-        status.stopped_at if status else None,
-        str((status and status.stop_code) or task.stop_code or "") or None,
-        (status and status.stopped_reason) or task.stopped_reason,
-        status.exit_code if status else None,
-        _json(_pairs(task.tags)),
-    )
-
-
-def _definitions(state: ClusterState) -> Iterator[Sequence[Any]]:
-    for family in state.family_names():
-        for at in state.revisions(family):
-            record = at.record
-            claim = record.claim()
-            yield (
-                record.family,
-                record.revision,
-                str(record.status),
-                claim.cpu,
-                claim.memory,
-                str(record.network_mode or "bridge"),
-                record.registered_at,
-                _json([container.to_map() for container in record.container_definitions]),
-                _json(_pairs(record.tags)),
-            )
-
-
-def _services(state: ClusterState) -> Iterator[Sequence[Any]]:
+def _services(state: ClusterState) -> Iterator[_Service]:
     for cluster in state.cluster_names():
         for view in state.services(cluster):
-            yield _service(state, view)
+            service = view.service
+            rollout = view.rollout.deployment(service.primary.id) if service.primary else None
+            yield _Service(view, service, rollout, state.counts(cluster, group=service.group))
 
 
-def _service(state: ClusterState, view: ServiceView) -> Sequence[Any]:
-    service = view.service
-    counts = state.counts(view.cluster, group=service.group)
-    primary = service.primary
-    rollout = view.rollout.deployment(primary.id) if primary else None
-    return (
-        view.cluster,
-        view.name,
-        str(service.status),
-        str(service.scheduling_strategy),
-        service.task_definition,
-        service.desired_count,
-        counts.running,
-        counts.pending,
-        str(rollout.rollout_state) if rollout else None,
-        service.created_at,
-        _json([deployment.to_map() for deployment in service.deployments]),
-        _json(_pairs(service.tags)),
-    )
+def _resources(left: Capacity | None) -> dict[str, int]:
+    return {name: max(number, 0) for name, number in left.resources.items()} if left else {}
 
 
-def _pairs(tags: Sequence[Any]) -> dict[str, str]:
-    return {tag.key: tag.value for tag in tags}
+def _tags(tags: Sequence[Tag]) -> str:
+    return _json({tag.key: tag.value for tag in tags})
 
 
-def _json(value: Any) -> str:
-    """Return JSON; bytes that a later version may have put into a record are told as text."""
-    return json.dumps(value.to_map() if isinstance(value, Record) else value, default=repr)
+def _json(value: object) -> str:
+    """Return JSON; bytes that a later version may have put into a record become text."""
+    return json.dumps(value, default=repr)
+
+
+_TABLES: Mapping[str, _Table[Any]] = {
+    "instances": _Table[_Instance](
+        _instances,
+        cluster=("text", lambda it: it.view.cluster),
+        id=("text", lambda it: it.view.id),
+        status=("text", lambda it: it.record.status),
+        connected=("integer", lambda it: it.view.connected),
+        away_since=("real", lambda it: it.view.away_since),
+        zone=("text", lambda it: it.view.attributes.get("ecs.availability-zone")),
+        instance_type=("text", lambda it: it.view.attributes.get("ecs.instance-type")),
+        host=("text", lambda it: it.record.host or None),
+        ec2_instance_id=("text", lambda it: it.record.ec2_instance_id or None),
+        agent_version=("text", lambda it: it.record.version_info and it.record.version_info.agent_version),
+        cpu=("integer", lambda it: it.record.cpu),
+        memory=("integer", lambda it: it.record.memory),
+        cpu_left=("integer", lambda it: it.left and it.left.cpu),
+        memory_left=("integer", lambda it: it.left and it.left.memory),
+        running_tasks=("integer", lambda it: it.tasks.running),
+        pending_tasks=("integer", lambda it: it.tasks.pending),
+        registered_at=("real", lambda it: it.record.registered_at),
+        ports=("text", lambda it: _json(it.left.ports if it.left else ())),
+        ports_udp=("text", lambda it: _json(it.left.ports_udp if it.left else ())),
+        resources_left=("text", lambda it: _json(_resources(it.left))),
+        attributes=("text", lambda it: _json(dict(it.view.attributes))),
+        tags=("text", lambda it: _tags(it.view.settings.record.tags if it.view.settings else ())),
+    ),
+    "attributes": _Table[tuple[InstanceView, str]](
+        lambda state: ((it.view, name) for it in _instances(state) for name in sorted(it.view.attributes)),
+        cluster=("text", lambda it: it[0].cluster),
+        instance=("text", lambda it: it[0].id),
+        name=("text", lambda it: it[1]),
+        value=("text", lambda it: it[0].attributes[it[1]]),
+    ),
+    "tasks": _Table[TaskView](
+        lambda state: (view for cluster in state.cluster_names() for view in state.tasks(cluster)),
+        cluster=("text", lambda it: it.cluster),
+        id=("text", lambda it: it.id),
+        instance=("text", lambda it: it.instance),
+        definition=("text", lambda it: it.task.task_definition),
+        family=("text", lambda it: it.task.family),
+        task_group=("text", lambda it: it.task.group),
+        service=("text", lambda it: it.task.service or None),
+        started_by=("text", lambda it: it.task.started_by),
+        desired_status=("text", lambda it: it.task.desired_status),
+        last_status=("text", lambda it: it.last_status),
+        health=("text", lambda it: it.status and it.status.health_status),
+        cpu=("integer", lambda it: it.task.cpu),
+        memory=("integer", lambda it: it.task.memory),
+        ports=("text", lambda it: _json(it.task.ports)),
+        created_at=("real", lambda it: it.task.created_at),
+        started_at=("real", lambda it: it.status and it.status.started_at),
+        stopped_at=("real", lambda it: it.status and it.status.stopped_at),
+        stop_code=("text", lambda it: (it.status and it.status.stop_code) or it.task.stop_code),
+        reason=("text", lambda it: (it.status and it.status.stopped_reason) or it.task.stopped_reason),
+        exit_code=("integer", lambda it: it.status and it.status.exit_code),
+        tags=("text", lambda it: _tags(it.task.tags)),
+    ),
+    "task_definitions": _Table[TaskDefinition](
+        lambda state: (at.record for family in state.family_names() for at in state.revisions(family)),
+        family=("text", lambda it: it.family),
+        revision=("integer", lambda it: it.revision),
+        status=("text", lambda it: it.status),
+        cpu=("integer", lambda it: it.claim().cpu),
+        memory=("integer", lambda it: it.claim().memory),
+        network_mode=("text", lambda it: it.network_mode or "bridge"),
+        registered_at=("real", lambda it: it.registered_at),
+        containers=("text", lambda it: _json([each.to_map() for each in it.container_definitions])),
+        tags=("text", lambda it: _tags(it.tags)),
+    ),
+    "services": _Table[_Service](
+        _services,
+        cluster=("text", lambda it: it.view.cluster),
+        name=("text", lambda it: it.view.name),
+        status=("text", lambda it: it.record.status),
+        strategy=("text", lambda it: it.record.scheduling_strategy),
+        definition=("text", lambda it: it.record.task_definition),
+        desired=("integer", lambda it: it.record.desired_count),
+        running=("integer", lambda it: it.tasks.running),
+        pending=("integer", lambda it: it.tasks.pending),
+        rollout=("text", lambda it: it.rollout and it.rollout.rollout_state),
+        created_at=("real", lambda it: it.record.created_at),
+        deployments=("text", lambda it: _json([each.to_map() for each in it.record.deployments])),
+        tags=("text", lambda it: _tags(it.record.tags)),
+    ),
+}
+TABLES = {name: {column: kind for column, (kind, _) in it.columns.items()} for name, it in _TABLES.items()}
+"""Columns and types, by table. Lists and maps are JSON, for ``json_extract`` and ``json_each``;
+times are seconds since the epoch. ``group`` is a word of SQL, so a task's is ``task_group``."""
