@@ -23,6 +23,8 @@ import msgpack
 
 from journal.offers import INT64_MAX, INT64_MIN
 
+T = typing.TypeVar("T")
+
 TIME_S_MIN, TIME_S_MAX = -62_135_596_800, 253_402_300_799
 """The years 1 to 9999, as ``datetime`` has them."""
 _TIMES = ("_at", "_until", "_date", "_time", "since", "through")
@@ -121,7 +123,12 @@ def wire_name(name: str) -> str:
     return first + "".join(part.title() for part in rest)
 
 
-@cache
+def _per_class(function: Callable[[type[Record]], T]) -> Callable[[type[Record]], T]:
+    """``cache``, with a signature: mypy does not see that a dataclass's class is hashable."""
+    return typing.cast(Callable[[type[Record]], T], cache(function))
+
+
+@_per_class
 def _fields(cls: type[Record]) -> tuple[tuple[str, str, Any], ...]:
     """Return (name, name on the wire, type) of each field but ``extra``."""
     hints, own = typing.get_type_hints(cls), (f for f in fields(cls) if f.name != "extra")
@@ -150,7 +157,7 @@ Checker = Callable[[Any, str, str], Any]
 """Takes a value and where it stands, in two parts that are put together only for an error."""
 
 
-@cache
+@_per_class
 def _checkers(cls: type[Record]) -> dict[str, tuple[str, Checker]]:
     """Return (name, checker) of each field but ``extra``, by its name on the wire."""
     return {

@@ -22,18 +22,20 @@ from agent.decide.volumes import guarded_writes, start_problem, surveyed
 from agent.repeat import repeat
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Found, Store, StoreUnavailable, VolumeError, flush
-from cluster import keys, offers
+from cluster import keys
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind
 from cluster.records import DockerVolume, VolumeHome, VolumeInventory
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
 from cluster.state import At
+from cluster.update import transact
 from cluster.volumes import SHOWN, in_use
-from journal.client import Journal, OfferRejected
+from journal.client import Journal
+from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied
-from journal.offers import Offer, prefix_range
-from journal.types import Revision
+from journal.offers import prefix_range
+from journal.versions import Record as Stored
 
 R = TypeVar("R", bound=Record)
 
@@ -103,32 +105,28 @@ class VolumeKeeper:
     async def report(self) -> VolumeInventory:
         """Bring the inventory up to date and return it. Raises ``VolumeError`` and ``JournalError``."""
         async with self._reporting:
-            while True:
-                try:
-                    return await self._report()
-                except OfferRejected:  # an operator changed it, or a volume's record
-                    continue
+            before, after = await transact(self._journal, self._report, f"volumes of {self.instance}")
+        for name, copy in before.volumes.items():
+            if name in after.volumes and after.volumes[name].missing > copy.missing:
+                self._log.error("volume.vanished", volume=name)
+        return after
 
-    async def _report(self) -> VolumeInventory:
-        at = await self._read(VolumeInventory, keys.inventory(self._cluster, self.instance))
+    async def _report(self, transaction: Transaction) -> tuple[VolumeInventory, VolumeInventory]:
+        """Return the inventory as it was, and as it is now."""
+        key = keys.inventory(self._cluster, self.instance)
+        at = await _read(VolumeInventory, key, transaction.record)
         before = at.record if at else VolumeInventory()
         store, ids = await self._survey()
         changed = [name for name, copy in before.volumes.items() if copy.missing or ids.get(name) != copy.id]
-        homes = {name: await self.home(name) for name in changed}
-        after = surveyed(before, store, ids, self.instance, {n: h.record for n, h in homes.items() if h})
-        after = replace(after, partial=self._partial())
+        homes = {
+            name: home.record
+            for name in changed
+            if (home := await _read(VolumeHome, keys.volume(self._cluster, name), transaction.record))
+        }
+        after = replace(surveyed(before, store, ids, self.instance, homes), partial=self._partial())
         if at is None or after != before:
-            offer = offers.put_inventory(
-                self._cluster, self.instance, after, at.revision if at else Revision(0)
-            )
-            read = [
-                (keys.volume(self._cluster, n), h.revision if h else Revision(0)) for n, h in homes.items()
-            ]
-            await self._journal.offer(offers.together(offer, Offer(mutations=(), expect=tuple(read))))
-            for name in changed:
-                if name in after.volumes and after.volumes[name].missing > before.volumes[name].missing:
-                    self._log.error("volume.vanished", volume=name)
-        return after
+            transaction.put(key, after.pack())
+        return before, after
 
     async def _survey(self) -> tuple[str, dict[str, str]]:
         """Return the store, and the ids of the volumes that count, by name."""
@@ -161,14 +159,7 @@ class VolumeKeeper:
         return found
 
     async def home(self, name: str) -> At[VolumeHome] | None:
-        return await self._read(VolumeHome, keys.volume(self._cluster, name))
-
-    async def _read(self, kind: type[R], key: bytes) -> At[R] | None:
-        record = await self._journal.get(key)
-        try:
-            return At(kind.unpack(record.value), record.mod) if record else None
-        except RecordInvalid as error:
-            raise VolumeError(f"the record {key.decode()} is invalid: {error}") from None
+        return await _read(VolumeHome, keys.volume(self._cluster, name), self._journal.get)
 
     async def remove(self, name: str) -> None:
         """Delete a volume, and the stopped tasks that hold on to it. Raises ``VolumeError``."""
@@ -322,3 +313,11 @@ class VolumeKeeper:
             if home.has_predecessor and home.instance == self.instance and not home.removing
             if home.family == local.definition.family and has_own_volume(local.definition, home.replaces)
         ]
+
+
+async def _read(kind: type[R], key: bytes, get: Callable[[bytes], Awaitable[Stored | None]]) -> At[R] | None:
+    record = await get(key)
+    try:
+        return At(kind.unpack(record.value), record.mod) if record else None
+    except RecordInvalid as error:
+        raise VolumeError(f"the record {key.decode()} is invalid: {error}") from None

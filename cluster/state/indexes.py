@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from sortedcontainers import SortedSet
@@ -29,6 +30,11 @@ class Page(Generic[T]):
     items: tuple[T, ...]
     more: bool
     """Whether anything comes after the last one."""
+
+
+def page_of(items: Iterable[T], limit: int) -> Page[T]:
+    taken = tuple(islice(items, limit + 1))
+    return Page(taken[:limit], more=len(taken) > limit)
 
 
 class Index(Generic[M]):
@@ -118,12 +124,5 @@ class Index(Generic[M]):
         """Return what ``make`` makes of the next ``limit`` members, leaving out those it makes None of."""
         if not 1 <= limit <= PAGE_MAX:
             raise ValueError(f"a page holds 1 to {PAGE_MAX}, not {limit}")
-        items: list[T] = []
-        for member in self.walk(labels, after, descending=descending):
-            item = make(member)
-            if item is None:
-                continue
-            if len(items) == limit:
-                return Page(tuple(items), more=True)
-            items.append(item)
-        return Page(tuple(items), more=False)
+        made = map(make, self.walk(labels, after, descending=descending))
+        return page_of((item for item in made if item is not None), limit)

@@ -11,6 +11,7 @@ A listing costs what its page holds, a lookup does not grow with the cluster (``
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import takewhile
 from typing import Any, Protocol
 
 from cluster import keys
@@ -40,7 +41,7 @@ from cluster.records import (
     VolumeInventory,
 )
 from cluster.state.fork import forked
-from cluster.state.indexes import Label, Page
+from cluster.state.indexes import Label, Page, page_of
 from cluster.state.names import NameTable
 from cluster.state.tables import ALL, ERASED, LIVE, ClusterTables, Tables
 from cluster.state.views import At, Counts, InstanceView, ScheduleView, ServiceView, TaskView
@@ -339,11 +340,8 @@ class ClusterState:
         if exact:
             return [exact]
         of = self._of(cluster)
-        views: list[TaskView] = []
-        for member in of.task_index.walk([ALL], start=(prefix, "")):
-            if not member[0].startswith(prefix):
-                break
-            views.append(of.tasks[member])
+        members = of.task_index.walk([ALL], start=(prefix, ""))
+        views = [of.tasks[member] for member in takewhile(lambda each: each[0].startswith(prefix), members)]
         return sorted(views, key=lambda view: (view.task.created_at, view.id))
 
     # -- task definitions -----------------------------------------------------------
@@ -415,14 +413,8 @@ class ClusterState:
         INACTIVE: those that have no ACTIVE one.
         """
         labels: list[Label] = [("status", status) if status else ALL]
-        names: list[str] = []
-        for name in self._tables.family_index.walk(labels, after, start=prefix):
-            if not name.startswith(prefix):
-                break
-            if len(names) == limit:
-                return Page(tuple(names), more=True)
-            names.append(name)
-        return Page(tuple(names), more=False)
+        names = self._tables.family_index.walk(labels, after, start=prefix)
+        return page_of(takewhile(lambda name: name.startswith(prefix), names), limit)
 
     # -- services -------------------------------------------------------------------
 

@@ -285,7 +285,7 @@ async def run(
             async with trio.open_nursery() as clients:
                 for number in range(load.clients):
                     name = f"{load.name}{number}"
-                    kind = {MIXED: Worker, **KINDS}[load.kinds[number % len(load.kinds)]]
+                    kind = KINDS.get(load.kinds[number % len(load.kinds)], Worker)
                     clients.start_soon(_client, name, kind, endpoints, cluster, recorder, load, stop)
             nursery.cancel_scope.cancel()
 

@@ -337,7 +337,7 @@ def test_a_range_of_ports_gets_free_ones_in_a_row(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(ports, "is_free", lambda port: port[1] % 8 != 0)
     assert ports.pick_range(Protocol.TCP, 7) in {(105, 111), (113, 119)}
     assert ports.pick_range(Protocol.TCP, 7, [110]) == (113, 119)
-    with pytest.raises(OSError, match="there are no 8 free tcp ports in a row"):
+    with pytest.raises(OSError, match="no range of 8 tcp ports is free"):
         ports.pick_range(Protocol.TCP, 8)
 
 

@@ -146,7 +146,7 @@ def test_a_placement_has_one_budget_which_ordinary_patterns_do_not_use_up() -> N
     state = state_of(**{f"i{n}": {"attributes": {"long": it}} for n, it in enumerate(long_values(5_000))})
     ordinary = plan(state, request(1, "", " or ".join(f"attribute:long =~ '[ab]+{n}'" for n in range(5))))
     assert len(ordinary.refused) == 5_000
-    assert all("is not meant" in refusal.reason for refusal in ordinary.refused.values())
+    assert all("does not satisfy memberOf" in refusal.reason for refusal in ordinary.refused.values())
     costly = plan(state, request(1, "", COSTLY))
     assert sum("use simpler patterns" in refusal.reason for refusal in costly.refused.values()) > 4_990
 

@@ -267,7 +267,7 @@ def depends(*names: str, condition: str = "START") -> list[dict[str, str]]:
         ([{"healthCheck": {"command": ["NONE"], "interval": 1}}], {}, "interval 1 is outside 5 to 300"),
         ([{"restartPolicy": {"enabled": True, "restartAttemptPeriod": 5}}], {}, "outside 60 to 1800"),
         ([{"mountPoints": [{"sourceVolume": "v"}]}], {}, "volume 'v' is not defined"),
-        ([{"volumesFrom": [{"sourceContainer": "x"}]}], {}, "volumesFrom 'x' is not there"),
+        ([{"volumesFrom": [{"sourceContainer": "x"}]}], {}, "volumesFrom 'x' is not defined"),
         ([{}], {"volumes": [{"name": "v"}, {"name": "v"}]}, "two volumes"),
         ([{"memory": 100, "memoryReservation": 101}], {}, "memoryReservation 101 is over memory 100"),
         ([{"memory": 100}], {"memory": 99}, "asks for more memory than the task's 99 MiB"),

@@ -247,7 +247,7 @@ def test_a_cluster_is_deleted_only_when_it_was_seen_empty() -> None:
 
 def test_what_a_definition_says_is_never_changed(journal: NaiveJournal) -> None:
     revision = at_of(journal, keys.task_definition("f:1"))
-    with pytest.raises(IllegalTransition, match="never changed"):
+    with pytest.raises(IllegalTransition, match="immutable"):
         offers.change_task_definition(DEFINITION, replace(DEFINITION, cpu=5), revision)
     inactive = replace(DEFINITION, status=DefinitionStatus.INACTIVE, deregistered_at=5.0)
     journal.offer(offers.change_task_definition(DEFINITION, inactive, revision))

@@ -293,8 +293,8 @@ def test_leases_are_used_by_whose_they_are():
     assert agent.identity and other.identity
     lease, key = other.identity.new_lease(rng), keys.alive("prod", "a1")
     for mutation in (LeaseGrant(lease, 9_000), LeaseRevoke(lease), Put(key, b"", lease)):
-        assert "may not use the lease" in may(agent, mutation)
-        assert "may not use the lease" in may(caller("scheduler"), LeaseRevoke(lease))
+        assert "may not use another identity's lease" in may(agent, mutation)
+        assert "may not use another identity's lease" in may(caller("scheduler"), LeaseRevoke(lease))
         assert not may(caller("api"), LeaseRevoke(lease))
     own = agent.identity.new_lease(rng)
     assert not may(agent, LeaseGrant(own, 9_000), Put(key, b"", own), LeaseRevoke(own))

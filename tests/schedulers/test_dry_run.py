@@ -54,7 +54,7 @@ def test_all_reasons_are_told_and_what_they_ask_for_together() -> None:
     first, more = done.changes
     assert first.needs == (
         "a connected agent",
-        "what attribute:rack == a asks for",
+        "a match for attribute:rack == a",
         "60 more CPU units",
         "10 more MiB",
         "host port 80 free",

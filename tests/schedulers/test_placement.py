@@ -23,7 +23,7 @@ from cluster.records import (
     TaskStatus,
 )
 from journal.types import Revision
-from schedulers.placement import Refusal, Request, StrategyInvalid, levels_of, strategy_of
+from schedulers.placement import Refusal, Request, StrategyInvalid, levels_of, place, strategy_of
 from schedulers.placement.draw import Draw
 from tests.support.schedulers.placement import GROUP, plan, request, state_of
 from tests.support.work import calls_during
@@ -520,6 +520,18 @@ def test_placement_changes_nothing(instances: dict[str, dict[str, Any]], wanted:
 # -- at size ----------------------------------------------------------------------------------
 
 
+class Tiebreak(float):
+    def __lt__(self, other):
+        return float(self) < float(other)
+
+
+class ComparedInPython(random.Random):
+    """Makes the comparisons of ``heapq`` and ``sorted`` count as calls, though these are written in C."""
+
+    def expovariate(self, rate):
+        return Tiebreak(super().expovariate(rate))
+
+
 @pytest.mark.parametrize(
     "strategy",
     [
@@ -544,7 +556,8 @@ def test_a_thousand_tasks_on_5000_instances_cost_little_more_than_one(strategy: 
     )
 
     def place_all(count: int) -> None:
-        assert plan(state, request(count, strategy, "attribute:zone in [a,b,c]")).unplaced == 0
+        wanted = request(count, strategy, "attribute:zone in [a,b,c]")
+        assert place(state, wanted, ComparedInPython(0)).unplaced == 0
 
     place_all(1)  # fills the caches
     one, thousand = calls_during(lambda: place_all(1)), calls_during(lambda: place_all(1000))

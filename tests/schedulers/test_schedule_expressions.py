@@ -86,7 +86,7 @@ def test_a_rate_counts_from_its_beginning():
         ("cron(0 0 ? * ? *)", "exactly one of"),
         ("cron(0 0 * * ?)", "has 5 fields, not 6"),
         ("cron(0 0 * FOO ? *)", "month: 'FOO' is not 1 to 12, or JAN to DEC"),
-        ("cron(0 0 ? * 3#6 *)", "behind #"),
+        ("cron(0 0 ? * 3#6 *)", "after #"),
         ("cron(0/0 0 * * ? *)", "minutes: '0' is not a step"),
         ("cron(0 0 32W * ? *)", "day of month: '32'"),
         ("at(2026-02-30T00:00:00)", "at"),

@@ -161,7 +161,7 @@ async def test_what_cannot_run_is_refused_with_the_place(tmp_path, autojump_cloc
                 },
                 "never due",
             ),
-            ({**wanted(), "ScheduleExpressionTimezone": "Mars"}, "no time zone"),
+            ({**wanted(), "ScheduleExpressionTimezone": "Mars"}, "unknown time zone"),
             ({**wanted(), "GroupName": "none"}, "ResourceNotFoundException"),
             (wanted(cluster="none"), "Cluster not found"),
             (wanted(Arn="arn:aws:lambda:us-east-1:123456789012:function:f"), "must name a cluster"),

@@ -373,5 +373,5 @@ def test_what_cannot_be_planned_is_refused(tmp_path: Path) -> None:
         LocalCluster.load(tmp_path / "file" / "d")
     with pytest.raises(LocalClusterError, match="there is no node 4: this cluster has 1, 2, 3"):
         LocalCluster.load(tmp_path / "c").start_node(4)
-    with pytest.raises(LocalClusterError, match="node-1 does not run"):
+    with pytest.raises(LocalClusterError, match="node-1 is not running"):
         LocalCluster.load(tmp_path / "c").kill_node(1)

@@ -116,7 +116,7 @@ def test_constraints_and_strategies(synod: Synod) -> None:
     bad = synod("run", "--constraint", "attribute:rack = r2", *SLEEP)
     assert bad.code == 64
     assert "an operator is expected" in bad.err
-    assert "is by instanceId" in synod("run", "--strategy", "spread:rack", *SLEEP).err
+    assert "expects instanceId" in synod("run", "--strategy", "spread:rack", *SLEEP).err
 
 
 def test_a_plan_places_nothing_and_says_what_would_help(synod: Synod) -> None:
