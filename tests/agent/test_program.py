@@ -176,7 +176,7 @@ async def test_logs_are_found_on_this_machine_and_told_of_on_another(
         view = await here.until_status(task, "STOPPED")
         paths = find_place(here.feed.state, view).log_files()
         assert "".join(path.read_text() for path in paths) == "one\ntwo\n"
-        with pytest.raises(ClusterError, match="has no container other, but main"):
+        with pytest.raises(ClusterError, match="has no container other, only main"):
             find_place(here.feed.state, view, "other")
         monkeypatch.setattr("agent.client.places.socket.gethostname", lambda: "elsewhere")
         with pytest.raises(TaskElsewhere, match=f"task {view.id} is on "):

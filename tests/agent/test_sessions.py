@@ -311,7 +311,7 @@ async def test_logs_are_asked_of_the_very_agent_and_plain_where_that_may_be(tmp_
     async with serving(beside_processes(tmp_path), tmp_path, "t1", Tls.ALLOW) as there:
         address, known = there.address, Access(there.operator, Tls.REQUIRE)
         assert await ask(known) == await ask(None) == "lines\n"
-        with pytest.raises(AgentAway, match="i-2 was expected, but agent/i-1 answers"):
+        with pytest.raises(AgentAway, match="i-2 was expected, but found agent/i-1"):
             await ask(known, "i-2")
         assert "may not do this" in await ask(None, path=PATH), "who came plain reads logs, and runs nothing"
         assert "reader/r may not do this" in await ask(Access(there.identity("reader", "r"), Tls.REQUIRE))
@@ -362,8 +362,8 @@ class Deaf:
     [
         (b"\x63\0\0\0\0", "kind 99"),
         (Frame(Kind.OUTPUT, b"x").pack(), "kind 16"),
-        (b"\0\xff\xff\xff\xff", "no 4294967295 bytes"),
-        (b"\x01\0\0\0\x05", "no 5 bytes"),
+        (b"\0\xff\xff\xff\xff", "invalid length 4294967295"),
+        (b"\x01\0\0\0\x05", "invalid length 5"),
         (Frame(Kind.INPUT).pack() + Frame(Kind.INPUT, b"x").pack(), "input after the end of input"),
         (Frame(Kind.INPUT, bytes(DATA_MAX)).pack() * 5, "bytes of input are unacknowledged"),
     ],

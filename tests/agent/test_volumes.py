@@ -85,9 +85,9 @@ def test_where_a_file_system_is_or_why_there_is_none() -> None:
     assert shared_folder(Volume(name="x"), {}) is None
     with pytest.raises(Unfit, match=rf"file system {FS} is not on this machine \(synod agent --volume {FS}="):
         shared_folder(efs(), {"fs-other": "/mnt"})
-    with pytest.raises(Unfit, match="volume data: there is no volume that is configured at launch here"):
+    with pytest.raises(Unfit, match="volume data: volume that is configured at launch is not supported"):
         shared_folder(Volume(name="data", configured_at_launch=True), {})
-    with pytest.raises(Unfit, match="there is no tapeVolumeConfiguration here"):
+    with pytest.raises(Unfit, match="tapeVolumeConfiguration is not supported"):
         shared_folder(Volume.from_map({"name": "data", "tapeVolumeConfiguration": {}}), {})
 
 
