@@ -265,7 +265,8 @@ class LocalCluster(ClusterPlan):
 
         if not any(plan.todo for plan in self.plans()) and len(self.nodes) >= nodes:
             return []
-        return in_thread(lambda: grow(self, nodes, timeout_s, on_wait or (lambda _text: None)))
+        tell = on_wait or (lambda _text: None)
+        return in_thread(lambda: grow(self, nodes, timeout_s, tell, self.start_node, self.forget_node))
 
     def move_node(self, was: str, endpoint: str) -> None:
         """The cluster reaches the node that is at ``was`` at ``endpoint`` from now on: start it there.
