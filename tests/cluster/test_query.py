@@ -32,6 +32,7 @@ from cluster.query.ast import WORDS, Operator
 from cluster.query.automaton import Budget
 from cluster.query.meaning import check_of
 from cluster.query.pattern import Pattern, PatternInvalid
+from tests.support.work import calls_during
 
 FACTS = InstanceFacts(
     attributes={
@@ -387,6 +388,11 @@ def test_no_pattern_takes_long(text: str) -> None:
     budget = Budget(math.inf)
     assert not Pattern(text).matches("a" * 100, budget)
     assert budget.spent < 10_000
+
+    def calls(length: int) -> int:
+        return calls_during(lambda: Pattern(text).matches("a" * length, Budget(math.inf)))
+
+    assert calls(1000) < 2 * calls(100), "counted from outside: a move that was made before costs no call"
 
 
 @pytest.mark.parametrize(
