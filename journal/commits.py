@@ -49,7 +49,7 @@ class Commit(NamedTuple):
     revision: Revision
     slot: Slot
     time_ms: int
-    """The leader's wall clock when it proposed the entry: for people."""
+    """The leader's wall clock when it proposed the entry; informational."""
     client: bytes
     sequence: int
     label: str
@@ -99,7 +99,7 @@ def commits(slot: Slot, entry: bytes, outcome: bytes) -> list[Commit]:
                 changes = _changes(mutations, batch_index, index, results)
             found.append(Commit(revision, slot, time_ms, client, offer[0], offer[1], changes))
     if revision != head.after:
-        raise ProtocolViolation(f"slot {slot}: entry and outcome record do not belong together")
+        raise ProtocolViolation(f"slot {slot}: entry and outcome record do not match")
     return found
 
 

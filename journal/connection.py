@@ -88,10 +88,10 @@ def at_least(revision: int) -> Consistency:
 
 
 class GetReply(NamedTuple):
-    """Records of the asked keys, in the asked order; None where the key is absent."""
+    """Records of the requested keys, in the requested order; None if the key is absent."""
 
     revision: Revision
-    """The revision that was read: ``at`` if it was given, else the node's present one."""
+    """The revision that was read: ``at`` if it was given, else the node's current one."""
     records: list[Record | None]
 
 
@@ -117,8 +117,8 @@ class TailMessage(NamedTuple):
     first: Revision
     last: Revision
     commits: Sequence[Commit]
-    """In revision order, only those that touch what was asked for (with only their changes of that);
-    all of them where neither prefixes nor keys were named."""
+    """In revision order, only those that match the tail's prefixes or keys, with only the matching changes;
+    all commits if the tail has no filter."""
     current: Revision
     """The node's revision when it sent this: ``current - last`` is how far the tail lags."""
 

@@ -29,7 +29,7 @@ class InvalidRequest(JournalError):
 
 
 class OfferInvalid(InvalidRequest):
-    """An offer breaks the form or a named limit; nothing of its batch was proposed."""
+    """An offer is malformed or exceeds a named limit; nothing of its batch was proposed."""
 
 
 class PermissionDenied(JournalError):
@@ -50,7 +50,7 @@ class RevisionCompacted(JournalError):
 
 
 class RevisionInFuture(JournalError):
-    """A revision was asked for that the journal has not reached."""
+    """The journal has not reached the requested revision."""
 
     def __init__(self, asked: Revision, current: Revision) -> None:
         super().__init__(f"revision {asked} is in the future: the journal is at {current}")
@@ -59,7 +59,7 @@ class RevisionInFuture(JournalError):
 
 
 class WrongCluster(JournalError):
-    """A peer or a client speaks to a node of another cluster, or to another node."""
+    """A peer or a client has reached a node of another cluster, or the wrong node."""
 
 
 class Disowned(WrongCluster):
@@ -86,7 +86,7 @@ class ProtocolViolation(JournalError):
 
 
 class Unavailable(JournalError):
-    """The request cannot be served at present; what became of it is said in the text."""
+    """The request cannot be served now; the message says whether it may have taken effect."""
 
 
 class ChangeRefused(Unavailable):
@@ -123,8 +123,8 @@ class SpaceFull(JournalError):
         """``free`` is None where the node's peer says so: then the reserve is the peer's own."""
         left = "" if free is None else f" {free} bytes are free, disk_reserve_bytes={reserve};"
         super().__init__(
-            f"the disk of node {node} is full:{left} what grows the space is refused;"
-            " deletes, compaction and reads go on"
+            f"the disk of node {node} is full:{left} writes that add data are refused; deletes, compaction"
+            " and reads still work"
         )
         self.node = node
         self.free = free

@@ -29,13 +29,13 @@ FOLD_RECENT_BYTES_MAX = 8 * 1024 * 1024
 """Keys of recent changes that are kept to check ranges with; older ``at`` revisions need a scan."""
 
 FOLD_SCAN_RECORDS_MAX = 100_000
-"""Records that the fold looks at for one range (of an old ``at``, or of a ``delete_range``)."""
+"""Records that the fold examines for one range (of an old ``at``, or of a ``delete_range``)."""
 
 FOLD_VALUE_BYTES_MAX = 1024 * 1024
 """How far ``adjust`` and ``set`` mutations may let a value grow."""
 
 LEASE_ID_BITS = 52
-"""Of ids that are drawn: readers of JSON keep 53 bits of a number."""
+"""Size of generated lease ids: JSON readers keep only 53 bits of a number."""
 
 FOLD_LEASES_MAX = 100_000
 FOLD_LEASE_KEYS_MAX = 10_000
@@ -77,13 +77,13 @@ class Limits:
     """An entry may always carry one whole client batch."""
 
     entry_work_max: int = 4_096
-    """What it may cost the nodes to decide the offers of an entry, where a plain put costs 1
-    (``journal.space.work``): some 25 ms. A single offer goes whatever it costs."""
+    """The cost of deciding an entry's offers, where a plain put costs 1 (``journal.space.work``): about 25
+    ms. A single offer may exceed it."""
     turn_work_max: int = 2_048
-    """With so much checked, or folded, a node begins no further entry before it has looked whether its peers
-    or its clock want something."""
+    """After this much checking or folding in one turn, a node handles peer messages and timers before it
+    begins another entry."""
     arrivals_work_max: int = 8_192
-    """With so much of clients' messages checked since the last turn, what follows waits for the next ones."""
+    """Work spent checking client messages between two turns; further messages wait."""
     turn_answers_max: int = 1_000
     """Messages from peers, and answers to clients, in one such turn."""
 
@@ -93,44 +93,44 @@ class Limits:
 
     offers_inflight_max: int = 65_536
     inflight_bytes_max: int = 64 * 1024 * 1024
-    """Offers taken in and not yet answered; past either comes ``Overloaded``."""
+    """Offers admitted and not yet answered; past either limit the error is ``Overloaded``."""
 
     lease_looks_max: int = 10_000
-    """Leases whose terms a leader looks at in one tick. It goes round all of them: with more, one may end a
-    few ticks late."""
+    """Leases that a leader checks for expiry in one tick, round-robin. With more leases, one may expire a few
+    ticks late."""
     lease_ends_max: int = 250
-    """Leases whose ends a leader offers together; the next ones when these are folded..."""
+    """Leases that a leader expires together; the next ones follow when these are folded..."""
     lease_end_keys_max: int = 1_000
-    """...and the keys bound to them. One lease always ends as a whole, with all its keys."""
+    """...and the keys bound to them. One lease always expires atomically, with all its keys."""
 
     reads_inflight_max: int = 65_536
     peer_queue_bytes_max: int = 64 * 1024 * 1024
     write_queue_bytes_max: int = 64 * 1024 * 1024
     """Accepted values that wait for a slow disk. With more, a node proposes nothing, and accepts and learns
-    nothing: the others go on without it, and it learns later what it dropped."""
+    nothing: the others continue without it, and it learns later what it dropped."""
     learn_bytes_max: int = 1024 * 1024
     """Entries sent to a lagging peer in one message."""
     learned_bytes_max: int = 8 * 1024 * 1024
     """Entries that a node has learned, and not folded and stored yet; past it, it asks for no more."""
 
     log_slots_retained: int = 4_096
-    """The last so many slots stay in the log whatever is compacted: who is less behind learns them."""
+    """The most recent slots, kept despite compaction: a node that lags by fewer needs no snapshot."""
     log_bytes_retained: int = 512 * 1024 * 1024
-    """But fewer where their entries take more than this: a busy journal's slots hold a megabyte each."""
+    """Fewer slots are kept if their entries exceed this: a busy journal's slots hold a megabyte each."""
     log_reach_bytes: int = 128 * 1024 * 1024
-    """So much more of the log may be kept than history reaches back to: the value of a key that is put again
-    while the one before is within so much of the log is read from there (``older``), and is not stored again.
-    1: it always is."""
+    """Extra log that may be kept beyond the retained history. If a key is overwritten within this much log,
+    its old value is read from the log (``older``) instead of being stored again. 1: old values are always
+    stored."""
     late_bytes: int = 48 * 1024 * 1024
-    """Entries folded until a value that took another's place gets a record of its own, if it was not put
-    again by then (``unstored``). So much of the log is read at a start. 1: it gets it at once, as always
-    where the node was the only member when it started."""
+    """How much log is folded before a value that replaced another gets its own record, unless it was
+    overwritten again by then (``unstored``). A starting node reads this much of the log. 1: at once, as
+    always on a node that was the only member when it started."""
     snapshot_chunk_bytes_max: int = 512 * 1024
     """Records in one message of a snapshot (a single one may be bigger)."""
     snapshot_views_max: int = 2
     """Snapshots that are sent at once; each keeps what is overwritten meanwhile on the disk."""
     snapshot_idle_s: float = 60.0
-    """A snapshot that nobody asked for so long is given up, and the log behind it may be trimmed."""
+    """A snapshot that is not read for this long is dropped, and the log after it may be trimmed."""
     snapshot_step_records: int = 2_000
     """Records of a snapshot that are checked or put into place at once, between other work."""
     log_trim_step_slots: int = 500
@@ -146,18 +146,18 @@ class Limits:
 
     space_cache_records_max: int = 1_200_000
     """Records of the space kept decoded in memory (a cache, not a limit on the space). A put to any other
-    key costs each node twice as much: LevelDB takes many gets for a sign that it should merge."""
+    key costs each node twice as much: many gets make LevelDB compact its tables."""
 
     disk_reserve_bytes: int = 64 * 1024 * 1024
-    """With less than this free on the data folder's file system, offers that grow the space are refused;
-    deletes, compaction, elections and learning go on from it."""
+    """With less than this free on the data directory's file system, offers that add data are refused;
+    deletes, compaction, elections and catching up use the reserve."""
 
     scrub_records_per_step: int = 25
-    """Records whose checksums are looked at in one step of the sweep over all of them..."""
+    """Records whose checksums are verified in one step of a scrub..."""
     scrub_step_ms: int = 50
     """...the pause after each step..."""
     scrub_interval_s: int = 3_600
-    """...and how often a sweep begins, if it does not take longer."""
+    """...and how often a scrub begins, if it does not take longer."""
 
     def validate(self) -> None:
         """Raise ``ValueError`` where a limit is not positive or two contradict."""

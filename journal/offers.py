@@ -80,7 +80,7 @@ class Put(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete ``key``. Deleting what is absent changes nothing and is no fault."""
+    """Delete ``key``. Deleting what is absent changes nothing and is not an error."""
 
     key: bytes
 
@@ -127,7 +127,7 @@ class SetRemove:
 
 @dataclass(frozen=True, slots=True)
 class LeaseGrant:
-    """Create ``lease`` (an id that the client drew, not 0); rejected if it exists."""
+    """Create ``lease`` (an id that the client chose, not 0); rejected if it exists."""
 
     lease: int
     ttl_ms: int
@@ -186,11 +186,11 @@ class Reason(StrEnum):
     LEASE = "LEASE"
     """The lease does not exist, or exists already."""
     COMPACTED = "COMPACTED"
-    """``at`` is below the compaction revision: what changed since cannot be told."""
+    """``at`` is below the compaction revision: the changes since then are unknown."""
     FUTURE = "FUTURE"
     """``at`` is a revision that the journal has not reached."""
     LIMIT = "LIMIT"
-    """A limit of the space (``FOLD_*``) or on an offer's effects would be passed; ``field`` names it."""
+    """A limit of the space (``FOLD_*``) or on an offer's effects would be exceeded; ``field`` names it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,13 +202,13 @@ class Rejected:
     """A path in the offer, such as ``reads[2]`` or ``mutations[0]``."""
     key: bytes = b""
     revision: int = 0
-    """The modification revision that won: the key's present one (0: absent)."""
+    """The modification revision that won: the key's current one (0: absent)."""
     label: str = ""
-    """The label of the offer that made ``revision``; filled in at the edge, where the log is at hand."""
+    """The label of the offer that made ``revision``; filled in if the node has it in its log."""
     value: bytes | None = None
-    """The present value, if it was asked for; filled in at the edge."""
+    """The current value, if it was requested; filled in by the node."""
     actual: Number | str | None = None
-    """The present value of the field, or the member in the way."""
+    """The current value of the field, or the conflicting member."""
     field: str = ""
     """The field, or the name of the limit."""
 
@@ -228,9 +228,9 @@ class Rejected:
             case Reason.BOUNDS:
                 return f"{key}: field {self.field!r} is at {self.actual} and would leave its bounds"
             case Reason.SET:
-                return f"{key}: member {self.actual!r} is in the way in field {self.field!r}"
+                return f"{key}: conflicting member {self.actual!r} in field {self.field!r}"
             case Reason.TYPE if self.field:
-                return f"{key}: field {self.field!r} is not of the right type"
+                return f"{key}: field {self.field!r} has the wrong type"
             case Reason.TYPE:
                 return f"{key} does not hold a msgpack map"
             case Reason.LEASE:
@@ -245,11 +245,11 @@ class Rejected:
 
 @dataclass(frozen=True, slots=True)
 class Expired:
-    """The id belongs to a past that is forgotten: the offer was not applied now and never will be.
-    What became of an earlier try is unknown."""
+    """The id is too old to be remembered: the offer was not applied now and never will be.
+    The outcome of an earlier try is unknown."""
 
     def __str__(self) -> str:
-        return "the offer id is forgotten: not applied now; the outcome of an earlier try is unknown"
+        return "the offer id has expired: not applied now; the outcome of an earlier try is unknown"
 
 
 EXPIRED: Final = Expired()

@@ -143,7 +143,7 @@ class Once:
                 raise
             if isinstance(verdict, Expired) and not may_be_taken:
                 data = b""
-                raise Unavailable("the journal does not believe that this offer is a new one")
+                raise Unavailable("the journal cannot tell whether this offer is a duplicate")
             return verdict
 
         try:

@@ -131,11 +131,11 @@ class Page(Sequence[tuple[bytes, Record]]):
         try:
             keys, numbers, values = msgpack.unpackb(data)
             if type(keys) is not list or type(numbers) is not bytes or type(values) is not list:
-                raise TypeError("it is not keys, numbers and values")
+                raise TypeError("expected keys, numbers and values")
             if not set(map(type, keys)) | set(map(type, values)) <= {bytes}:
                 raise TypeError("keys and values must be bytes")
             if len(values) != len(keys) or len(numbers) != NUMBERS_BYTES * len(keys):
-                raise ValueError("its columns are not of one length")
+                raise ValueError("its columns differ in length")
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise ProtocolViolation(f"a page of a scan does not decode: {error}") from error
         return cls(keys, numbers, values)

@@ -301,7 +301,7 @@ def alarms_of(
     if stopping:
         found.append(Alarm("stopping", "stopping"))
     elif disowned:
-        found.append(Alarm("disowned", f"takes no part any more: {disowned}"))
+        found.append(Alarm("disowned", f"no longer participates: {disowned}"))
     elif removed:
         found.append(Alarm("removed", "was removed from the cluster: stop it"))
     elif leaderless:

@@ -219,7 +219,7 @@ class SyncJournal:
         self._portal = portal
 
     def close(self) -> None:
-        """End the client: what goes on is cancelled, and what is held given back. Once more does no harm."""
+        """Close the client: cancel its calls and release what it holds. Idempotent."""
         self._portal.close()
 
     def __enter__(self) -> SyncJournal:
@@ -327,7 +327,7 @@ class SyncJournal:
 
     @contextmanager
     def lease(self, ttl_s: float, *, revoke: bool = True) -> Iterator[Lease]:
-        """Hold a lease. The body cannot be cancelled from outside: look at ``lease.is_lost``."""
+        """Hold a lease. The body cannot be cancelled from outside: check ``lease.is_lost``."""
         manager = self._journal.lease(ttl_s, cancel_on_loss=False, revoke=revoke)
         with self._portal.hold(manager) as lease:
             yield lease

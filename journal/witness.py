@@ -60,8 +60,8 @@ class Witness(NamedTuple):
             node = min(common)
             here, there = self.folders[node], other.folders[node]
             raise WrongCluster(
-                f"this cluster {self.cluster} is not the one that had this id before, but was made anew: the"
-                f" data folder of node {node} is {here} here, and was {there} there"
+                f"cluster {self.cluster} was created again under the same id: the data directory of node"
+                f" {node} is {here} here, but was {there}"
             )
 
 
@@ -86,7 +86,7 @@ def read_witness(text: str) -> Witness:
     """Return the witness whose text this is. Raises ``InvalidRequest``."""
     found = find_witness(text)
     if found is None:
-        raise InvalidRequest("history", f"{text[:100]!r} is not of the form that a node says: {_EXAMPLE}")
+        raise InvalidRequest("history", f"{text[:100]!r} is not a history id; example: {_EXAMPLE}")
     return found
 
 

@@ -18,7 +18,7 @@ class ClientConfig:
     times over) for a message that timed out, so that a slow cluster is not flooded with repeats."""
 
     messages_inflight_max: int = 8
-    """Submit messages on their way at once. Offers that arrive meanwhile gather for the next."""
+    """Submit messages in flight. Offers that arrive meanwhile are batched into the next one."""
     message_offers_max: int = 4_096
     """At most the nodes' ``batch_offers_max``."""
     message_bytes_max: int = 2 * 1024 * 1024 - 1024
@@ -28,32 +28,32 @@ class ClientConfig:
 
     backoff_min_s: float = 0.01
     backoff_max_s: float = 0.25
-    """The wait between two tries while no node can serve: from min, doubling, to max, each
-    drawn between half and the whole of it. Max bounds what an election costs on top."""
+    """The wait between two tries while no node can serve: from min, doubling, to max, with jitter down to
+    half of it. Max bounds the delay that this adds to an election."""
     overload_delay_max_s: float = 2.0
     """The longest wait after ``Overloaded``; the shortest is what the node asks for."""
 
     conflict_attempts_max: int = 32
-    """How often ``transact`` runs its function before it gives up on conflicts."""
+    """How many times ``transact`` runs its function before it gives up on conflicts."""
 
     members_interval_s: float = 10.0
-    """How often an open client asks who the members are, so that it finds those that joined after it was
-    opened when those that it was given are gone. The first time is a second after the first answer."""
+    """How often a client refreshes the member list, so that it finds newer nodes when its original endpoints
+    are gone. The first refresh is a second after the first response."""
 
     replaced_after_s: float = 10.0
-    """Where a node that had answered belongs to another cluster now, and no other of the client's cluster
-    answers for so long, that one was replaced: whoever followed it gets ``WrongCluster``."""
+    """If a known node now belongs to another cluster, and no node of the client's cluster responds for this
+    long, the cluster counts as replaced and calls raise ``WrongCluster``."""
 
     tail_progress_interval_s: float = 1.0
     """How often the node of an idle tail shows that it is alive."""
     tail_silence_max_s: float = 4.0
-    """A tail that heard nothing for so long goes to another node."""
+    """A tail that receives nothing for this long moves to another node."""
     tail_idle_check_s: float = 5.0
-    """A tail that was idle for so long asks for the present revision, and leaves a node that is
+    """A tail that was idle for this long asks for the current revision, and leaves a node that is
     cut off from the others and does not know it."""
     renews_identity: bool = False
-    """Renew the identity's certificate in the background, and follow a rotation of the authority. For
-    programs that run for long; they must be able to write the identity's folder."""
+    """Renew the identity's certificate in the background, and follow a rotation of the CA. For long-running
+    programs; they need write access to the identity's directory."""
 
     def validate(self) -> None:
         """Raise ValueError that names the field that is wrong."""

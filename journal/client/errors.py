@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class OfferId(NamedTuple):
-    """What makes an offer exactly once: who offered it, and its number there."""
+    """What makes an offer exactly once: its client's id and its sequence number."""
 
     client: bytes
     sequence: int
@@ -36,14 +36,12 @@ class OfferUnknown(JournalError):
     """The offer was submitted, but its verdict could not be learned: it may be committed, or
     may still be.
 
-    The client goes on to settle it in the background, without bringing it to commit where it
-    is not already on its way; ``Journal.outcome(error.id)`` waits for the result.
+    The client settles it in the background, but no longer tries to commit it; ``Journal.outcome(error.id)``
+    waits for the result.
     """
 
     def __init__(self, offer_id: OfferId, why: str) -> None:
-        super().__init__(
-            f"it is unknown what became of offer {offer_id}, and it may still be committed: {why}"
-        )
+        super().__init__(f"the outcome of offer {offer_id} is unknown, and it may still be committed: {why}")
         self.id = offer_id
 
 
@@ -60,12 +58,12 @@ class OffersUnresolved(JournalError):
 class LeaseLost(JournalError):
     """A lease that was held is gone: it expired or was revoked, and its keys are deleted.
 
-    ``is_known`` False: it may be, for no node could be asked to keep it alive (``Lease.hold_surely``).
+    ``is_known`` False: it may be gone, because no node could be reached to renew it (``Lease.hold_surely``).
     """
 
     def __init__(self, lease: int, *, is_known: bool = True) -> None:
         why = "it expired or was revoked, and the keys bound to it are gone"
-        doubt = "no node has kept it alive for as long as it lasts"
+        doubt = "no node renewed it within its TTL"
         super().__init__(f"lease {lease} is lost: {why if is_known else doubt}")
         self.lease = lease
         self.is_known = is_known

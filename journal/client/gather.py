@@ -92,7 +92,7 @@ class Gather:
             if not asked.woken.is_set():
                 lane.waiting.remove(asked)
         if not asked.woken.is_set():
-            raise Unavailable("no node answered in time: the reads before this one took all of it")
+            raise Unavailable("no node answered in time: earlier reads used up the timeout")
         return asked.carries
 
     async def _carry(self, lane: _Lane, own: _Asked, consistency: Consistency) -> None:

@@ -75,10 +75,10 @@ Timeout = float | _Default | None
 
 
 class Journal:
-    """A client. Make one with ``connect``; any number of tasks may use it at once.
+    """A client. Create one with ``connect``; any number of tasks may use it at once.
 
     ``timeout_s`` of a method is for the whole call, retries included; None: no limit.
-    Every method raises ``Unavailable`` when that time is over, unless it says more.
+    Every method raises ``Unavailable`` when that time is over, unless noted otherwise.
     """
 
     def __init__(self, router: Router, nursery: trio.Nursery, pin: Pin | None = None) -> None:
@@ -90,18 +90,18 @@ class Journal:
 
     @property
     def credentials(self) -> Credentials | None:
-        """Those of the identity by which nodes are spoken to; None: plain, as nobody."""
+        """The client's TLS credentials; None: plaintext and anonymous."""
         return self._router.credentials
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Where the nodes are, as far as the client has learned, and where it was told that they are."""
+        """The nodes' endpoints: those that the client discovered, and those that it was given."""
         return self._router.endpoints
 
     # -- offers -----------------------------------------------------------------------
 
     async def offer(self, offer: Offer, *, timeout_s: Timeout = DEFAULT) -> Revision:
-        """Commit ``offer``, exactly once whatever happens on the way, and return its revision.
+        """Commit ``offer``, exactly once despite failures, and return its revision.
 
         Raises ``OfferRejected`` with the receipt; ``OfferUnknown`` if it may be committed, but
         that could not be learned in time; ``Unavailable`` or ``Overloaded`` if it was not
@@ -117,9 +117,9 @@ class Journal:
     async def offer_many(self, offers: Sequence[Offer], *, timeout_s: Timeout = DEFAULT) -> list[Verdict]:
         """Submit many offers, coalesced; return the verdict of each (an int: its revision).
 
-        They are submitted in order, and in the absence of failures decided in order; an offer
-        that must follow another one is made when the other has its verdict. Raises
-        ``OffersUnresolved``, which holds what became of each, if some have no verdict.
+        They are submitted in order, and in the absence of failures decided in order; if an offer must follow
+        another, wait for that one's verdict first. Raises ``OffersUnresolved``, which holds each outcome, if
+        some have no verdict.
         """
         return await self._submitter.offer_many(offers, self._timeout(timeout_s))
 
@@ -140,7 +140,7 @@ class Journal:
         return await self.offer(Offer((Delete(key),), label=label), timeout_s=timeout_s)
 
     async def outcome(self, offer_id: OfferId, *, timeout_s: Timeout = DEFAULT) -> Verdict | None:
-        """Return what became of an offer that ended in ``OfferUnknown``.
+        """Return the outcome of an offer that raised ``OfferUnknown``.
 
         For an offer of this client, waits until it is settled; None means that it was not
         committed and never will be. For another client's, asks the journal: None means
@@ -217,7 +217,7 @@ class Journal:
     ) -> ScanReply:
         """Return start <= key < end in order (``end=b""``: no upper bound), all at one revision.
 
-        With a ``limit``, ``next_key`` says where to go on (with ``at=reply.revision``). For a
+        With a ``limit``, ``next_key`` is where to continue (with ``at=reply.revision``). For a
         prefix: ``scan(*prefix_range(b"prefix"))``. Errors as ``get``. ``timeout_s`` is per page.
         """
         return await self._reads.scan(start, end, at, consistency, limit, self._timeout(timeout_s))
@@ -232,7 +232,7 @@ class Journal:
         limit_keys: int = PAGE_KEYS_MAX,
         timeout_s: Timeout = DEFAULT,
     ) -> ScanReply:
-        """Return one page as the node cut it: at most ``limit_keys``; the next is at ``next_key``."""
+        """Return a single page: at most ``limit_keys``; the next is at ``next_key``."""
         timeout = self._timeout(timeout_s)
         return await self._reads.page(start, end, at, consistency, limit_keys, timeout)
 
@@ -252,25 +252,25 @@ class Journal:
     async def revision(
         self, *, consistency: Consistency = LINEARIZABLE, timeout_s: Timeout = DEFAULT
     ) -> Revision:
-        """Return the journal's present revision."""
+        """Return the journal's current revision."""
         return await self._reads.revision(consistency, self._timeout(timeout_s))
 
     @property
     def seen(self) -> Revision:
-        """The highest revision that this client has been told of; it never goes back behind it."""
+        """The highest revision that this client has seen; it never reads an older state."""
         return self._router.seen
 
     @property
     def cluster(self) -> str | None:
-        """The id of the cluster that this client follows: the first one that it met; None before that."""
+        """The id of the cluster that this client follows: the first one it reached; None until then."""
         return self._pin.cluster
 
     @property
     def history(self) -> str:
-        """Of which history the revisions are that this client has seen; empty before it met a node.
+        """The id of the history that this client's revisions belong to; empty until it reaches a node.
 
-        Another cluster may come to be at the same address, and even under the same id. Keep this beside a
-        revision that outlives the program, and come back with ``connect(endpoints, cluster=history)``.
+        Another cluster may later appear at the same address, even with the same id. Store this with any
+        revision that outlives the program, and reconnect with ``connect(endpoints, cluster=history)``.
         """
         return self._pin.history
 
@@ -306,9 +306,9 @@ class Journal:
     ) -> AbstractAsyncContextManager[Tail[Any]]:
         """Follow the history from revision ``after + 1`` on (None: from now on).
 
-        Of all keys, or of those under ``prefixes`` and the single ``keys``.
-        ``snapshot``: begin with the space as it is (if ``after`` is None), and do so again
-        wherever the history needed is compacted. Goes on for ever, whatever happens to nodes.
+        Covers all keys, or those under ``prefixes`` and the single ``keys``.
+        ``snapshot``: begin with the current state (if ``after`` is None), and again whenever the needed
+        history is compacted. The tail continues through node failures.
 
         .. code-block:: python
 
@@ -335,7 +335,7 @@ class Journal:
         """Keep a copy of all keys under ``prefixes``, and of single ``keys``, ready when entered. With
         neither: of everything.
 
-        ``timeout_s`` is for getting ready.
+        ``timeout_s`` limits the initial load.
         """
         from journal.client.replica import Replica
 
@@ -347,7 +347,7 @@ class Journal:
                 with trio.move_on_after(float("inf") if timeout is None else timeout) as scope:
                     await replica.wait_ready()
                 if scope.cancelled_caught:
-                    raise Unavailable(f"the replica could not be filled within {timeout:g} s")
+                    raise Unavailable(f"the replica could not be loaded within {timeout:g} s")
                 yield replica
 
     # -- leases ---------------------------------------------------------------------------
@@ -364,8 +364,8 @@ class Journal:
         """Hold a lease that is kept alive until the body ends, and then revoked.
 
         When the lease is known to be lost, ``lease.lost`` is set; with ``cancel_on_loss`` the
-        body is cancelled then, and ``LeaseLost`` raised. ``revoke=False`` leaves the bound
-        keys to the lease's own end (a program that restarts soon may want that).
+        body is cancelled then, and ``LeaseLost`` raised. ``revoke=False`` keeps the bound keys until the
+        lease expires (a program that restarts soon may want that).
         """
         lease = await grant(self._router, self._nursery, self.offer, ttl_s, self._timeout(timeout_s))
         with Background(self._nursery) as start_soon:
@@ -381,7 +381,7 @@ class Journal:
             raise LeaseLost(lease.id, is_known=lease.is_lost)
 
     async def keep_alive(self, lease: int, *, timeout_s: Timeout = DEFAULT) -> int:
-        """Give a lease, whoever granted it, a full term from now; return the term in ms.
+        """Renew a lease, whoever granted it; return its TTL in ms.
 
         Raises ``LeaseNotFound``. A lease held by ``Journal.lease`` needs no such call.
         """
@@ -402,9 +402,9 @@ class Journal:
     # -- secrets ----------------------------------------------------------------------------
 
     async def seal(self, name: bytes, data: bytes, *, timeout_s: Timeout = DEFAULT) -> bytes:
-        """Return ``data`` sealed, to be put at the key ``name``: it opens there only. Nodes have the keys.
+        """Return ``data`` encrypted by a node, to be stored at the key ``name``: it decrypts only there.
 
-        Raises ``VaultClosed`` where none has any.
+        Raises ``VaultClosed`` if no node has a sealing key.
         """
         return await where_keys_are(
             self._router, lambda node: node.seal(name, data), self._timeout(timeout_s)
@@ -413,8 +413,8 @@ class Journal:
     async def open_sealed(
         self, name: bytes, sealed: bytes, *, reason: bytes = b"", timeout_s: Timeout = DEFAULT
     ) -> bytes:
-        """Return what was sealed for the key ``name``. ``reason``: the key of what needs it, for who may open
-        by that alone.
+        """Decrypt what was sealed for the key ``name``. ``reason``: the key of the record that needs the
+        value, for callers whose permission depends on it (an agent names the task).
 
         Raises ``PermissionDenied``, ``InvalidRequest`` (it was not sealed for that key) and ``VaultClosed``.
         """
@@ -425,7 +425,7 @@ class Journal:
     # -- operations -------------------------------------------------------------------------
 
     async def status(self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT) -> NodeStatus:
-        """Return what the node at ``endpoint`` says of itself (None: any node)."""
+        """Return the status of the node at ``endpoint`` (None: any node)."""
         timeout = self._timeout(timeout_s)
 
         async def call(connection: Connection) -> NodeStatus:
@@ -453,7 +453,7 @@ class Journal:
         return await self._at_node(endpoint, lambda node: node.activity(), self._timeout(timeout_s))
 
     async def statuses(self, *, timeout_s: Timeout = DEFAULT) -> dict[str, NodeStatus | JournalError]:
-        """Return what each endpoint that the client was given says of itself, or why it does not."""
+        """Return the status of each endpoint that the client was given, or its error."""
         found: dict[str, NodeStatus | JournalError] = {}
 
         async def ask(endpoint: str) -> None:
@@ -468,7 +468,7 @@ class Journal:
         return {endpoint: found[endpoint] for endpoint in sorted(found)}
 
     async def transfer_leadership(self, to: int | None = None, *, timeout_s: Timeout = DEFAULT) -> None:
-        """Hand the leadership to node ``to`` (None: to whoever knows most)."""
+        """Transfer the leadership to node ``to`` (None: to the most up-to-date voter)."""
 
         async def call(connection: Connection) -> None:
             await connection.transfer_leadership(None if to is None else NodeId(to))
@@ -476,7 +476,7 @@ class Journal:
         await call_leader(self._router, call, self._timeout(timeout_s))
 
     async def leader(self, *, timeout_s: Timeout = DEFAULT) -> int:
-        """Return the number of the node that leads, by its own word."""
+        """Return the number of the leader, as confirmed by that node."""
         return (await leader_status(self._router, self._timeout(timeout_s))).node
 
     async def members(self, *, timeout_s: Timeout = DEFAULT) -> tuple[NodeMember, ...]:
@@ -487,15 +487,15 @@ class Journal:
         self, change: MemberChange, *, timeout_s: Timeout = DEFAULT
     ) -> tuple[NodeMember, ...]:
         """Add a learner, promote one, or remove a member (``journal.paxos.changes``); return the
-        members after it. While another change is under way it waits for its turn.
+        members after it. It waits while another change is in progress.
 
-        Raises ``InvalidRequest`` (it makes no sense), ``ChangeRefused`` (it would do harm as things are:
-        the majority would be lost, the learner lags) or ``Unavailable``: then it may have been made.
+        Raises ``InvalidRequest`` (an invalid change), ``ChangeRefused`` (it is unsafe now: the majority would
+        be lost, the learner lags) or ``Unavailable``: then it may have been made.
         """
         return await change_members(self._router, change, self._timeout(timeout_s))
 
     async def compact(self, revision: int, *, force: bool = False, timeout_s: Timeout = DEFAULT) -> Revision:
-        """Forget history below ``revision`` on all nodes; return the oldest revision that can be read now.
+        """Delete history below ``revision`` on all nodes; return the oldest revision that can be read now.
 
         It stops at events that rules have not seen yet, except with ``force`` or while a disk is full.
         Raises ``RevisionInFuture``.
@@ -509,16 +509,16 @@ class Journal:
         return await call_leader(self._router, call, self._timeout(timeout_s), repeat=True)
 
     def snapshot(self, *, timeout_s: Timeout = DEFAULT) -> AsyncGenerator[SnapshotPart, None]:
-        """Yield a consistent copy of the whole space, part by part, from one node; close it after use
-        (``contextlib.aclosing``). ``timeout_s`` is for finding a node that gives one; a part of its own
-        takes seconds. Raises ``Unavailable`` where it breaks off: begin again."""
+        """Yield a consistent copy of the whole key space in parts, from one node; close it after use
+        (``contextlib.aclosing``). ``timeout_s`` limits finding a node; each part has a timeout of its own.
+        Raises ``Unavailable`` if it is interrupted: start again."""
         from journal.client.snapshots import snapshot_parts
 
         return snapshot_parts(self._router, self._timeout(timeout_s))
 
     @property
     def counters(self) -> Counters:
-        """What this client went through so far."""
+        """This client's statistics: messages, retries, redirects, conflicts."""
         return self._router.counters
 
     def _timeout(self, timeout_s: Timeout) -> float | None:
@@ -528,15 +528,15 @@ class Journal:
 class connect(AbstractAsyncContextManager[Journal]):
     """Open a client of the journal whose nodes are at ``endpoints``, each ``host:port``.
 
-    A list, or a text with commas, semicolons or blanks between; ``http://`` may stand before each. One that
-    runs is enough; name all, so that any may die. Those that come later are learned from these.
+    A list, or a string separated by commas, semicolons or spaces; ``http://`` may precede each. One running
+    node is enough, but name all, so that any may fail. Later members are discovered from these.
 
-    ``cluster``: the id of the nodes' cluster, or what ``Journal.history`` was when it was kept. None: that of
-    the first one that is met. Where another one is found, whenever that is, calls raise ``WrongCluster``.
-    ``identity``: the folder of the one to speak to nodes by, or its ``journal.security.credentials``; None:
-    that of the environment's SYNOD_IDENTITY. ``tls``: "require", "allow" (nodes that speak plain only are
-    spoken to all the same), "local" (those on this machine) or "off"; None: SYNOD_TLS, else "require" with an
-    identity. Without an identity all is plain. Where one is not accepted, or a node's is not, calls raise
+    ``cluster``: the cluster's id, or a saved ``Journal.history``. None: that of the first node reached. If a
+    node of another cluster is found, at any time, calls raise ``WrongCluster``.
+    ``identity``: the client certificate directory, or its ``journal.security.credentials``; None:
+    SYNOD_IDENTITY. ``tls``: "require", "allow" (plaintext with nodes that have no TLS), "local" (the same, on
+    this machine only) or "off"; None: SYNOD_TLS, else "require" if there is an identity. Without an identity,
+    connections are plaintext. If either side rejects the other's certificate, calls raise
     ``journal.connection.NotTrusted``.
     ``connector``: how to reach nodes; None: by ``identity`` and ``tls``.
     ``rng``: where the client id, lease ids and jitter come from. Two clients must not be given

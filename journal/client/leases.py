@@ -45,7 +45,7 @@ class Lease:
         self.lost = trio.Event()
         """Set when the lease is known to be gone."""
         self.sure_until = -math.inf
-        """On ``trio.current_time()``: the lease surely lives until then."""
+        """On ``trio.current_time()``: the lease is certain to be alive until then."""
         self._now = trio.lowlevel.current_clock().current_time  # for other threads, too
         self._renewed = trio.lowlevel.ParkingLot()
         self._ends_in_doubt = False
@@ -56,9 +56,9 @@ class Lease:
 
     @property
     def sure(self) -> bool:
-        """Whether the lease surely lives now.
+        """Whether the lease is certain to be alive now.
 
-        It may be wrong for up to a term after this host was suspended: its clock stood still meanwhile, and
+        It may be wrong for up to one TTL after this host was suspended: its clock stopped meanwhile, and
         the leader's did not.
         """
         return not self.lost.is_set() and self._now() < self.sure_until
@@ -72,9 +72,9 @@ class Lease:
         return f"<Lease {self.id} ttl_s={self.ttl_s:g}{' lost' if self.lost.is_set() else ''}>"
 
     async def hold_surely(self) -> None:
-        """Return once the lease is sure to live. From then on the body of ``journal.lease`` is cancelled as
-        soon as it is not, rather than when the lease is known to be lost: before another one can have what
-        is bound to it. Raises ``LeaseLost``."""
+        """Return once the lease is certain to be alive. From then on the body of ``journal.lease`` is
+        cancelled as soon as that is in doubt, rather than when the loss is confirmed, and so before another
+        client can take its keys. Raises ``LeaseLost``."""
         while not self.sure:
             if self.is_lost:
                 raise LeaseLost(self.id)
@@ -104,7 +104,7 @@ class Lease:
                 except (LeaseNotFound, WrongCluster):
                     break
                 except JournalError as error:
-                    log.info("lease %d could not be kept alive yet: %s", self.id, error)
+                    log.info("lease %d could not be renewed yet: %s", self.id, error)
                     delay = min(interval, backoff.next_s())
                 else:
                     backoff.reset()

@@ -107,6 +107,4 @@ async def change_members(
             if router.closed:
                 raise NotSent("this client is closed")
             await trio.sleep(backoff.next_s())
-    raise Unavailable(
-        f"the change was not made within {limit:g} s, or that is not known; last error: {trouble}"
-    )
+    raise Unavailable(f"the change was not confirmed within {limit:g} s; last error: {trouble}")

@@ -175,7 +175,7 @@ class Reads:
         if at is not None:
             if revision != at:
                 raise ProtocolViolation(
-                    f"{connection.endpoint} answered at revision {revision} in place of {at}"
+                    f"{connection.endpoint} answered at revision {revision} instead of {at}"
                 )
         elif revision < floor:
             raise StaleAnswer(
@@ -221,7 +221,7 @@ class Pages:
             position, self._end, self._at, self._consistency, wanted, self._timeout_s
         )
         if page.next_key is not None and (page.next_key <= position or not page.items):
-            raise ProtocolViolation(f"a scan does not get on: its next page starts at {page.next_key!r}")
+            raise ProtocolViolation(f"a scan makes no progress: its next page starts at {page.next_key!r}")
         self._left -= len(page.items)
         self._at = page.revision
         self._position = page.next_key if self._left > 0 else None

@@ -35,11 +35,11 @@ Listener = Callable[[bytes, Record | None], None]
 
 
 class Replica:
-    """Keys and records at one revision. Made by ``Journal.replica``, which also runs it."""
+    """Keys and records at one revision. Created by ``Journal.replica``, which also runs it."""
 
     def __init__(self, tail: Tail[TailMessage | SnapshotPage]) -> None:
         self.revision = Revision(0)
-        """The copy stands here: it holds all commits up to this one, and none after."""
+        """The copy's revision: it holds all commits up to this one, and none after."""
         self._tail = tail
         self._records: SortedDict = SortedDict()  # bytes -> Record
         self._filling: SortedDict | None = None
@@ -76,11 +76,11 @@ class Replica:
 
     @property
     def lag(self) -> int:
-        """How many revisions the journal is ahead, as far as the tail's node has said."""
+        """How many revisions the journal is ahead, as reported by the tail's node."""
         return max(0, self._tail.current - self.revision)
 
     async def wait_for(self, revision: int) -> None:
-        """Return once the copy stands at ``revision`` or later. Raises what ended the tail."""
+        """Return once the copy is at ``revision`` or later. Raises what ended the tail."""
         while self.revision < revision or not self._ready:
             if self._failed is not None:
                 raise self._failed
@@ -98,8 +98,8 @@ class Replica:
     def subscribe(self, listener: Listener) -> Callable[[], None]:
         """Call ``listener(key, record)`` for each change (record None: deleted); returns how to stop.
 
-        It is called after a commit was applied, so that the replica stands at that commit's
-        revision. A new snapshot is told as the changes that it amounts to. It must not block.
+        It is called after a commit was applied, when the replica is at that commit's revision. A new snapshot
+        is reported as the equivalent changes. It must not block.
         """
         token = object()
         self._listeners[token] = listener
@@ -119,7 +119,7 @@ class Replica:
                     self.revision = message.last
                 self._moved.unpark_all()
         except JournalError as error:
-            log.warning("replica at revision %d ends: %s", self.revision, error)
+            log.warning("replica stopped at revision %d: %s", self.revision, error)
             self._failed = error
             if isinstance(error, WrongCluster):
                 self._replaced = error

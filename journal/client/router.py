@@ -207,7 +207,7 @@ class Router:
                 try:
                     found = self._connections[endpoint] = await self._connector.connect(endpoint)
                 except InvalidRequest as error:  # an address that a node named, not the caller
-                    raise Unavailable(f"{endpoint} cannot be connected to: {error}") from error
+                    raise Unavailable(f"cannot connect to {endpoint}: {error}") from error
             return found
 
     async def aclose(self) -> None:

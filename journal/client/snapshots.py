@@ -43,9 +43,7 @@ async def snapshot_parts(router: Router, timeout_s: float | None) -> AsyncGenera
         try:
             after = unpack_records(part.records)[-1][0]
         except (ProtocolViolation, IndexError) as error:
-            raise Unavailable(
-                f"{connection.endpoint} sent a part of a snapshot that is damaged: {error}"
-            ) from None
+            raise Unavailable(f"{connection.endpoint} sent a damaged part of a snapshot: {error}") from None
         part = await _next(connection, view, after)
 
 
@@ -59,4 +57,4 @@ async def _next(connection: Connection, view: int, after: bytes) -> SnapshotPart
                 return await connection.read_snapshot(view, after)
             except (Unavailable, Overloaded) as error:
                 trouble = str(error)
-    raise Unavailable(f"the snapshot broke off: {trouble}")
+    raise Unavailable(f"the snapshot was interrupted: {trouble}")

@@ -341,7 +341,7 @@ class Submitter:
                 continue
             if self._abandon(pending):
                 pending.result = OfferUnknown(
-                    OfferId(self.client, pending.sequence), "the client was closed before its verdict came"
+                    OfferId(self.client, pending.sequence), "the client was closed before the verdict arrived"
                 )
             else:
                 pending.result = NotSent("the client was closed before the offer was submitted")
@@ -503,7 +503,7 @@ class Submitter:
                 try:
                     reply = await connection.get([], at=None, consistency=above)
                 except RevisionInFuture as error:
-                    why = f"the journal has forgotten this client, and believes no base yet: {error}"
+                    why = f"the journal has forgotten this client, and accepts no base yet: {error}"
                     raise Unavailable(why) from error
             self._router.saw(reply.revision)
             self._based = True  # the journal may well be empty, and seen stay at 0
@@ -543,7 +543,7 @@ class Submitter:
                 why = "the journal has forgotten this client; an earlier try may have been applied"
                 self._deliver_unknown(pending, why)
             elif message.renewals >= RENEWALS_MAX:
-                why = "the offer was not committed: the journal forgets this client as fast as it comes back"
+                why = "the offer was not committed: the journal keeps expiring this client's session"
                 self._deliver(pending, Unavailable(why))
             else:
                 renew.append(pending)
@@ -577,7 +577,7 @@ class Submitter:
     def _fail(self, pending: Pending, message: Message, error: JournalError) -> None:
         """An offer was refused; unless an earlier try may have been taken in, that is final."""
         if message.maybe and pending.waiter is not None:
-            self._deliver_unknown(pending, f"a later try was refused: {error}")
+            self._deliver_unknown(pending, f"a retry was refused: {error}")
         else:
             self._deliver(pending, error)
 

@@ -54,10 +54,9 @@ GRACE_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class SnapshotPage:
-    """A part of the space as it was at ``revision``; commits after it follow the last page.
+    """A part of the key space at ``revision``; commits after it follow the last page.
 
-    On ``first``, forget all that came before: the snapshot begins (again). Only with ``last``
-    is it whole.
+    On ``first``, discard all earlier state: the snapshot begins (again). It is complete only with ``last``.
     """
 
     revision: Revision
@@ -72,8 +71,8 @@ E = TypeVar("E", bound="TailMessage | SnapshotPage")
 class Tail(Generic[E]):
     """An asynchronous iterator over the history: ``TailMessage``s, and ``SnapshotPage``s if asked for.
 
-    Messages without commits are handed on where they cover something, so that a reader of few
-    keys knows how far the journal has come.
+    Messages without commits are delivered if they cover any revision, so that a reader of few keys sees the
+    journal's progress.
     """
 
     def __init__(
@@ -88,7 +87,7 @@ class Tail(Generic[E]):
         self.revision = Revision(0)
         """Everything up to here has been delivered by the iteration."""
         self.current = Revision(0)
-        """The journal's revision as last heard from the tail's node."""
+        """The journal's revision as last reported by the tail's node."""
         self.interest = interest(prefixes, keys)
         self._router = router
         self._reads = reads
@@ -217,7 +216,7 @@ class Tail(Generic[E]):
         first, last = message.first, message.last
         if first != self._position + 1 or last < first - 1:
             raise ProtocolViolation(
-                f"{endpoint} sent revisions {first} to {last} where {self._position + 1} comes next"
+                f"{endpoint} sent revisions {first} to {last}, expected {self._position + 1} next"
             )
         previous = first - 1
         for commit in message.commits:
@@ -237,7 +236,7 @@ class Tail(Generic[E]):
         if self._target > self._position:
             if now - self._target_at >= GRACE_S:
                 raise Unavailable(
-                    f"{endpoint} stays at revision {self._position}, while the journal is at {self._target}"
+                    f"{endpoint} is stuck at revision {self._position}, but the journal is at {self._target}"
                 )
         elif now - self._advanced_at >= self._config.tail_idle_check_s:
             if self._router.seen <= self._position:

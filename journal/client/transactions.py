@@ -66,7 +66,7 @@ class Transaction:
     label: str = ""
     """Shown to whoever conflicts with this transaction."""
     revision: Revision | None = None
-    """Where its reads are made; None until the first. After the commit: the commit's own."""
+    """The revision of its reads; None until the first. After the commit: the commit's own."""
     _keys: dict[bytes, Record | None] = field(default_factory=dict)
     _ranges: dict[tuple[bytes, bytes], None] = field(default_factory=dict)
     _mutations: list[Mutation] = field(default_factory=list)
@@ -97,7 +97,7 @@ class Transaction:
     async def scan(self, start: bytes, end: bytes, limit: int | None = None) -> list[tuple[bytes, bytes]]:
         """Return (key, value) of start <= key < end in order (``end=b""``: no upper bound).
 
-        All of the range counts as read; with a ``limit`` only the part that was looked at.
+        All of the range counts as read; with a ``limit`` only the part that was scanned.
         """
         # Own deletions may hide keys of the base, so a limit has to look further by as many.
         hidden = len(self._written) if limit is not None else 0
@@ -138,7 +138,7 @@ class Transaction:
         self._written[key] = _Written(value, lease)
 
     def delete(self, key: bytes) -> None:
-        """Delete ``key``; no fault if it is absent."""
+        """Delete ``key``; an absent key is not an error."""
         self._mutations.append(Delete(key))
         self._written[key] = _Written(None)
 
@@ -158,7 +158,7 @@ class Transaction:
         minimum: Mapping[str, Number] | None = None,
         maximum: Mapping[str, Number] | None = None,
     ) -> None:
-        """Add to numeric fields of the map at ``key``, within bounds; conflicts with nobody."""
+        """Add to numeric fields of the map at ``key``, within bounds; this causes no conflicts."""
         self._mutations.append(Adjust(key, deltas, minimum or {}, maximum or {}))
         self._written[key] = _Written(None, computed=True)
 
@@ -175,7 +175,7 @@ class Transaction:
     def expect(self, key: bytes, revision: int) -> None:
         """Commit only if ``key`` is at this modification revision then (0: absent).
 
-        Where it is not, the function is not run again: ``OfferRejected`` is raised. So ``held.fence`` of a
+        Otherwise the function is not run again: ``OfferRejected`` is raised. So ``held.fence`` of a
         lock belongs here.
         """
         self._expected[key] = revision

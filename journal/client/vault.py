@@ -14,7 +14,7 @@ async def where_keys_are(
 ) -> bytes:
     """Ask one node after the other until one has the keys: while a key is being added, or nodes get their
     identities, only some do. Raises ``VaultClosed`` where none has."""
-    closed = VaultClosed("there is no node")
+    closed = VaultClosed("no node is available")
     for _ in router.endpoints:
         try:
             return await router.anywhere(ask, timeout_s)

@@ -55,7 +55,7 @@ class Door:
             if self._access is None or await _first_byte(stream.socket) != HANDSHAKE:
                 return stream, caller_of(address, None)
         except OSError as error:
-            raise trio.BrokenResourceError("it has gone again") from error
+            raise trio.BrokenResourceError("the client has disconnected") from error
         secret = trio.SSLStream(stream, self._usable(log), server_side=True)
         await secret.do_handshake()
         return secret, caller_of(address, secret)  # type: ignore[arg-type]  # it has what an SSLObject has
@@ -66,7 +66,7 @@ class Door:
             return ""
         who, cluster = caller.identity, self._credentials.identity.cluster
         if who is not None and who.cluster != cluster:
-            return f"{who.short} is of cluster {who.cluster}, and this is {cluster}"
+            return f"{who.short} belongs to cluster {who.cluster}, not to {cluster}"
         if who is not None and self._is_revoked(caller):
             return f"the certificate of {who.short} was revoked"
         if caller.is_secret or self._access.may_be_plain(host_of(caller.address)):
@@ -86,7 +86,7 @@ class Door:
             self._trouble = ""
         except CredentialsUnusable as error:
             if self._trouble != str(error):
-                log.error("identity.unusable", reason=str(error), action="the one before is used")
+                log.error("identity.unusable", reason=str(error), action="keeping the previous one")
             self._trouble = str(error)
         return self._context
 
@@ -101,5 +101,5 @@ async def _first_byte(connection: trio.socket.SocketType) -> int:
     """Return the first byte that comes, and leave it there. Raises ``OSError``."""
     data = await connection.recv(1, socket.MSG_PEEK)
     if not data:
-        raise OSError("it has gone again")
+        raise OSError("the client has disconnected")
     return data[0]

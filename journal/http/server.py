@@ -61,7 +61,7 @@ def by_path(pages: Mapping[str, Page]) -> Respond:
     async def respond(request: Request) -> Reply:
         page = pages.get(request.path)
         if page is None:
-            return text(f"not found: there is {', '.join(sorted(pages))}", HTTPStatus.NOT_FOUND)
+            return text(f"not found; available paths: {', '.join(sorted(pages))}", HTTPStatus.NOT_FOUND)
         if request.method not in ("GET", "HEAD"):
             return text("only GET and HEAD", HTTPStatus.METHOD_NOT_ALLOWED)
         return page(request)
@@ -170,7 +170,7 @@ class HttpServer:
             request = await connection.request()
         except h11.RemoteProtocolError as error:
             status = error.error_status_hint or HTTPStatus.BAD_REQUEST
-            await connection.refuse(self._refusal(status, "This is not HTTP/1.1 as it should be."))
+            await connection.refuse(self._refusal(status, "The request is not valid HTTP/1.1."))
             return False
         except BodyTooLarge:
             why = f"The body is larger than {self._limits.body_bytes_max} bytes."
@@ -234,7 +234,7 @@ class _Connection:
             self.patience.deadline = trio.current_time() + self._limits.entry_timeout_s
             self._stream, self._caller = await door.enter(self._socket, log)
         if self.patience.cancelled_caught:
-            raise trio.BrokenResourceError("it did not come in in time")
+            raise trio.BrokenResourceError("it was not received in time")
         self.patience = trio.CancelScope()
 
     def evict(self) -> None:
@@ -330,7 +330,7 @@ class _Connection:
         Raises ``h11.LocalProtocolError`` where the request did not ask for that.
         """
         if self._h11.trailing_data[0]:
-            raise trio.BrokenResourceError("it did not wait for the answer")
+            raise trio.BrokenResourceError("it did not wait for the response")
         headers = [*reply.headers.items(), ("connection", "upgrade")]
         await self._send(h11.InformationalResponse(status_code=reply.status, headers=headers))
         with self.patience:
@@ -367,9 +367,9 @@ class _Connection:
         if trouble is not None:
             raise trouble
         if is_gone:
-            raise trio.BrokenResourceError("the client has gone")
+            raise trio.BrokenResourceError("the client has disconnected")
         if is_finite and not is_whole:
-            raise trio.BrokenResourceError("the server stops before the reply's end")
+            raise trio.BrokenResourceError("the server stopped during the response")
 
     async def refuse(self, reply: Reply) -> None:
         """Say what is wrong with a request that could not be read, as far as that is still possible."""
@@ -378,13 +378,13 @@ class _Connection:
 
     async def _send(self, *events: h11.Event) -> None:
         if self._cut:
-            raise trio.BrokenResourceError("what was sent before was cut short")
+            raise trio.BrokenResourceError("the previous response was cut short")
         data = b"".join(self._h11.send(event) or b"" for event in events)
         self._cut = True
         with trio.move_on_after(self._limits.request_timeout_s) as scope:
             await self._stream.send_all(data)
         if scope.cancelled_caught:
-            raise trio.BrokenResourceError("the client does not read its answer")
+            raise trio.BrokenResourceError("the client does not read its response")
         self._cut = False
 
     def next(self) -> bool:

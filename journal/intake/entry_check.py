@@ -53,7 +53,7 @@ def check_entry(entry: bytes) -> tuple[Sequence[Any] | None, int]:
         try:
             work = sum([check_batch(batch, UNLIMITED) for batch in batches])
         except OfferInvalid as error:
-            raise ProtocolViolation(f"an offers entry holds what no gate lets in: {error}") from error
+            raise ProtocolViolation(f"an offers entry holds an invalid batch: {error}") from error
         return batches, work
     if kind == KIND_MEMBERSHIP:
         Membership.unpack(entry[1:])

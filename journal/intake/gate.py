@@ -79,7 +79,7 @@ def unpack_in_steps(data: bytes, limits: Limits) -> Steps[RawBatch]:
             sizes.append(end - start)
             yield PLAIN + sizes[-1] // DECODED_BYTES
         if len(offers) == count and end != len(data):
-            raise ValueError("there is more behind it")
+            raise ValueError("it has trailing data")
     except NOT_MSGPACK as error:
         raise _undecodable(error) from error
     check_head(client, acked, base, offers, limits)

@@ -66,16 +66,16 @@ class Identities:
         """
         if self.disowned:
             why, _dot, _advice = self.disowned.partition(". ")
-            raise WrongCluster(f"node {self._node} keeps still: {why}")
+            raise WrongCluster(f"node {self._node} no longer participates: {why}")
         known = self._known.get(peer)
         if known is not None and known != incarnation:
             if peer not in self._told:
                 self._told.add(peer)
                 self._log.error("peer.disowned", peer=peer, known=known.hex(), came_with=incarnation.hex())
             raise Disowned(
-                f"node {peer} comes with another incarnation than the one known to node {self._node}: its"
-                " data folder was lost or replaced, and its promises with it, so it must never vote as"
-                f" node {peer} again. Let it rejoin under a new number: `synod member replace {peer}"
+                f"node {peer} has another incarnation than node {self._node} has on record: its data"
+                " directory was lost or replaced, and its promises with it, so it must never vote as node"
+                f" {peer} again. Let it rejoin under a new number: `synod member replace {peer}"
                 " NEW=HOST:PORT`"
             )
         if peer not in members:

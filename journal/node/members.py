@@ -59,14 +59,14 @@ class Members:
             reply(to)
             return
         if self._transfer_reply is not None:
-            raise Unavailable("another transfer of the leadership is under way")
+            raise Unavailable("another leadership transfer is in progress")
         target = to if to is not None else self._standing.best_peer(now)
         if target is None:
-            raise Unavailable("no other voter has been heard from: there is nobody to hand over to")
+            raise Unavailable("no other voter is reachable to take over the leadership")
         try:
             self._core.transfer(target, now)
         except ValueError as error:
-            raise Unavailable(f"leadership cannot go to node {target}: {error}") from None
+            raise Unavailable(f"cannot transfer leadership to node {target}: {error}") from None
         deadline = now + 2 * self._config.paxos.election_timeout_s
         self._transfer_reply = (deadline, target, reply)
 
@@ -80,7 +80,7 @@ class Members:
             reply(leader)
         elif now >= deadline:
             self._transfer_reply = None
-            reply(Unavailable("the leadership did not move in time"))
+            reply(Unavailable("the leadership transfer timed out"))
 
     def hand_over(self, now: float) -> None:
         """On a stop: queued offers are refused, those in flight get until the deadline."""
@@ -114,10 +114,10 @@ class Members:
         now = self._clock.now()
         if not self._core.is_recovered:
             # A change that the leader before had proposed may be chosen yet, and this one would undo it.
-            raise Unavailable("this node has only begun to lead: try again")
+            raise Unavailable("this node has just become leader: try again")
         _first, newest = self._core.newest_membership
         if self._changing_members or not self._is_settled:
-            raise Unavailable("another change of the members is under way: try again when it rules")
+            raise Unavailable("another membership change is in progress: try again when it has taken effect")
         try:
             after = changed(newest, change)
         except ValueError as error:

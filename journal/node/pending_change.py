@@ -41,7 +41,7 @@ class PendingChange:
                 return f"learner {learner} has not been heard from recently"
             lag = chosen - progress[learner].chosen
             if lag > window_slots_max:
-                return f"learner {learner} is {lag} slots behind: promote it when it caught up"
+                return f"learner {learner} is {lag} slots behind: promote it when it has caught up"
         try:
             check_alive(self.after, heard)
         except ValueError as error:

@@ -43,7 +43,7 @@ class Report:
         if core.leader is None:
             refusals = sorted(self._parts.identities.refused.items())
             refused = "; ".join(f"refused by node {by}: {why}" for by, why in refusals)
-            joining = "" if node in core.endpoints else " and not a member: `synod member add` lets it in"
+            joining = "" if node in core.endpoints else " and not a member: add it with `synod member add`"
             unreached = why_unreached(node, core.endpoints, self._peers()) if not refused else ""
             leaderless = f"no leader{joining}{unreached and f'; {unreached}'}"
         elif (to_leader := self._links().get(core.leader)) is not None and to_leader.is_refused:
@@ -77,15 +77,15 @@ class Report:
             return ""
         advice = "" if self._parts.history.retention.disk_percent else " (`synod compact` frees the history)"
         if full.node == self._config.node and not self._parts.standing.leads:
-            return f"disk full: the leader is told, and takes no offers that grow the space{advice}"
-        return f"disk of node {full.node} full: no offers that grow the space are taken{advice}"
+            return f"disk full: the leader refuses offers that add data{advice}"
+        return f"disk of node {full.node} full: offers that add data are refused{advice}"
 
     def _damage_text(self) -> str:
         core, repair = self._parts.core, self._parts.care.repair
         found = []
         if core.waits_for is not None:
             found.append(
-                f"slot {core.waits_for} waits for an intact copy: damaged on too many nodes that answer"
+                f"slot {core.waits_for} waits for an intact copy: damaged on too many reachable nodes"
             )
         damaged = len(core.lost) + len(repair.damaged)
         if damaged:

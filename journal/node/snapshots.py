@@ -222,7 +222,7 @@ class SnapshotHost:
     def check_readable(self) -> None:
         """Raise ``Unavailable`` where this node has no space to read from, not even an old one."""
         if self.catch_up.is_installing and self._reading is None and self._space.applied == 0:
-            raise Unavailable(f"this node cannot be read from yet: {self.catch_up.described}")
+            raise Unavailable(f"this node cannot serve reads yet: {self.catch_up.described}")
 
     # -- what the course of catching up demands (``catchup.Host``) ----------------------
 

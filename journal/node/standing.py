@@ -33,7 +33,7 @@ class Standing:
     def leader_error(self) -> Unavailable:
         """Return what a client is told that should ask the leader."""
         if self._identities.disowned:
-            return Unavailable(f"this node takes no part any more: {self._identities.disowned}")
+            return Unavailable(f"this node no longer participates: {self._identities.disowned}")
         leader = self._core.leader
         if leader == self._node:  # phase 1 is not done yet, or this node is stopping
             leader = None

@@ -441,8 +441,8 @@ class Turns:
 
     def _fail_offers(self) -> None:
         inflight = Unavailable(
-            "the leadership moved while the offer was in flight: it may be accepted or not;"
-            " offer it again under the same id, or ask for its outcome"
+            "the leader changed while the offer was in flight, so its outcome is unknown; offer it again"
+            " under the same id, or ask for its outcome"
         )
         error = self._standing.leader_error()
         self._arrivals.fail(error)

@@ -101,5 +101,5 @@ def check_alive(after: Membership, alive: Collection[NodeId]) -> None:
     if not is_quorum(alive, after.voter_ids):
         heard = ", ".join(str(node) for node in sorted(after.voter_ids & set(alive))) or "none"
         raise ValueError(
-            f"the majority would be lost: of the voters {sorted(after.voter_ids)} only these answer: {heard}"
+            f"the majority would be lost: of the voters {sorted(after.voter_ids)} only these respond: {heard}"
         )

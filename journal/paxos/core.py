@@ -285,7 +285,7 @@ class Paxos:
         timeout. Raises ``ValueError`` with the reason where that cannot be."""
         self._now = now
         if self._lead is None:
-            raise ValueError(f"node {self._node} does not lead")
+            raise ValueError(f"node {self._node} is not the leader")
         self._lead.start_transfer(to, now)
 
     def install(
@@ -604,7 +604,7 @@ class Paxos:
 
     def _check_ballot(self, sender: NodeId, ballot: Ballot) -> None:
         if ballot.node != sender:
-            raise ProtocolViolation(f"node {sender} speaks for ballot {ballot}, which is not its own")
+            raise ProtocolViolation(f"node {sender} sent ballot {ballot}, which is not its own")
 
     def _is_stale(self, sender: NodeId, ballot: Ballot) -> bool:
         """Whether a higher ballot is promised; then ``sender`` is told so."""

@@ -400,13 +400,13 @@ class Leadership:
         membership = self._memberships.at(self._learner.chosen + 1)
         peer = self._peers.get(to)
         if to == self._config.node:
-            raise ValueError(f"node {to} leads already")
+            raise ValueError(f"node {to} is the leader already")
         if to not in membership.voter_ids:
             raise ValueError(f"node {to} is not a voter")
         if self.transfer is not None and self.transfer.to != to:
             raise ValueError(f"a transfer to node {self.transfer.to} is under way")
         if peer is None or now - peer.last_heard >= self._config.election_timeout_s:
-            raise ValueError(f"node {to} was not heard within {self._config.election_timeout_s:g} s")
+            raise ValueError(f"node {to} has not responded within {self._config.election_timeout_s:g} s")
         lag = self._learner.chosen - peer.chosen
         if lag > self._config.accept_ahead_slots_max:
             raise ValueError(f"node {to} is {lag} slots behind")

@@ -96,7 +96,7 @@ class Learner:
             self.choose(held)
         else:
             raise ProtocolViolation(
-                f"slot {record.slot} learned at ballot {record.ballot} is not what is held at {held.ballot}"
+                f"slot {record.slot} learned at ballot {record.ballot} differs from the one at {held.ballot}"
             )
 
     def install(self, chosen: Slot, memberships: Iterable[tuple[Slot, Membership]]) -> None:

@@ -93,9 +93,9 @@ THREAD_SWITCH_S = 0.0005
 the usual 5 ms a busy leader's batches came to the disk that much later (docs/performance.md)."""
 
 REJOIN = (
-    "check the disk before you start node {node} again. If the same error recurs, its data is"
-    " lost, and with it its vote: `synod member remove {node}`, then let a new node with a new number and an"
-    " empty folder join (docs/members.md)"
+    "check the disk before you start node {node} again. If the same error recurs, its data is lost, and with"
+    " it its vote: `synod member remove {node}`, then add a node with a new number and an empty directory"
+    " (docs/members.md)"
 )
 
 
@@ -157,7 +157,7 @@ async def _run_and_wait_for_space(options: NodeOptions, log: FilteringBoundLogge
         except DiskFull as full:
             if trio.current_time() >= said_at + NO_SPACE_LOG_S:
                 said_at = trio.current_time()
-                log.error("disk.no_space", reason=str(full), action="the node starts again by itself")
+                log.error("disk.no_space", reason=str(full), action="the node restarts by itself")
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             with trio.move_on_after(NO_SPACE_RETRY_S):
                 await anext(signals)
@@ -402,7 +402,7 @@ def _first_membership(identity: Identity, options: NodeOptions, log: FilteringBo
 
 def _known(first: Membership | None, options: NodeOptions) -> Membership:
     if first is None:
-        raise ValueError(f"{options.dir} does not say who the first members were: tell it once more")
+        raise ValueError(f"{options.dir} does not record the initial members: specify them again")
     return first
 
 

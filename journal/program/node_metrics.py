@@ -41,7 +41,7 @@ class NodeMetrics:
         node, counters = self._node, self._node.counters
         info = {"node": str(status.node), "cluster": status.cluster, "endpoint": status.endpoint}
         family = GaugeMetricFamily(
-            "synod_node_info", "Always 1; the labels say who this is.", labels=list(info)
+            "synod_node_info", "Always 1; the labels identify the node.", labels=list(info)
         )
         family.add_metric(list(info.values()), 1)
         yield family
@@ -49,7 +49,7 @@ class NodeMetrics:
         yield gauge("synod_is_leader", "1 if the node leads.", status.role == "leader")
         yield gauge("synod_ready", "1 if /readyz succeeds.", not node.not_ready())
         yield counter(
-            "synod_leader_changes", "How often another leader became known.", counters.leader_changes
+            "synod_leader_changes", "Leader changes that the node has seen.", counters.leader_changes
         )
         yield gauge(
             "synod_ballot_round", "The round of the promised ballot.", int(status.ballot.split(".")[0])
@@ -58,11 +58,11 @@ class NodeMetrics:
         yield gauge_by(
             "synod_alarm", "1 while the alarm is on.", "alarm", {name: name in on for name in ALARMS}
         )
-        yield gauge("synod_uptime_seconds", "Since the node started.", status.uptime_s)
+        yield gauge("synod_uptime_seconds", "Time since the node started.", status.uptime_s)
         ends_s = status.identity_ends_s
         yield gauge_by(
             "synod_identity_left_seconds",
-            "Until the node's certificate expires.",
+            "Time until the node's certificate expires.",
             "identity",
             {f"node/{status.node}": ends_s - time.time()} if ends_s else {},
         )
@@ -76,22 +76,20 @@ class NodeMetrics:
         yield counter("synod_entries_applied", "Entries folded.", counters.entries_applied)
         yield gauge("synod_entries_pending", "Slots in flight as leader.", self._node.slots_in_flight)
         yield histogram(
-            "synod_entry_offers", "Offers in an entry proposed (the batch size).", counters.entry_offers
+            "synod_entry_offers", "Offers per proposed entry (the batch size).", counters.entry_offers
         )
         yield histogram(
             "synod_commit_seconds",
-            "From proposing an entry to its fold, as leader: a round trip and the slower of the syncs.",
+            "Time from proposing an entry to folding it, as leader: a round trip and the slower sync.",
             counters.commit_s,
         )
-        yield histogram("synod_log_sync_seconds", "A synced write of the log.", counters.sync_s)
-        yield histogram("synod_fold_seconds", "Folding one entry.", counters.fold_s)
+        yield histogram("synod_log_sync_seconds", "Duration of a synced log write.", counters.sync_s)
+        yield histogram("synod_fold_seconds", "Time to fold one entry.", counters.fold_s)
 
     def _offers(self, status: NodeStatus) -> Iterator[Metric]:
         node, counters = self._node, self._node.counters
         yield counter("synod_offers_proposed", "Offers proposed as leader.", counters.offers_proposed)
-        yield counter(
-            "synod_offers_applied", "Offers folded, whatever became of them.", counters.offers_applied
-        )
+        yield counter("synod_offers_applied", "Offers folded, accepted or not.", counters.offers_applied)
         yield counter("synod_offers_accepted", "Offers that got a revision.", counters.offers_accepted)
         yield counter_by(
             "synod_offers_rejected",
@@ -105,7 +103,7 @@ class NodeMetrics:
             "reason",
             node.rejected_early,
         )
-        yield gauge("synod_offers_pending", "Offers taken in and not yet answered.", status.offers_inflight)
+        yield gauge("synod_offers_pending", "Offers admitted and not yet answered.", status.offers_inflight)
 
     def _edge(self, status: NodeStatus) -> Iterator[Metric]:
         counters = self._node.counters
@@ -124,9 +122,9 @@ class NodeMetrics:
             "consistency",
             counters.reads,
         )
-        yield gauge("synod_tails", "Tails that are open.", status.tails)
+        yield gauge("synod_tails", "Open tails.", status.tails)
         lag = self._node.tails.lag
-        yield gauge("synod_tail_lag_revisions", "Of the tail that is furthest behind.", lag)
+        yield gauge("synod_tail_lag_revisions", "Lag of the slowest tail.", lag)
 
     def _peers(self, status: NodeStatus) -> Iterator[Metric]:
         peers = {str(peer.node): peer for peer in status.peers}
@@ -145,12 +143,12 @@ class NodeMetrics:
         )
         yield gauge_by(
             "synod_peer_silence_seconds",
-            "Since the last message from the peer.",
+            "Time since the last message from the peer.",
             "peer",
             {node: peer.heard_ago_s for node, peer in peers.items() if peer.heard_ago_s is not None},
         )
         round_trips = HistogramMetricFamily(
-            "synod_peer_round_trip_seconds", "Of a ping, one each second.", labels=["peer"]
+            "synod_peer_round_trip_seconds", "Round-trip time of a ping, sent each second.", labels=["peer"]
         )
         for node, link in links.items():
             if link.round_trips is not None:
@@ -158,7 +156,7 @@ class NodeMetrics:
         yield round_trips
         yield gauge_by(
             "synod_peer_queue_bytes",
-            "What waits to be sent to the peer.",
+            "Bytes queued for sending to the peer.",
             "peer",
             {node: link.queue_bytes for node, link in links.items()},
         )
@@ -170,24 +168,24 @@ class NodeMetrics:
         )
         yield counter(
             "synod_inbox_dropped_messages",
-            "Messages the node could not take in.",
+            "Messages that were dropped on receipt.",
             self._node.counters.inbox_dropped,
         )
 
     def _state(self, status: NodeStatus) -> Iterator[Metric]:
         counters = self._node.counters
-        yield gauge("synod_revision", "The journal's revision here.", status.revision)
+        yield gauge("synod_revision", "This node's revision.", status.revision)
         yield gauge("synod_compacted_revision", "The oldest revision that can be read.", status.compacted)
         yield gauge(
             "synod_compacting",
-            "1 while what was compacted is being removed from the disk.",
+            "1 while compacted history is being removed from the disk.",
             self._node.is_compacting,
         )
         yield gauge("synod_applied_slot", "The last slot folded.", status.applied)
         yield gauge("synod_chosen_slot", "The last slot known chosen, without gaps.", status.chosen)
         yield gauge("synod_lag_slots", "How far behind the node is, as far as it knows.", status.lag)
         yield gauge(
-            "synod_log_first_slot", "The first slot that the log still has.", self._node.space.slots.first
+            "synod_log_first_slot", "The oldest slot that is still in the log.", self._node.space.slots.first
         )
         yield gauge(
             "synod_snapshot_fetching",
@@ -196,20 +194,20 @@ class NodeMetrics:
         )
         yield counter("synod_snapshots_installed", "Snapshots installed here.", counters.snapshots_installed)
         yield counter(
-            "synod_snapshot_sent_bytes", "Of snapshots, to nodes that catch up.", counters.snapshot_sent_bytes
+            "synod_snapshot_sent_bytes",
+            "Snapshot bytes sent to nodes that catch up.",
+            counters.snapshot_sent_bytes,
         )
         yield counter(
-            "synod_snapshot_received_bytes", "Of snapshots, from peers.", counters.snapshot_received_bytes
+            "synod_snapshot_received_bytes", "Snapshot bytes from peers.", counters.snapshot_received_bytes
         )
-        yield gauge("synod_leases", "Leases that live.", status.leases)
+        yield gauge("synod_leases", "Active leases.", status.leases)
         yield counter(
             "synod_leases_expired", "Leases expired by this node as leader.", counters.leases_expired
         )
-        yield gauge("synod_history_bytes", "The history that is not compacted, about.", status.history_bytes)
+        yield gauge("synod_history_bytes", "Approximate size of the retained history.", status.history_bytes)
         yield gauge("synod_disk_used_bytes", "Approximate size of the data directory.", status.disk_bytes)
-        family = GaugeMetricFamily(
-            "synod_disk_free_bytes", "Left on the data directory's file system.", labels=()
-        )
+        family = GaugeMetricFamily("synod_disk_free_bytes", "Free space for the data directory.", labels=())
         if status.disk_free_bytes is not None:
             family.add_metric((), status.disk_free_bytes)
         yield family
@@ -221,7 +219,7 @@ def pages(node: Node) -> dict[str, Page]:
     def livez(_request: Request) -> Reply:
         stuck_s = node.write_under_way_s
         if stuck_s > WRITE_STUCK_S:
-            return text(f"the disk has not answered for {stuck_s:.0f} s", HTTPStatus.SERVICE_UNAVAILABLE)
+            return text(f"the disk has not responded for {stuck_s:.0f} s", HTTPStatus.SERVICE_UNAVAILABLE)
         return text("ok")
 
     def readyz(_request: Request) -> Reply:

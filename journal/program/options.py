@@ -81,18 +81,18 @@ class NodeOptions:
     def membership(self) -> Membership | None:
         """Return what ``members`` says, None where it says nothing. Raises ``ValueError``."""
         if self.create and self.join:
-            raise ValueError("a node is created with a new cluster, or joins one: not both")
+            raise ValueError("a node either creates a new cluster or joins one, not both")
         if self.rejoin and (self.create or self.join):
-            raise ValueError("a node rejoins after it was created, or has joined: not at once with that")
+            raise ValueError("a node can rejoin only on a later start, not when it is created or joins")
         if self.rejoin and self.rejoin not in WAYS:
             raise ValueError(f"a node rejoins as {' or '.join(WAYS)}, not {self.rejoin!r}")
         if self.roles not in ROLES_MODES:
             raise ValueError(f"roles are {' or '.join(ROLES_MODES)}, not {self.roles!r}")
         if self.rejoin and not self.contacts():
-            raise ValueError("a node that is to rejoin by itself needs the list of the other members")
+            raise ValueError("to rejoin automatically, a node needs the list of the other members")
         if self.join and self.node in self.members:
             raise ValueError(
-                f"node {self.node} is to join: the members must be those that it joins, not itself"
+                f"node {self.node} is joining: the members must list the existing nodes, not itself"
             )
         if self.create and self.node not in self.members:
             raise ValueError(f"node {self.node} is not among the members {sorted(self.members)}")

@@ -160,7 +160,7 @@ async def _require_nobody(journal: Journal, plan: Plan) -> None:
         status = await journal.status(plan.endpoint, timeout_s=RETRY_S)
     except JournalError:
         return
-    raise NotExpected(f"node {status.node} runs at {plan.endpoint}: this one does not take its place")
+    raise NotExpected(f"node {status.node} is running at {plan.endpoint}: this node will not replace it")
 
 
 def finish(folder: Path) -> None:
@@ -180,8 +180,8 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
             noted = Plan.read(json.loads((folder / NOTE).read_text()))
             if (noted.node, noted.endpoint) != (plan.node, plan.endpoint):
                 raise DataFolderError(
-                    f"{folder / NOTE} is of node {noted.node} at {noted.endpoint}, not of node {plan.node} at"
-                    f" {plan.endpoint}"
+                    f"{folder / NOTE} is for node {noted.node} at {noted.endpoint}, not for node {plan.node}"
+                    f" at {plan.endpoint}"
                 )
             plan = noted
         else:

@@ -89,8 +89,8 @@ def begin(plan: Plan, members: Iterable[Member]) -> Plan:
     elsewhere = [member for member in known if member.node == plan.node and member.endpoint != plan.endpoint]
     if elsewhere:
         raise NotExpected(
-            f"node {plan.node} of the cluster is at {elsewhere[0].endpoint}, and this one at {plan.endpoint}:"
-            " it does not take that one's place"
+            f"node {plan.node} of the cluster is at {elsewhere[0].endpoint}, but this one is at"
+            f" {plan.endpoint}: it will not replace that node"
         )
     ours = [member for member in known if member.endpoint == plan.endpoint]
     if not ours:

@@ -53,7 +53,7 @@ def node_access(
     who, expected = credentials.identity, Identity(cluster, Role.NODE, str(node))
     signs = Keyring(identity).is_there and (who.cluster, who.role) == (cluster, Role.NODE)
     if who != expected and not signs:
-        raise ValueError(f"the identity in {identity} is {who}, and not that of node {node} of {cluster}")
+        raise ValueError(f"the identity in {identity} is {who}, expected that of node {node} of {cluster}")
     if signs and (who != expected or credentials.life.passed(time.time()) > 1 - ALARM_LEFT):
         _sign_anew(credentials, expected, life)
         credentials = Credentials(identity)

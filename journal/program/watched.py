@@ -132,7 +132,7 @@ class Watched:
         now = trio.current_time()
         yield gauge_table(
             "synod_program_info",
-            "Always 1; the labels say who this is.",
+            "Always 1; the labels identify the process.",
             list(self._info),
             {tuple(self._info.values()): 1},
         )
@@ -140,23 +140,23 @@ class Watched:
         yield gauge(
             "synod_clock_agrees", "1 while its clock agrees with the journal's.", not self.clock.problem()
         )
-        yield gauge("synod_uptime_seconds", "Since the process started.", now - self._started)
-        yield gauge("synod_journal_reachable", "1 while the journal answers.", self.reach.is_there)
+        yield gauge("synod_uptime_seconds", "Time since the process started.", now - self._started)
+        yield gauge("synod_journal_reachable", "1 while the journal is reachable.", self.reach.is_there)
         yield counter("synod_journal_losses", "How often the journal became unreachable.", self.reach.losses)
         known = self.replica()
         seen = max(known, self._journal.seen if self._journal else 0)
-        yield gauge("synod_replica_revision", "Up to where the process knows the journal.", known)
-        yield gauge("synod_replica_lag_revisions", "How far the journal is ahead of that.", seen - known)
+        yield gauge("synod_replica_revision", "The last revision that the process received.", known)
+        yield gauge("synod_replica_lag_revisions", "Revisions by which the process lags.", seen - known)
         yield gauge_by(
             "synod_loop_silence_seconds",
-            "Since a control loop last completed a pass.",
+            "Time since a control loop last completed a pass.",
             "loop",
             {name: now - at for name, at in self._rounds.items()},
         )
         own = self.credentials
         yield gauge_by(
             "synod_identity_left_seconds",
-            "Until the process's certificate expires.",
+            "Time until the process's certificate expires.",
             "identity",
             {own.identity.short: own.expires_at - time.time()} if own is not None else {},
         )

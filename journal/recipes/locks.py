@@ -24,13 +24,13 @@ PERMITS_MAX = 900
 async def lock(
     journal: Journal, name: bytes, *, value: bytes = b"", ttl_s: float = TTL_S, timeout_s: float | None = None
 ) -> AsyncIterator[Held]:
-    """Hold the lock ``name`` while the block runs; whoever came first has it first. (``election``, where the
-    point is who that is: others ask for the ``leader``.)
+    """Hold the lock ``name`` while the block runs; waiters get it in order of arrival. (``election`` is the
+    same; other clients find the holder with ``leader``.)
 
     The block is cancelled, and ``LeaseLost`` raised, before anybody else can have the lock: when its lease
-    is lost, or was not renewed for ``ttl_s``. A process that stood still may still act too late, so offer
-    what the lock protects as ``held.fenced(...)``. ``value`` is for others to read. ``timeout_s`` is for
-    getting it; raises ``NotInTime``.
+    is lost, or was not renewed for ``ttl_s``. A process that was paused may still act too late, so offer
+    what the lock protects as ``held.fenced(...)``. ``value`` is for others to read. ``timeout_s`` limits the
+    wait; raises ``NotInTime``.
     """
     async with journal.lease(ttl_s) as lease:
         with in_time(timeout_s, f"{name!r} was not free"):
@@ -46,9 +46,9 @@ election = lock
 
 @call
 async def leader(journal: Journal, name: bytes, *, after: int = 0, timeout_s: float | None = None) -> Record:
-    """Return the record of who holds the lock ``name``: ``.value``, and ``.create``, its fencing token.
+    """Return the record of the holder of the lock ``name``: ``.value``, and ``.create``, its fencing token.
 
-    Waits until there is one. ``after`` a token: waits for a later holder. Raises ``NotInTime``.
+    Waits until there is one. With a token as ``after``, waits for a later holder. Raises ``NotInTime``.
     """
     with in_time(timeout_s, f"nobody else held {name!r}"):
         while True:
@@ -71,7 +71,7 @@ async def semaphore(
 ) -> AsyncIterator[Held]:
     """Hold one of ``permits`` while the block runs; all else is as with ``lock``.
 
-    Only the first in line looks for a permit, so one that is given back wakes one.
+    Only the first in line watches for a permit, so a release wakes one waiter.
     """
     if not 1 <= permits <= PERMITS_MAX:
         raise InvalidRequest("permits", f"{permits} is not within 1 to PERMITS_MAX={PERMITS_MAX}")

@@ -37,10 +37,10 @@ async def wait_for(
 ) -> Record | None:
     """Return the record of ``key`` (None: absent) as soon as ``condition(record)`` holds.
 
-    It is asked about the present record and about each that follows, however short it lived. It must not
+    It is called for the current record and for every later one, however short-lived. It must not
     block. Raises ``NotInTime``.
     """
-    with in_time(timeout_s, f"{key!r} was not as waited for"):
+    with in_time(timeout_s, f"{key!r} did not meet the condition"):
         while True:
             reply = await journal.get_many([key], timeout_s=None)
             if condition(reply.records[0]):
@@ -55,9 +55,9 @@ async def wait_for(
 
 @call
 async def barrier(journal: Journal, key: bytes, *, timeout_s: float | None = None) -> None:
-    """Return as soon as ``key`` does not exist: who puts it holds all back, who deletes it lets them go.
+    """Return as soon as ``key`` does not exist: putting it blocks all callers, deleting it releases them.
 
-    Bound to a lease it also falls when its owner dies. Raises ``NotInTime``.
+    A barrier that is bound to a lease also opens when its owner dies. Raises ``NotInTime``.
     """
     await wait_for(journal, key, is_absent, timeout_s=timeout_s)
 
@@ -66,15 +66,15 @@ async def barrier(journal: Journal, key: bytes, *, timeout_s: float | None = Non
 async def double_barrier(
     journal: Journal, name: bytes, parties: int, *, ttl_s: float = TTL_S, timeout_s: float | None = None
 ) -> AsyncIterator[None]:
-    """Begin the block when ``parties`` have come, and leave it when the last of them has ended its own.
+    """Begin the block when ``parties`` have arrived, and leave it when all have finished theirs.
 
-    Who dies is not waited for. An error in the block leaves at once. ``timeout_s`` is for the beginning;
+    A party that dies is not waited for. An error in the block leaves at once. ``timeout_s`` limits the entry;
     raises ``NotInTime``. It can be used again, by the same or others, at any time.
     """
     if parties < 1:
         raise InvalidRequest("parties", f"{parties} is below 1")
     async with journal.lease(ttl_s) as lease:
-        with in_time(timeout_s, f"{parties} did not come to {name!r}"):
+        with in_time(timeout_s, f"{parties} parties did not arrive at {name!r}"):
             own = await line_up(journal, name, lease)
             group = await _begin(journal, name, own, parties)
             await lease.hold_surely()

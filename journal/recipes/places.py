@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class NotInTime(JournalError, TimeoutError):
-    """What was waited for has not happened within ``timeout_s``; nothing is held."""
+    """The wait did not end within ``timeout_s``; nothing is held."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +35,9 @@ class Held:
     key: bytes
     """Exists as long as it is held."""
     revision: Revision
-    """The fencing token: every later holder has a higher one. For what is outside of the journal."""
+    """The fencing token: every later holder has a higher one. For systems outside the journal."""
     lease: Lease
-    """Its end is the end of the holding; ``lease.sure`` says whether that lives."""
+    """It is held until this lease ends; ``lease.sure`` says whether the lease is alive."""
 
     @property
     def fence(self) -> tuple[bytes, int]:

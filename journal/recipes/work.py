@@ -26,11 +26,11 @@ EMPTY = b"\x80"
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """An item of a queue, in the hands of one consumer."""
+    """An item of a queue, claimed by one consumer."""
 
     value: bytes
     held: Held
-    """Proof that nobody else has it; what was handed out later has a higher ``revision``."""
+    """Proof of the exclusive claim; later claims have a higher ``revision``."""
     results: list[Mutation] = field(default_factory=list)
     """What is committed together with the item's removal: both, or neither."""
 
@@ -49,10 +49,10 @@ async def enqueue(journal: Journal, name: bytes, *values: bytes) -> Revision:
 async def take(
     journal: Journal, name: bytes, *, ttl_s: float = TTL_S, timeout_s: float | None = None
 ) -> AsyncIterator[Taken]:
-    """Take the first item of the queue ``name`` that nobody has, and remove it when the block ends well.
+    """Claim the first free item of the queue ``name``, and remove it when the block succeeds.
 
-    Where it ends with an error, or its process dies, another consumer gets the item. So what the work
-    comes to belongs in ``taken.results``: it takes effect once, however many began. ``LeaseLost`` and
+    If the block raises, or its process dies, another consumer gets the item. So put the work's writes in
+    ``taken.results``: they take effect once, however often the item was taken. ``LeaseLost`` and
     ``timeout_s`` as with ``lock``; ``OfferUnknown``: it may be removed, or be handed out again.
     """
     async with journal.lease(ttl_s) as lease:
@@ -90,10 +90,10 @@ async def _first_free(journal: Journal, name: bytes, place: Held) -> tuple[bytes
 
 @call
 async def count(journal: Journal, key: bytes, by: int = 1) -> int:
-    """Add ``by`` to the counter at ``key``, and return what that came to. Any number may count at once.
+    """Add ``by`` to the counter at ``key``, and return the new value. Safe for concurrent callers.
 
-    With the default, no two calls return the same. Raises ``OfferUnknown`` where it may have been added, and
-    ``RevisionCompacted`` where it was, but what it came to is forgotten; after any other error it was not.
+    With the default, no two calls return the same. Raises ``OfferUnknown`` if it may have been added, and
+    ``RevisionCompacted`` if it was but the result is compacted; after any other error it was not.
     """
     while True:
         try:

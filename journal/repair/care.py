@@ -134,16 +134,16 @@ class DiskCare:
         if family in (ACCEPTED, IDENTIFIER) and len(key) == 9:
             return self._mend_slot(error, number_of(key), core, space)
         if family in (PROMISED, PROMISED_AGAIN):
-            self._tell(error, "it is written again")
+            self._tell(error, "it is rewritten")
             return self._log_store.writes_for(Effects(promised=core.ballot))
         if family in (MEMBERSHIP, MEMBERSHIP_AGAIN):
-            self._tell(error, "it is written again from its copy")
+            self._tell(error, "it is rewritten from its copy")
             try:
                 return self._log_store.mended_memberships()
             except RecordDamaged as twice:
                 error = twice
         if family in (STARTS, KNOWN):
-            self._tell(error, "it is forgotten: old copies may go unnoticed until the peers tell it again")
+            self._tell(error, "it is dropped: old copies may go unnoticed until the peers report it again")
             return [(key, None)]
         if self.failure is None:
             self.found += 1
@@ -157,13 +157,13 @@ class DiskCare:
             held = core.held(slot)
             if held is None:
                 return []  # known lost already, or not this node's
-            self._tell(error, "it is written again")
+            self._tell(error, "it is rewritten")
             return self._log_store.writes_for(Effects(accepted=[held]))
         if slot > space.applied:
             return []  # in a moment it is folded; the next look finds it again
         whole = self._log_store.held(slot, slot, 1)
         if whole and space.slots.vouches(slot, whole[0].value):
-            self._tell(error, "it is written again")
+            self._tell(error, "it is rewritten")
             return self._log_store.writes_for(Effects(accepted=whole))
         if self.repair.noticed(slot):
             self._tell(error, "it is fetched from the peers")

@@ -93,7 +93,7 @@ class Course:
         try:
             earlier, known = load_starts(storage), load_known(storage)
         except RecordDamaged as damage:  # it was a second line of defence; the sweep forgets the record
-            log.error("disk.damaged", record=damage.key.hex(), reason=str(damage), action="it is forgotten")
+            log.error("disk.damaged", record=damage.key.hex(), reason=str(damage), action="it is dropped")
             earlier, known = (), {}
         self._starts: Entries = (*earlier, (start, storage.synced))[-STARTS_KEPT:]
         self._known: dict[NodeId, Entries] = known
@@ -130,10 +130,10 @@ class Course:
         """Say to a person what it means that ``by`` knows ``lacking`` of this node."""
         node, synced = self._node, self._storage.synced
         return (
-            f"node {node} {OLD_COPY}: node {by} knows it further on (at batch {lacking.batches}, here it is"
-            f" at {synced}). It has forgotten what it promised since, and never votes again as node {node}:"
-            f" let it rejoin under a new number, by `synod member replace {node} NEW=HOST:PORT` or --rejoin."
-            " If there is no leader, leave its directory as it is, and ask `synod quorum`"
+            f"node {node} {OLD_COPY}: node {by} has seen it further ahead (at batch {lacking.batches}, but"
+            f" it is at {synced}). It has lost its later promises, and must never vote as node {node} again:"
+            f" let it rejoin under a new number, with `synod member replace {node} NEW=HOST:PORT` or"
+            " --rejoin. If there is no leader, leave its directory as it is, and run `synod quorum`"
         )
 
     # -- the others --------------------------------------------------------------------

@@ -56,7 +56,7 @@ def check_space(storage: Storage) -> None:
         return
     for family in (OUTCOME, CURRENT):  # in one batch with a state record, if ever
         if next(iter(storage.iterate(family, family_end(family))), None) is not None:
-            raise RecordDamaged(STATE, "it is gone, though other records of the space are there")
+            raise RecordDamaged(STATE, "it is missing, though other key space records exist")
 
 
 def needs_rebuild(storage: Storage) -> bool:

@@ -108,32 +108,30 @@ def gone(view: View, key: bytes, sealed: bytes, payload: bytes) -> Iterator[Reco
     """
     family = key[:1]
     if family == IDENTIFIER:
-        yield from _missing(view, ACCEPTED + key[1:], "its identifier is there")
+        yield from _missing(view, ACCEPTED + key[1:], "its identifier exists")
     elif family == OUTCOME:
         yield from _missing(view, ACCEPTED + key[1:], "its slot is folded and not trimmed")
         slot = number_of(key)
         if slot > trimmed_slot(view) + 1:
-            yield from _missing(
-                view, number_key(OUTCOME, Slot(slot - 1)), "that of the slot after it is there"
-            )
+            yield from _missing(view, number_key(OUTCOME, Slot(slot - 1)), "the next slot has one")
     elif family == STATE:
         state = unpack_state(sealed)
         if state.applied > trimmed_slot(view):
             yield from _missing(view, number_key(OUTCOME, state.applied), "its slot is the applied one")
         yield from missing_pages(view, state)
     elif family == HISTORY:
-        yield from _missing(view, CURRENT + key[9:], "an older version of the key is there")
+        yield from _missing(view, CURRENT + key[9:], "an older version of the key exists")
     elif family == ENDED:
         page, compacted = unpack_page(key, sealed), _compacted(view)
         for name, end in zip(page.keys, page.ends, strict=True):
             if end > compacted:
-                yield from _missing(view, CURRENT + name, "an older version of the key is there")
+                yield from _missing(view, CURRENT + name, "an older version of the key exists")
     elif family == CURRENT:
         record = decode(key, sealed)
         if record[ORDINAL] > 1 and record[MODIFIED] > _compacted(view):
             older = HISTORY + NUMBER.pack(record[MODIFIED]) + key[1:]
             if view.get(older) is None and not _is_in_page(view, key[1:], record[MODIFIED]):
-                yield RecordDamaged(older, "it is gone, though the version that ended it is there")
+                yield RecordDamaged(older, "it is missing, though the version that replaced it exists")
     elif family == BINDING:
         yield from _missing(view, CURRENT + key[9:], "a lease is bound to it")
     elif family == RECENT:
@@ -152,7 +150,7 @@ def _is_in_page(view: View, key: bytes, end: int) -> bool:
 
 def _missing(view: View, key: bytes, why: str) -> Iterator[RecordDamaged]:
     if view.get(key) is None:
-        yield RecordDamaged(key, f"it is gone, though {why}")
+        yield RecordDamaged(key, f"it is missing, though {why}")
 
 
 def _compacted(view: View) -> int:

@@ -92,7 +92,7 @@ def _mutation(mutation: pb.Mutation, where: str) -> list[Any]:
         case "revoke_lease":
             return [LEASE_REVOKE, mutation.revoke_lease.lease]
         case _:
-            raise OfferInvalid(where, "is of no kind that is known here")
+            raise OfferInvalid(where, "is of an unknown kind")
 
 
 def _numbers(numbers: Mapping[str, pb.Number], where: str) -> dict[str, int | float]:
@@ -158,7 +158,7 @@ def unpack_verdict(verdict: pb.Verdict) -> Verdict:
         case "rejected":
             lost = verdict.rejected
             if lost.reason not in _REASONS_BACK:
-                raise ProtocolViolation(f"a receipt gives reason {lost.reason}, which is not known here")
+                raise ProtocolViolation(f"a receipt has the unknown reason {lost.reason}")
             return Rejected(
                 _REASONS_BACK[lost.reason],
                 lost.where,
@@ -172,7 +172,7 @@ def unpack_verdict(verdict: pb.Verdict) -> Verdict:
         case "expired":
             return EXPIRED
         case _:
-            raise ProtocolViolation("a verdict is of no kind that is known here")
+            raise ProtocolViolation("a verdict is of an unknown kind")
 
 
 # -- records and requests -------------------------------------------------------------------

@@ -281,7 +281,7 @@ def error_of_call(
     if status.name == Status.RESOURCE_EXHAUSTED.name:
         return InvalidRequest("message", text)
     if status.name == Status.UNIMPLEMENTED.name:
-        return WrongCluster(f"the server at {endpoint} is not a node of a journal: {text}")
+        return WrongCluster(f"the server at {endpoint} is not a Synod node: {text}")
     if status.name == Status.UNAVAILABLE.name and text.startswith(_NOT_CONNECTED):
         return NotSent(f"{endpoint}: {_why_not_connected(text)}")
     return Unavailable(f"{endpoint}: {text} ({status.name})")

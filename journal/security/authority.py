@@ -92,7 +92,7 @@ class Authority:
         """
         key = serialization.load_pem_public_key(public_key)
         if not isinstance(key, ec.EllipticCurvePublicKey):
-            raise ValueError("the key must be one of an elliptic curve")  # noqa: TRY004
+            raise ValueError("the key must be an elliptic-curve key")  # noqa: TRY004
         names: list[x509.GeneralName] = [
             x509.UniformResourceIdentifier(str(who)),
             x509.DNSName(host_name_of(who.role)),

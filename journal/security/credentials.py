@@ -129,7 +129,7 @@ class Credentials:
         return found
 
     def _unusable(self, why: str) -> CredentialsUnusable:
-        return CredentialsUnusable(f"no identity can be used from {self.folder}: {why}")
+        return CredentialsUnusable(f"no usable identity in {self.folder}: {why}")
 
     def is_expired(self, now: float | None = None) -> bool:
         return (time.time() if now is None else now) >= self.expires_at

@@ -147,5 +147,5 @@ def _fields(place: bytes, value: bytes) -> Iterator[dict[str, Any]]:
         yield json.loads(value)
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         raise InvalidRequest(
-            place.decode(), f"holds {value[:60]!r}, which is not a record of this kind"
+            place.decode(), f"holds {value[:60]!r}, which is not a valid record of this kind"
         ) from None

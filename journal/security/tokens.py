@@ -51,7 +51,7 @@ def parse_token(text: str) -> JoinToken:
     found = _TOKEN.fullmatch(text.strip())
     if found is None:
         raise TokenInvalid(
-            "it is not a join token: those begin with synod-ROLE- and have 80 more characters; copy it whole"
+            "it is not a join token: expected synod-ROLE- and 80 more characters; copy all of it"
         )
     role, fingerprint, secret = found.groups()
     return JoinToken(Role(role), _bytes(fingerprint).hex(), _bytes(secret))

@@ -70,7 +70,7 @@ class Vault:
         Raises ``VaultClosed``, and leaves the file as it was, if ``keys`` is malformed. A damaged file is set
         aside, not deleted.
         """
-        theirs = _read(keys, "the keys that came")
+        theirs = _read(keys, "the received keys")
         Path(folder).mkdir(parents=True, exist_ok=True, mode=0o700)
         path = Path(folder) / SEALING
         try:
@@ -141,7 +141,7 @@ class Vault:
         key = sealed[2:end].decode("ascii", "replace")
         cipher = self._keys.get(key)
         if cipher is None:
-            raise VaultClosed(f"it was encrypted with the key {key!r}, which {self._path} has not")
+            raise VaultClosed(f"it was encrypted with the key {key!r}, which is not in {self._path}")
         try:
             return cipher.decrypt(sealed[end : end + _NONCE_BYTES], sealed[end + _NONCE_BYTES :], name)
         except (InvalidTag, ValueError):
@@ -156,7 +156,7 @@ class Vault:
                 self._keys = {key: AESGCM(secret) for key, secret in keys.items()}
                 self._seen = seen
         except OSError as error:
-            raise VaultClosed(f"{self._path}: {error.strerror}. `synod init` makes the keys") from None
+            raise VaultClosed(f"{self._path}: {error.strerror}. `synod init` creates the keys") from None
 
 
 def new_key() -> tuple[str, bytes]:
@@ -208,7 +208,7 @@ def _read(data: bytes, where: str) -> Keys:
         if match is None:
             raise VaultClosed(f"{where}: line {number} is not an id and {_KEY_BYTES} bytes in hex")
         if match[1] in keys:
-            raise VaultClosed(f"{where}: line {number} has the id {match[1]} once more")
+            raise VaultClosed(f"{where}: line {number} repeats the id {match[1]}")
         keys[match[1]] = bytes.fromhex(match[2])
     if not keys:
         raise VaultClosed(f"{where}: there is no key")

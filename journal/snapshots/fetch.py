@@ -149,8 +149,8 @@ class Check:
         end, digest = self._end, self._digest
         if (digest.count, digest.digest()) != (end.records, end.digest):
             raise ProtocolViolation(
-                f"{end.records} records with checksum {end.digest.hex()[:16]} were announced,"
-                f" but {digest.count} with {digest.digest().hex()[:16]} are there"
+                f"expected {end.records} records with checksum {end.digest.hex()[:16]}, got {digest.count}"
+                f" with {digest.digest().hex()[:16]}"
             )
         if self._state is None:
             raise ProtocolViolation("a snapshot holds no state record")

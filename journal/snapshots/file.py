@@ -27,7 +27,7 @@ class SnapshotWriter:
         self._is_whole = False
         self.bytes = 0
         if path.exists():
-            raise FileExistsError(f"{path} is there already: choose another name, or remove it")
+            raise FileExistsError(f"{path} exists already: choose another name, or remove it")
         self._file = open(self.partial, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
 
     def header(self, header: Header) -> None:

@@ -62,7 +62,7 @@ class Header(NamedTuple):
         except (ValueError, TypeError) as error:
             raise ProtocolViolation(f"the header of a snapshot does not decode: {error}") from error
         if header.format != FORMAT:
-            raise ProtocolViolation(f"it has format {header.format}; this program knows format {FORMAT}")
+            raise ProtocolViolation(f"it has format {header.format}; this version reads format {FORMAT}")
         return header
 
 
@@ -106,8 +106,8 @@ class Reader:
         self.count = 0
         self.end: End | None = None
         """Once all records were read."""
-        if self._take(len(MAGIC), "the magic word") != MAGIC:
-            raise SnapshotDamaged(0, "it does not begin like a snapshot of Synod")
+        if self._take(len(MAGIC), "the magic number") != MAGIC:
+            raise SnapshotDamaged(0, "it is not a Synod snapshot")
         kind, payload = self._block()
         if kind != KIND_HEADER:
             raise self._wrong("its first block is not a header")
@@ -131,7 +131,7 @@ class Reader:
                     self._conclude(End.unpack(payload), digest)
                     return
                 else:
-                    raise ProtocolViolation(f"a block of kind {kind} is not known")
+                    raise ProtocolViolation(f"a block has the unknown kind {kind}")
             except ProtocolViolation as error:
                 raise SnapshotDamaged(at, str(error)) from error
 
@@ -150,7 +150,7 @@ class Reader:
 
     def _block(self) -> tuple[int, bytes]:
         at = self._position
-        length, checksum, kind = _BLOCK.unpack(self._take(_BLOCK.size, "the head of a block"))
+        length, checksum, kind = _BLOCK.unpack(self._take(_BLOCK.size, "a block header"))
         if length > BLOCK_BYTES_MAX:
             raise SnapshotDamaged(
                 at, f"a block of {length} bytes is more than BLOCK_BYTES_MAX={BLOCK_BYTES_MAX}"

@@ -146,7 +146,7 @@ def _locked(folder: Path) -> Iterator[None]:
             fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             raise DataFolderError(
-                f"{folder} is locked: its node runs. Stop it first, or save from the running cluster"
+                f"{folder} is locked: its node is running. Stop it first, or save from the running cluster"
             ) from None
         yield
 
@@ -166,13 +166,13 @@ async def _open(folder: Path, copy: Path) -> _Opened:
             await rebuild(storage, Limits())
         if storage.get(TRANSFER) is not None:
             raise DataFolderError(
-                f"{folder} is of a node that was fetching or installing a snapshot: it has no whole state"
+                f"{folder} has an incomplete state: its node was fetching or installing a snapshot"
             )
         state = read_state(storage)
         applied = Slot(0) if state is None else state.applied
         first = identity.first
         if first is None:
-            raise DataFolderError(f"{folder} does not say who the first members were: start its node once")
+            raise DataFolderError(f"{folder} does not record the initial members: start its node once")
         found = LogStore(storage, Limits()).recover(applied, first, Limits().window_slots_max)
         survivor = Survivor(identity.node, applied, found.accepted, found.lost, found.memberships)
         revision = Revision(0 if state is None else state.revision)
@@ -187,11 +187,11 @@ def _require_one_cluster(opened: Sequence[_Opened]) -> None:
     for other in others:
         if other.identity.cluster != last.identity.cluster:
             raise DataFolderError(
-                f"{last.path} is of cluster {last.identity.cluster!r}, and {other.path} of"
+                f"{last.path} belongs to cluster {last.identity.cluster!r}, but {other.path} to"
                 f" {other.identity.cluster!r}"
             )
         if other.identity.node == last.identity.node:
-            raise DataFolderError(f"{last.path} and {other.path} are both of node {last.identity.node}")
+            raise DataFolderError(f"{last.path} and {other.path} both belong to node {last.identity.node}")
 
 
 async def _save(opened: Sequence[_Opened], file: Path, on_progress: OnProgress) -> Salvage:

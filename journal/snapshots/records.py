@@ -93,12 +93,12 @@ def unpack_records(data: bytes) -> list[Record]:
     position, size = 0, len(data)
     while position < size:
         if size - position < _LENGTHS.size:
-            raise ProtocolViolation("packed records end within the lengths of one")
+            raise ProtocolViolation("packed records are truncated in a length field")
         key_bytes, value_bytes = _LENGTHS.unpack_from(data, position)
         position += _LENGTHS.size
         middle, end = position + key_bytes, position + key_bytes + value_bytes
         if end > size:
-            raise ProtocolViolation("packed records end within one")
+            raise ProtocolViolation("packed records are truncated in a record")
         found.append((data[position:middle], data[middle:end]))
         position = end
     return found
@@ -195,7 +195,7 @@ def check_chunk(chunk: SnapshotChunk) -> list[Record]:
             raise ProtocolViolation(f"a chunk of a snapshot holds record {key!r} after {last!r}")
         last = key
     if not records and not chunk.end:
-        raise ProtocolViolation("a chunk of a snapshot brings nothing")
+        raise ProtocolViolation("a chunk of a snapshot is empty")
     return records
 
 

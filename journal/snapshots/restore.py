@@ -94,7 +94,7 @@ async def restore(
     if cluster == header.cluster:
         raise DataFolderError(
             f"the snapshot is of cluster {cluster!r}: a restored cluster needs an id of its own, because the"
-            " old one may still live"
+            " old one may still be running"
         )
     if at is not None and at > header.revision:
         raise RevisionInFuture(at, header.revision)
@@ -142,7 +142,7 @@ async def _copy(file: Path, storage: Storage) -> None:
             await storage.write(batch, sync=False)
         state = read_state(storage)
         if state is None or (state.applied, state.chain) != (reader.header.slot, reader.header.chain):
-            raise SnapshotDamaged(0, "its state is not that of its header", str(file))
+            raise SnapshotDamaged(0, "its state does not match its header", str(file))
         await storage.write([trimmed_write(state.applied)], sync=True)
 
 

@@ -162,7 +162,7 @@ class Server:
         view, source = self._open.get(asker, (None, None))
         if source is None or view != ask.view:
             if ask.after:
-                return SnapshotRefused(ask.view, True, "the view is not open any more")
+                return SnapshotRefused(ask.view, True, "the view is no longer open")
             self._close(asker)  # it has begun again
             if len(self._open) >= self._limits.snapshot_views_max:
                 limit = self._limits.snapshot_views_max
@@ -172,7 +172,7 @@ class Server:
                 return SnapshotRefused(ask.view, False, "nothing is folded here yet")
             self._open[asker] = ask.view, source
         elif not source.has_read(ask.after):
-            return SnapshotRefused(ask.view, True, "the view was not read so far")
+            return SnapshotRefused(ask.view, True, "the view has not been read that far")
         self._used[asker] = now
         return source
 

@@ -80,7 +80,7 @@ NAMES = {
     PEER: "peer",
     DISOWNED: "disowned",
     STARTS: "starts",
-    KNOWN: "known of a member",
+    KNOWN: "storage position of a member",
     PROMISED: "promise",
     PROMISED_AGAIN: "promise (copy)",
     ACCEPTED: "log",
@@ -148,7 +148,7 @@ async def verify(path: Path, on_progress: OnProgress = lambda _text: None) -> Re
     except DataFolderError:
         raise
     except JournalError as error:
-        report.find(f"LevelDB does not open it: {error}")
+        report.find(f"LevelDB cannot open it: {error}")
         return report
     try:
         await verify_folder(storage, report, on_progress)
@@ -184,7 +184,7 @@ async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) 
                 records = reader.records()
                 while batch := list(islice(records, _BATCH)):
                     await storage.write(batch, sync=False)
-            report.checked.append("blocks, count and checksum of the whole")
+            report.checked.append("blocks, count and overall checksum")
             state = _verify_records(storage, report, set(FAMILIES))
             if state is not None and (state.applied, state.revision, state.chain, state.compacted) != (
                 header.slot,
@@ -192,7 +192,7 @@ async def verify_file(path: Path, on_progress: OnProgress = lambda _text: None) 
                 header.chain,
                 header.compacted,
             ):
-                report.find("its header is not of the state that it holds")
+                report.find("its header does not match its state")
             on_progress("references")
             _verify_references(storage, report, state)
         except SnapshotDamaged as error:
@@ -257,7 +257,7 @@ def _verify_records(storage: Storage, report: Report, known: set[bytes]) -> Stat
         except RecordDamaged as error:
             damaged += 1
             report.find(f"{_shown(key)}: {str(error).partition(': ')[2]}")
-    report.checked.append(f"the seals of {report.records} records")
+    report.checked.append(f"the checksums of {report.records} records")
     try:
         state = read_state(storage)
     except JournalError as error:
@@ -353,7 +353,7 @@ def _entry(storage: Storage, report: Report, slot: int) -> bytes | None:
 
 def _verify_link(report: Report, slot: Slot, before: Outcome, outcome: Outcome, entry: bytes) -> None:
     if outcome.before != before.after:
-        report.find(f"outcome of slot {slot}: it goes on from revision {outcome.before}, not {before.after}")
+        report.find(f"outcome of slot {slot}: it starts at revision {outcome.before}, not {before.after}")
         return
     link = sha256(OUTCOME_HEAD.pack(before.chain, outcome.before, outcome.after))
     link.update(_SLOT_AND_LENGTH.pack(slot, len(entry)))
@@ -369,7 +369,7 @@ def _verify_link(report: Report, slot: Slot, before: Outcome, outcome: Outcome, 
 def _verify_references(storage: Storage, report: Report, state: State | None) -> None:
     if state is None:
         for key, _sealed in walk(storage, families=FAMILIES):
-            report.find(f"{_shown(key)}: there is no state that it could belong to")
+            report.find(f"{_shown(key)}: it exists without a state record")
         return
     led_to: dict[tuple[bytes, int], int] = {}  # (key, end) -> the ordinal that must be there
     bound: dict[bytes, int] = {}
@@ -404,7 +404,7 @@ def _verify_references(storage: Storage, report: Report, state: State | None) ->
         if end > state.compacted and ordinal != -1:
             report.find(f"history of {name!r} up to revision {end}: no record leads to it")
     _verify_leases(storage, report, bound)
-    report.checked.append("what history, leases and keys say of each other")
+    report.checked.append("references between history, leases and keys")
 
 
 def _present(storage: Storage, report: Report) -> Iterator[tuple[bytes, bytes]]:
@@ -413,7 +413,7 @@ def _present(storage: Storage, report: Report) -> Iterator[tuple[bytes, bytes]]:
         yield from present(storage)
     except RecordDamaged as error:
         report.find(
-            f"{_shown(error.key)}: present versions are read from it, and {str(error).partition(': ')[2]}"
+            f"{_shown(error.key)}: current versions are read from it, and {str(error).partition(': ')[2]}"
         )
 
 
@@ -466,7 +466,7 @@ def _verify_leases(storage: Storage, report: Report, bound: dict[bytes, int]) ->
         if lease not in leases:
             report.find(f"binding of {name!r} to lease {lease}: there is no such lease")
         if bound.pop(name, None) != lease:
-            report.find(f"binding of {name!r} to lease {lease}: the key does not say so")
+            report.find(f"binding of {name!r} to lease {lease}: the key is not bound to it")
     for name, lease in bound.items():
         report.find(f"key {name!r}: it is bound to lease {lease}, but there is no record of that")
 
@@ -504,18 +504,18 @@ def _compare(storage: Storage, again: Storage, report: Report, state: State) -> 
     while one is not None or other is not None:
         if other is None or (one is not None and one[0] < other[0]):
             assert one is not None
-            report.find(f"{_shown(one[0])}: nothing in the log made it")
+            report.find(f"{_shown(one[0])}: the log does not produce it")
             one = next(there, None)
         elif one is None or other[0] < one[0]:
             if storage.get(other[0]) is None and not _is_forgotten(*other, state):
-                report.find(f"{_shown(other[0])}: it is missing, though the log made it")
+                report.find(f"{_shown(other[0])}: it is missing, though the log produces it")
             other = next(expected, None)
         else:
             if one[1] != other[1]:
-                report.find(f"{_shown(one[0])}: it is not what the log makes of it")
+                report.find(f"{_shown(one[0])}: it differs from what the log produces")
             one, other = next(there, None), next(expected, None)
     if read_state(again) != settled_state(state):
-        report.find("state: it is not what the log comes to")
+        report.find("state: it differs from what the log produces")
 
 
 def _intact(records: Iterator[tuple[bytes, bytes]], report: Report) -> Iterator[tuple[bytes, bytes]]:

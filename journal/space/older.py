@@ -81,7 +81,7 @@ def unpack_page(key: bytes, sealed: bytes) -> Page:
     try:
         page = Page(*msgpack.unpackb(unseal(key, sealed)))
         if not len(page.keys) == len(page.ends) == len(page.heads):
-            raise ValueError("its columns are not of one length")
+            raise ValueError("its columns differ in length")
     except (ValueError, TypeError) as error:
         raise RecordDamaged(key, f"it does not decode: {error}") from error
     return page
@@ -131,7 +131,7 @@ class OlderVersions:
             entry = read_value(self._reader, slot)
             outcome = self._reader.get(outcome_key)
             if outcome is None:
-                raise RecordDamaged(outcome_key, "it is gone, though the log reaches back to its slot")
+                raise RecordDamaged(outcome_key, "it is missing, though the log reaches back to its slot")
             values = {
                 (change.key, commit.revision): change.value
                 for commit in commits(slot, entry, unseal(outcome_key, outcome))
@@ -141,7 +141,7 @@ class OlderVersions:
             self._keep(outcome_key, len(entry), values)
         found = values.get((key, revision))
         if found is None:
-            raise RecordDamaged(outcome_key, f"by it, revision {revision} gave no value to {key!r}")
+            raise RecordDamaged(outcome_key, f"according to it, revision {revision} did not write {key!r}")
         return found
 
     def _find(self, stored_key: bytes) -> dict[tuple[bytes, int], bytes] | None:

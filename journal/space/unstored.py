@@ -159,7 +159,7 @@ def read_unstored(view: Reader, state: State) -> tuple[list[Unsettled], dict[byt
         slots.append(_replay(view, Slot(following), unseal(key, sealed), unstored))
         following += 1
     if following <= state.applied:
-        raise RecordDamaged(number_key(OUTCOME, following), "it is gone, though its slot is not settled")
+        raise RecordDamaged(number_key(OUTCOME, following), "it is missing, though its slot is not settled")
     return slots, unstored
 
 
@@ -171,7 +171,7 @@ def missing_pages(view: Reader, state: State) -> Iterator[RecordDamaged]:
         first = number_key(ENDED, outcome_head(unseal(key, sealed)).before + 1)
         pages = sum(1 for _page in view.iterate(first, family_end(ENDED)))
         if pages != state.pages:
-            why = f"of the pages after slot {state.settled} there are {pages}, but there were {state.pages}"
+            why = f"after slot {state.settled} there are {pages} pages, expected {state.pages}"
             yield RecordDamaged(number_key(ENDED, state.revision), why)
 
 
@@ -197,7 +197,7 @@ def _replay(view: Reader, slot: Slot, outcome: bytes, unstored: dict[bytes, Stor
                 else:
                     unstored.pop(key, None)
     except (RecordDamaged, ProtocolViolation) as error:
-        raise RecordDamaged(number_key(OUTCOME, slot), f"what it made is told by the log: {error}") from error
+        raise RecordDamaged(number_key(OUTCOME, slot), f"its log entry is unreadable: {error}") from error
     if heads:
         raise RecordDamaged(page_key, "it has versions that no commit of its slot ended")
     return Unsettled(slot, head.after, len(entry), list(keys), sealed is not None)
@@ -217,7 +217,7 @@ def present(view: Reader, start: bytes = CURRENT) -> Iterator[tuple[bytes, bytes
         else:
             yield stored_key, sealed
     for key in left:
-        raise RecordDamaged(CURRENT + key, "it is gone, though a later version of the key is in the log")
+        raise RecordDamaged(CURRENT + key, "it is missing, though a later version of the key is in the log")
 
 
 def settled_state(state: State) -> State:

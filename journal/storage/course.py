@@ -51,5 +51,5 @@ def entries(key: bytes, sealed: bytes) -> Entries:
     """Return what such a record says. Raises ``RecordDamaged``."""
     packed = unseal(key, sealed)
     if len(packed) % _ENTRY.size:
-        raise RecordDamaged(key, "it does not say how far a storage had come")
+        raise RecordDamaged(key, "it is not a valid storage position")
     return tuple((start, batches) for start, batches in _ENTRY.iter_unpack(packed))

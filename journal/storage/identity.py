@@ -128,7 +128,7 @@ async def claim(
     if identity.cluster != cluster:
         raise DataFolderError(f"{name} belongs to cluster {identity.cluster!r}, not to {cluster!r}")
     if identity.node != node and not (stands_for and identity.stands_for == stands_for):
-        place = f" (in the place of node {identity.stands_for})" if identity.stands_for else ""
+        place = f" (replacing node {identity.stands_for})" if identity.stands_for else ""
         raise DataFolderError(f"{name} belongs to node {identity.node}{place}, not to node {node}")
     if not identity.incarnation:  # made before there were any: it is the one that its peers will meet first
         fresh = secrets.token_bytes(INCARNATION_BYTES)
@@ -147,7 +147,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
         said: dict[str, Any] = msgpack.unpackb(unseal(IDENTITY, sealed))
         form = said["format"]
         if form != FORMAT:
-            raise DataFolderError(f"{name} has format {form}; this program knows format {FORMAT}")
+            raise DataFolderError(f"{name} has format {form}; this version reads format {FORMAT}")
         first = said.get("first")
         return Identity(
             said["cluster"],

@@ -55,7 +55,7 @@ from journal.types import Ballot, NodeId, Slot
 
 _BALLOT = Struct(">QI")  # round, node
 _IDENTIFIER = Struct(">QIBI")  # ballot; whether it is a bound only; checksum of the value
-GONE = "it is gone, though the slot is folded and not trimmed"
+GONE = "it is missing, though the slot is folded and not trimmed"
 _BOUND = 1
 """In an identifier that was written for one that was damaged: the ballot is not above this."""
 
@@ -119,7 +119,7 @@ class LogStore:
                 mended.append(_bound_write(slot, promised))
             lost.append(LostValue(slot, identifier.ballot))
         if (accepted or lost) and promised == Ballot.ZERO:
-            raise VoteLost(PROMISED, "it is gone in both its places, though this node has voted")
+            raise VoteLost(PROMISED, "both copies are missing, though this node has voted")
         memberships = [(Slot(1), membership)]
         for chosen, found in self._memberships(mended):
             memberships.append((Slot(chosen + window_slots_max), found))
@@ -186,7 +186,7 @@ class LogStore:
             entry = _accepted(key, sealed).value
             if membership_of(entry) is not None:
                 return entry[1:]
-        raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both its places, and it is not in the log")
+        raise RecordDamaged(number_key(MEMBERSHIP, chosen), "in both copies, and it is not in the log")
 
     def writes_for(self, effects: Effects) -> list[Write]:
         """Return what must be durable before ``effects.send_durable`` may be sent."""
@@ -352,5 +352,5 @@ def _joined(
 
 def _slot_of(key: bytes) -> Slot:
     if len(key) != 9:
-        raise RecordDamaged(key, "it is under a key of no form that is known")
+        raise RecordDamaged(key, "its key has an unknown format")
     return number_of(key)

@@ -44,8 +44,8 @@ def read_relocation(folder: Path) -> Relocation | None:
         return None
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataFolderError(
-            f"{path}, which says where the members have moved, cannot be read ({error!r}): write it again"
-            " with `synod node --moved`"
+            f"cannot read the members' new addresses from {path} ({error!r}): write it again with `synod"
+            " node --moved`"
         ) from None
 
 
@@ -59,7 +59,7 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
         identity = read_identity(storage, str(folder))
         assert identity is not None
         if identity.first is None:
-            raise DataFolderError(f"{folder} does not say who the first members were: start its node once")
+            raise DataFolderError(f"{folder} does not record the initial members: start its node once")
         state, limits = read_state(storage), Limits()
         applied = Slot(0) if state is None else state.applied
         found = LogStore(storage, limits).recover(applied, identity.first, limits.window_slots_max)
@@ -71,11 +71,11 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
         if number in newest.retired:
             raise DataFolderError(f"node {number} was removed from the cluster; its members are {members}")
         raise DataFolderError(
-            f"node {number} is not a member as far as {folder} knows: {members}. If it joined while this node"
-            " was away, leave it out here"
+            f"node {number} is not a member according to {folder}: {members}. If it joined while this node"
+            " was down, leave it out here"
         )
     for number in sorted(newest.endpoints().keys() - now.keys()):
-        raise DataFolderError(f"where is node {number}? Name every member, moved or not: {members}")
+        raise DataFolderError(f"node {number} is missing: list every member, moved or not: {members}")
     was = newest.endpoints()
     await trio.to_thread.run_sync(_write, folder, Relocation(since, was, now) if now != was else None)
     return Noted(identity.node, was, now)

@@ -48,7 +48,7 @@ def unpack_state(sealed: bytes) -> State:
     try:
         form, *fields = msgpack.unpackb(unseal(STATE, sealed))
         if form not in FORMATS:
-            raise DataFolderError(f"the space has format {form}; this program knows formats 1 and 2")
+            raise DataFolderError(f"the key space has format {form}; this version reads formats 1 and 2")
         return State._make(fields if form == 2 else [*fields, fields[0], 0])
     except (ValueError, TypeError, IndexError, KeyError) as error:
         raise RecordDamaged(STATE, f"it does not decode: {error}") from error

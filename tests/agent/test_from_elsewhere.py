@@ -1,4 +1,4 @@
-"""A cluster that speaks TLS only, and ``synod logs`` and ``exec`` on another machine than the task's."""
+"""A cluster that accepts TLS only, and ``synod logs`` and ``exec`` on another machine than the task's."""
 
 from __future__ import annotations
 

@@ -101,5 +101,5 @@ async def test_both_give_up(tmp_path: Path, autojump_clock: MockClock) -> None:
             await change(here.journal, here.feed, stale)
         assert len(attempts) == ATTEMPTS_MAX
         impossible = Offer((Adjust(keys.cluster("a"), {"clusterName": 1}),))
-        with pytest.raises(OfferRejected, match="not of the right type"):
+        with pytest.raises(OfferRejected, match="has the wrong type"):
             await change(here.journal, here.feed, lambda _: (impossible, None))

@@ -243,7 +243,7 @@ class GrpcConnection(Requests):
         finally:
             call.cancel()
         if last is None:
-            raise Unavailable(f"{self._endpoint} ended the stream without an answer")
+            raise Unavailable(f"{self._endpoint} closed the stream without a response")
         return last
 
     async def _ask_stream(self, method: Method, request: Message) -> Any:
@@ -256,7 +256,7 @@ class GrpcConnection(Requests):
             await call.write(request)
             reply = await call.read()
             if reply is grpc.aio.EOF:
-                raise Unavailable(f"{self._endpoint} ended the stream without an answer")
+                raise Unavailable(f"{self._endpoint} closed the stream without a response")
             return reply
         finally:
             call.cancel()

@@ -45,7 +45,7 @@ class DirectClient(Link):
         except Unavailable as error:
             raise NotSent(str(error)) from error
         except JournalError as error:  # it answers: so it will by gRPC
-            _log.info("%s did not say where its direct port is: %s", self._endpoint, error)
+            _log.info("%s did not report its direct port: %s", self._endpoint, error)
             return None
         if not status.direct_port:
             return None
@@ -54,7 +54,7 @@ class DirectClient(Link):
                 return await self._opened_at(status)
         except (OSError, trio.TooSlowError, DecodeError, JournalError) as error:
             why = str(error)
-        _log.info("%s: its direct port %d is not reached: %s", self._endpoint, status.direct_port, why)
+        _log.info("%s: its direct port %d is unreachable: %s", self._endpoint, status.direct_port, why)
         return None
 
     async def _opened_at(self, status: pb.NodeStatus) -> Socket:
@@ -64,7 +64,7 @@ class DirectClient(Link):
             there = await self._status_at(opened)
             if any(getattr(there, field) != getattr(status, field) for field in _WHO):
                 # The addresses are translated on the way to this one.
-                raise Unavailable("another node is there")
+                raise Unavailable("it belongs to another node")
         except BaseException:
             opened.close()
             raise

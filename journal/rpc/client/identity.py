@@ -266,5 +266,5 @@ def _until_answered(
                 trouble = error
                 say(str(error))
         if trouble is None or time.monotonic() >= deadline:
-            raise refused or Unavailable(str(trouble or "no node was named to ask"))
+            raise refused or Unavailable(str(trouble or "no endpoint was given"))
         time.sleep(PAUSE_S)

@@ -143,7 +143,7 @@ class Link:
         finally:
             replies.close()
         if last is None:
-            raise Unavailable(f"{self._endpoint} ended the stream without an answer")
+            raise Unavailable(f"{self._endpoint} closed the stream without a response")
         return last
 
     def tail(self, request: pb.TailRequest) -> LinkTail:
@@ -169,7 +169,7 @@ class Link:
             call = caller.call(block, request.SerializeToString(), received, ended, is_paced=is_paced)
             if call is not None:
                 return partial(caller.taken, call), partial(caller.cancel, call)
-        raise NotSent(f"{self._endpoint} takes no more calls on this connection")
+        raise NotSent(f"{self._endpoint} accepts no more calls on this connection")
 
     def _error_of(self, failure: Failure) -> JournalError:
         return error_of(failure, self._endpoint)

@@ -161,7 +161,7 @@ class SecureConnection(Requests):
         with closing(self._link.stream(method, request)) as replies:
             async for data in replies:
                 return decoded(method, data)
-        raise Unavailable(f"{self._endpoint} ended the stream without an answer")
+        raise Unavailable(f"{self._endpoint} closed the stream without a response")
 
     async def _status(self) -> pb.NodeStatus:
         return await self._link.status()

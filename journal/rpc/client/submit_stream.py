@@ -169,7 +169,7 @@ class Submits:
             if isinstance(failure, WrongCluster):
                 batch.error = WrongCluster(text)
             elif batch.written:
-                batch.error = Unavailable(f"{text}; what became of the batch is not known")
+                batch.error = Unavailable(f"{text}; the outcome of the batch is unknown")
             elif isinstance(failure, Overloaded):
                 batch.error = Overloaded(failure.limit, failure.value, failure.retry_after_ms)
             else:

@@ -262,7 +262,7 @@ class Caller(End):
     def _take_goaway(self, payload: bytes) -> None:
         self._is_leaving = True
         last = int.from_bytes(payload[:4], "big") & 0x7FFFFFFF
-        why = payload[8:].decode("utf-8", "replace") or "the node takes no more calls on this connection"
+        why = payload[8:].decode("utf-8", "replace") or "the node accepts no more calls on this connection"
         for stream in [stream for stream in self._calls if stream > last]:
             self._end(stream, Failure(_UNAVAILABLE, why, is_unserved=True))
 

@@ -139,7 +139,7 @@ class End:
         if self._block is not None and (kind != frames.CONTINUATION or stream != self._block[0]):
             raise Http2Error(Code.PROTOCOL_ERROR, "a frame in the middle of headers")
         if not self._has_settings and (kind != frames.SETTINGS or flags & frames.ACK):
-            raise Http2Error(Code.PROTOCOL_ERROR, "settings come first")
+            raise Http2Error(Code.PROTOCOL_ERROR, "expected SETTINGS first")
         if kind == frames.DATA:
             self._received += len(payload)
             if self._received > self.receive_window_bytes // 2:
@@ -154,14 +154,14 @@ class End:
             self._take_window_update(stream, payload)
         elif kind == frames.RST_STREAM:
             if len(payload) != 4:
-                raise Http2Error(Code.FRAME_SIZE_ERROR, "a reset of a wrong length")
+                raise Http2Error(Code.FRAME_SIZE_ERROR, "RST_STREAM has a wrong length")
             self._take_reset(stream, payload)
         elif kind == frames.SETTINGS:
             self._take_settings(flags, stream, payload)
         elif kind == frames.PING:
             _check_is_of_connection(stream)
             if len(payload) != 8:
-                raise Http2Error(Code.FRAME_SIZE_ERROR, "a ping of a wrong length")
+                raise Http2Error(Code.FRAME_SIZE_ERROR, "PING has a wrong length")
             if not flags & frames.ACK:
                 self._write(frames.frame(frames.PING, frames.ACK, 0, payload))
         elif kind == frames.PUSH_PROMISE:
@@ -169,7 +169,7 @@ class End:
         elif kind == frames.GOAWAY:
             _check_is_of_connection(stream)
             if len(payload) < 8:
-                raise Http2Error(Code.FRAME_SIZE_ERROR, "a farewell of a wrong length")
+                raise Http2Error(Code.FRAME_SIZE_ERROR, "GOAWAY has a wrong length")
             self._take_goaway(payload)
         # PRIORITY and kinds that nobody knows change nothing here.
 
@@ -188,7 +188,7 @@ class End:
 
     def _take_continuation(self, flags: int, payload: bytes) -> None:
         if self._block is None:
-            raise Http2Error(Code.PROTOCOL_ERROR, "headers go on that never began")
+            raise Http2Error(Code.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         stream, first_flags, block = self._block
         block += payload
         if len(block) > HEADERS_BYTES_MAX:
@@ -226,7 +226,7 @@ class End:
     def _take_settings(self, flags: int, stream: int, payload: bytes) -> None:
         _check_is_of_connection(stream)
         if flags & frames.ACK and payload:
-            raise Http2Error(Code.FRAME_SIZE_ERROR, "an acknowledgement that says more")
+            raise Http2Error(Code.FRAME_SIZE_ERROR, "a SETTINGS ACK with a payload")
         if not self._has_settings:
             self._has_settings = True
             self._has_settled()
@@ -244,10 +244,10 @@ class End:
 
     def _take_window_update(self, stream: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise Http2Error(Code.FRAME_SIZE_ERROR, "a window update of a wrong length")
+            raise Http2Error(Code.FRAME_SIZE_ERROR, "WINDOW_UPDATE has a wrong length")
         more = int.from_bytes(payload, "big") & 0x7FFFFFFF
         if not more:
-            raise Http2Error(Code.PROTOCOL_ERROR, "a window that opens by nothing")
+            raise Http2Error(Code.PROTOCOL_ERROR, "WINDOW_UPDATE with an increment of 0")
         if not stream:
             self._window += more
             if self._window > frames.WINDOW_MAX:

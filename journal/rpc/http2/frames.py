@@ -88,7 +88,7 @@ def settings(values: dict[int, int]) -> bytes:
 def unpack_settings(payload: bytes) -> Iterator[tuple[int, int]]:
     """Yield (setting, value). Raises ``Http2Error``."""
     if len(payload) % 6:
-        raise Http2Error(Code.FRAME_SIZE_ERROR, "settings of a wrong length")
+        raise Http2Error(Code.FRAME_SIZE_ERROR, "SETTINGS has a wrong length")
     for at in range(0, len(payload), 6):
         setting = int.from_bytes(payload[at : at + 2], "big")
         value = int.from_bytes(payload[at + 2 : at + 6], "big")
@@ -301,7 +301,7 @@ def metadata_of(name: str, value: str) -> str | bytes:
     try:
         return base64.b64decode(value + "=" * (-len(value) % 4), validate=True)
     except ValueError:
-        raise Http2Error(Code.PROTOCOL_ERROR, f"{name} is not in base64") from None
+        raise Http2Error(Code.PROTOCOL_ERROR, f"{name} is not valid base64") from None
 
 
 def _metadata_value(name: str, value: str | bytes) -> bytes:

@@ -40,12 +40,12 @@ def unpacked(encoding: str, data: bytes | memoryview, bytes_max: int) -> bytes:
     try:
         message = unpacker.decompress(data, bytes_max + 1)
     except zlib.error as error:
-        raise NotUnpacked(_INTERNAL, f"a message is not in {encoding}: {error}") from None
+        raise NotUnpacked(_INTERNAL, f"a message is invalid {encoding}: {error}") from None
     if len(message) > bytes_max:
         why = f"a message unpacks to more than the {bytes_max} bytes that are allowed"
         raise NotUnpacked(_RESOURCE_EXHAUSTED, why)
     if not unpacker.eof or unpacker.unused_data:
-        raise NotUnpacked(_INTERNAL, f"a message is not in {encoding}: it is truncated, or has trailing data")
+        raise NotUnpacked(_INTERNAL, f"a message is invalid {encoding}: truncated, or with trailing data")
     return message
 
 

@@ -110,7 +110,7 @@ class Sealed(asyncio.Protocol, asyncio.Transport):
         if self._has_begun:
             self._speaker.connection_lost(self._trouble or error)
         else:
-            self._tell(error or ConnectionResetError("it hung up"))
+            self._tell(error or ConnectionResetError("the peer disconnected"))
 
     def pause_writing(self) -> None:
         if self._has_begun:

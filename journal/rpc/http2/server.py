@@ -93,7 +93,7 @@ class Connection(End, asyncio.Protocol):
             if not (call.is_complete or call.is_served) and call.receive is None
         }
         for stream in unfinished & self._unfinished:
-            self._calls[stream].fail(_DEADLINE_EXCEEDED, "the rest of the request did not come")
+            self._calls[stream].fail(_DEADLINE_EXCEEDED, "the request was not completed")
         self._unfinished = unfinished
 
     def largest_stream(self) -> Call:
@@ -183,7 +183,7 @@ class Connection(End, asyncio.Protocol):
             self._take_refused(stream, is_last=bool(flags & frames.END_STREAM))
             return
         if call.is_complete:
-            raise Http2Error(Code.STREAM_CLOSED, "more of a request that has ended")
+            raise Http2Error(Code.STREAM_CLOSED, "data after the end of a request")
         data = frames.unpadded(flags, payload)
         if len(data) < len(payload) and call.receive is None and not flags & frames.END_STREAM:
             # The window has room for the largest message, but not for padding between its parts.
@@ -198,7 +198,7 @@ class Connection(End, asyncio.Protocol):
             self._take_stream(call, call.receive, data, size, is_last=is_last)
         elif call.is_served:
             if data:  # too late to say that nothing came of it
-                call.abandon(_INTERNAL, "a second message came, where the call takes one")
+                call.abandon(_INTERNAL, "expected one message, got a second")
         elif call.part is None and (is_last or frames.is_one_message(data)):
             self._serve(call, data)
         else:
@@ -290,7 +290,7 @@ class Connection(End, asyncio.Protocol):
         call.is_served = True
         length = len(data) - MESSAGE_PREFIX_BYTES
         if not frames.is_one_message(data):
-            call.fail(_INVALID_ARGUMENT, "request: must be one message, and was none, a part of one, or more")
+            call.fail(_INVALID_ARGUMENT, "request: must be one message, got none, a partial one, or several")
         elif length > self._acceptor.request_bytes_max:
             self._refuse_size(call, length)
         elif not data[0]:
@@ -310,14 +310,14 @@ class Connection(End, asyncio.Protocol):
         call = self._calls.get(stream)
         if call is not None:  # trailers, which say nothing to us
             if not flags & frames.END_STREAM or call.is_complete:
-                raise Http2Error(Code.PROTOCOL_ERROR, "headers in the middle of a request, or behind it")
+                raise Http2Error(Code.PROTOCOL_ERROR, "headers in the middle of a request, or after it")
             self._take_request(call, b"", 0, is_last=True)
             return
         if stream <= self._last_stream and stream & 1:  # of a call that is over
             self._take_refused(stream, is_last=True)
             return
         if not stream & 1:
-            raise Http2Error(Code.PROTOCOL_ERROR, f"a client opens no stream {stream}")
+            raise Http2Error(Code.PROTOCOL_ERROR, f"a client may not open stream {stream}")
         self._last_stream = stream
         if self._is_leaving:
             return  # the client knows that it is not served

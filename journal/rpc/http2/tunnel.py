@@ -39,8 +39,8 @@ class SpeaksPlain(Exception):
         if not self.is_sure:  # a node that ends does so, too
             raise NotSent(f"{endpoint}: {self}, as nodes without TLS do")
         raise NotTrusted(
-            f"{endpoint}: the node there has no TLS, which --tls {access.tls} refuses. Give it an"
-            " identity, or say --tls allow until it has one"
+            f"{endpoint}: the node there has no TLS, which --tls {access.tls} refuses. Give it an identity,"
+            " or use --tls allow until it has one"
         )
 
 
@@ -69,7 +69,7 @@ class Tunnel(Seal):
         if data and not self._has_answered:
             if data[0] not in (_ALERT, _HANDSHAKE):
                 self._is_plain = True
-                raise OSError("it speaks no TLS")
+                raise OSError("it does not use TLS")
             self._has_answered = True
         try:
             return super().received(data)
@@ -89,7 +89,7 @@ class Tunnel(Seal):
         reason = error.reason or ""
         if isinstance(error, ssl.SSLCertVerificationError):
             if error.verify_code == _HOSTNAME_MISMATCH:
-                return "the server there is not a node: its certificate is of another role"
+                return "the server there is not a node: its certificate has another role"
             return f"its certificate is not trusted by {self._who}: {error.verify_message}"
         if "ALERT" in reason and any(word in reason for word in _ABOUT_CERTIFICATES):
             return f"it does not accept the certificate of {self._who}: {reason.lower().replace('_', ' ')}"

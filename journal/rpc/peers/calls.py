@@ -181,9 +181,9 @@ async def _call_by_tls(peer: NodeId, endpoint: str, metadata: Metadata, access: 
         plain.check_allowed(access, endpoint)
         return None
     except TimeoutError:
-        raise Unavailable(f"{endpoint} did not show in time who it is") from None
+        raise Unavailable(f"{endpoint} did not authenticate in time") from None
     shown = caller_by(dialed.certificate, endpoint)
     if not is_node(shown.identity, peer):
         dialed.close()
-        raise NotTrusted(f"{endpoint}: {shown.identity} is there, and not node {peer}")
+        raise NotTrusted(f"{endpoint}: found {shown.identity}, expected node {peer}")
     return SecureCall(dialed, shown, endpoint, metadata)

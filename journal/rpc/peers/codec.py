@@ -78,7 +78,7 @@ def unpack_reached(node: NodeId, text: str) -> tuple[Reached, ...]:
     for part in text.split(","):
         start, _dot, batches = part.partition(".")
         if not _START.fullmatch(start) or not _BATCHES.fullmatch(batches):
-            raise ProtocolViolation(f"{part[:60]!r} does not say how far a storage had come")
+            raise ProtocolViolation(f"{part[:60]!r} is not a valid storage position")
         found.append(Reached(node, int(start, 16), int(batches)))
     return tuple(found)
 
@@ -206,5 +206,5 @@ def unpack_message(envelope: px.Envelope, sender: NodeId, to: NodeId) -> Envelop
     """Return the envelope that ``pack_message`` made. Raises ``ProtocolViolation``."""
     kind = envelope.WhichOneof("message")
     if kind is None:
-        raise ProtocolViolation(f"node {sender} sent an envelope without a message that is known here")
+        raise ProtocolViolation(f"node {sender} sent an envelope without a known message")
     return Envelope(sender, to, _MESSAGES_BACK[kind](getattr(envelope, kind)))

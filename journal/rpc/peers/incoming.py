@@ -90,14 +90,14 @@ class Incoming:
     def follow(self, call: Call) -> None:
         """The peer has followed the invitation."""
         if self._call is not None or self._ended.done():
-            call.fail(_ALREADY_EXISTS, "this invitation was followed before")
+            call.fail(_ALREADY_EXISTS, "this invitation was used already")
             return
         self._call = call
         call.accept(self._take_bytes, self._left)
 
     def _left(self) -> None:
         if self._is_direct:
-            self.end(Unavailable(f"node {self._sender} has left its stream by the direct port"))
+            self.end(Unavailable(f"node {self._sender} has closed its stream on the direct port"))
         else:  # it had given up by the time it was accepted, and sends by gRPC
             self._call = None
 

@@ -315,7 +315,7 @@ class GrpcTransport:
         if int(sender) == self._node:
             raise WrongCluster(f"node {sender} is this node itself")
         if caller.is_secret and not is_node(caller.identity, int(sender)):
-            raise PermissionDenied(f"{caller} may not speak for node {int(sender)}")
+            raise PermissionDenied(f"{caller} may not act as node {int(sender)}")
         return NodeId(int(sender))
 
     @contextmanager

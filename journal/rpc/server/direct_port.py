@@ -260,7 +260,7 @@ class Listener:
         encoding = metadata.get("grpc-encoding", PLAIN)
         if encoding not in ENCODINGS:
             known = ",".join(ENCODINGS)
-            why = f"this port does not know grpc-encoding {encoding!r}, only {known}"
+            why = f"this port does not support grpc-encoding {encoding!r}, only {known}"
             return _refused(_UNIMPLEMENTED, why, ("grpc-accept-encoding", known))
         if path == methods.EXCHANGE.path:
             return self._route_of_peer(metadata)
@@ -271,7 +271,7 @@ class Listener:
         if invitation is None:
             if self._door is None:
                 where = self._edge.node.config.endpoint
-                return _refused(_UNIMPLEMENTED, f"this port takes peers that were invited: call {where}")
+                return _refused(_UNIMPLEMENTED, f"this port accepts invited peers only: call {where}")
             return _Route(begin=partial(self._take_peer, metadata), is_of_peers=True)
         invited = self._peers.invited(invitation)
         if invited is None:
@@ -280,7 +280,7 @@ class Listener:
 
     def _take_peer(self, metadata: Mapping[str, str], call: Call) -> None:
         def too_early(_parcel: bytes) -> None:
-            call.abandon(_FAILED_PRECONDITION, "a peer waits until its stream is accepted")
+            call.abandon(_FAILED_PRECONDITION, "a peer must wait until its stream is accepted")
 
         def left() -> None:
             call.end()
@@ -310,7 +310,7 @@ class Listener:
         if more > 0 and self._held_bytes > most:
             self._fail(call, Overloaded("direct_request_bytes_max", most, RETRY_AFTER_MS))
         elif self._strangers.is_too_large(call):
-            self._fail(call, PermissionDenied(f"{call.caller} may not ask for so much"))
+            self._fail(call, PermissionDenied(f"{call.caller} may not send a request this large"))
 
     def unread(self, more: int) -> None:
         """Hang up on who reads least, where too much waits to be read on all connections together."""

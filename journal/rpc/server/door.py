@@ -62,14 +62,14 @@ class Door:
         """Return why nothing that a caller asks for is done; empty: it is heard."""
         who, cluster = caller.identity, self._access.credentials.identity.cluster
         if who is not None and who.cluster != cluster:
-            return f"{who.short} is of cluster {who.cluster}, and this node is of {cluster}"
+            return f"{who.short} belongs to cluster {who.cluster}, but this node to {cluster}"
         if who is not None and self._is_revoked(caller):
             return f"the certificate of {who.short} was revoked"
         if caller.is_secret or self._access.may_be_plain(host_of(caller.address)):
             return ""
         tls = self._access.tls
         whom = "TLS only with other machines" if tls is Tls.LOCAL else "TLS only"
-        return f"this node speaks {whom} (--tls {tls}): call it with an identity"
+        return f"this node accepts {whom} (--tls {tls}): call it with an identity"
 
     def context(self) -> ssl.SSLContext:
         """Return what to speak TLS by: of the newest certificate that is of any use."""
@@ -78,7 +78,7 @@ class Door:
             self._trouble = ""
         except CredentialsUnusable as error:
             if str(error) != self._trouble:
-                self._log.error("identity.unusable", reason=str(error), action="the one before is used")
+                self._log.error("identity.unusable", reason=str(error), action="keeping the previous one")
             self._trouble = str(error)
         return self._context
 
@@ -184,6 +184,6 @@ class Entering(asyncio.Protocol):
 
 def _words_of(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate does not count here: {error.verify_message}"
+        return f"its certificate is not trusted: {error.verify_message}"
     reason = (error.reason or str(error)).lower().replace("_", " ")
     return f"no TLS came about: {reason}"

@@ -94,9 +94,9 @@ class EdgeLimits:
     """Submit and LeaseKeepAlive streams of all clients together."""
     stream_requests_max: int = 1_024
     """Requests of one stream that are in flight or whose replies are not yet read by the
-    client; while there are so many, the stream is not read from."""
+    client; at the limit, the node stops reading the stream."""
     stream_unsent_offers_max: int = 65_536
-    """The same in verdicts that wait to be read."""
+    """The same limit, counted in unread verdicts."""
     unsent_offers_max: int = 1_000_000
     """Verdicts that wait to be read on all streams together; past it the streams that hold
     more than their share are ended."""
@@ -110,17 +110,16 @@ class EdgeLimits:
     """Connections to the direct port, and to the main port of a node with an identity. A further one replaces
     an idle one; if all are busy its calls are refused. Peers and operators have places of their own."""
     direct_calls_max: int = 16_384
-    """Its calls that clients wait for, on all connections together; and that the node works on, where
-    nobody waits any more."""
+    """Open calls on all those connections, including abandoned calls that the node still works on."""
     direct_request_bytes_max: int = 64 * 1024 * 1024
-    """Its requests that have not come as a whole yet, together."""
+    """Partly received requests on all those connections."""
     direct_unread_bytes_max: int = 64 * 1024 * 1024
-    """Its replies that wait to be read, together; past it who reads least is hung up on."""
+    """Unread replies on all those connections; past it the slowest reader is disconnected."""
     direct_stream_bytes_max: int = 64 * 1024 * 1024
-    """Messages of its streams that wait for their readers, together: of tails and scans for clients, and of
-    what these submit for the node. Past it the largest of who has most of them is ended."""
+    """Buffered stream messages: tails and scans to clients, and submissions to the node. Past it, the client
+    that holds the most loses its largest stream."""
     progress_ms: int = 1_000
-    """How often an idle tail says so, where the reader does not ask for anything else."""
+    """The default interval of an idle tail's progress messages."""
 
     def validate(self) -> None:
         """Raise ``ValueError`` where a limit is not positive."""
@@ -186,7 +185,7 @@ class Edge:
         cluster = self.node.config.cluster
         if expected is not None and expected != cluster:
             raise WrongCluster(
-                f"this node is of cluster {cluster}, but the caller expects {_printable(expected)}"
+                f"this node belongs to cluster {cluster}, but the caller expects {_printable(expected)}"
             )
 
     def check_history(self, said: str | bytes | None) -> None:
@@ -300,7 +299,7 @@ class Edge:
                     lambda reply: self.node.read_barrier(reply, at_least=revision, linearizable=False)
                 )
         else:
-            raise InvalidRequest("consistency", f"{consistency} is not known here")
+            raise InvalidRequest("consistency", f"{consistency} is not a known value")
 
 
 def _printable(value: str | bytes) -> str:

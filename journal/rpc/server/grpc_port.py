@@ -105,7 +105,7 @@ class GrpcPort:
         """Return the request of a call that takes one. Raises ``InvalidRequest``, ``PermissionDenied``."""
         request = await self._edge.read(conversation)
         if request is None:
-            raise InvalidRequest("request", "must be one message, and was none")
+            raise InvalidRequest("request", "must be one message, got none")
         self._edge.check_allowed(conversation.caller, method, request)
         return request
 

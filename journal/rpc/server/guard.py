@@ -54,7 +54,7 @@ class Guard:
         if caller.identity is None:
             if caller.is_secret and method not in TO_STRANGERS:
                 self._refuse(
-                    caller, f"{caller} showed no certificate, and may not call {method.name}: join first"
+                    caller, f"{caller} presented no certificate, and may not call {method.name}: join first"
                 )
         elif self._policy is not None:
             self._ask(caller, self._policy.may_call(caller, method.path))

@@ -67,7 +67,7 @@ class IdentityService:
     @property
     def _registrar(self) -> Registrar:
         if self._signs is None:
-            raise ChangeRefused("this node has no identity, so it gives none: docs/security.md")
+            raise ChangeRefused("this node has no identity, so it cannot issue one: docs/security.md")
         return self._signs
 
     @property
@@ -148,7 +148,7 @@ class IdentityService:
         record = self._node.space.get(token_key(digest), None)
         if record is None:
             raise InvalidRequest(
-                "secret", "is of no join token that is known here; `synod token create` makes one"
+                "secret", "matches no known join token; create one with `synod token create`"
             )
         token = read_token(record.value)
         self._check(token, asker)
@@ -160,8 +160,8 @@ class IdentityService:
         is_free = known is None or (who.role is Role.BALANCER and read_issued(known.value).before_restore)
         if not is_free and not token.name:
             raise PermissionDenied(
-                f"there is a {who.short} already. If that is this one, its token must name it:"
-                f" `synod token create {who.role} --name {who.name}`"
+                f"{who.short} exists already. To reuse that identity, the token must name it: `synod token"
+                f" create {who.role} --name {who.name}`"
             )
         certificate, issued = self._grant(who, request.public_key, token, caller, self._newest(who))
         await self._offer(
@@ -179,7 +179,7 @@ class IdentityService:
     @staticmethod
     def _check(token: Token, asker: str) -> None:
         if why := token.why_not(asker, time.time()):
-            raise PermissionDenied(f"{why}. `synod token create {token.role}` makes another")
+            raise PermissionDenied(f"{why}. Create another with `synod token create {token.role}`")
 
     def _check_not_revoked(self, who: Identity, token: Token) -> None:
         """Who has used a token may ask again, as an answer may be lost; but not to undo its revocation."""
@@ -209,7 +209,7 @@ class IdentityService:
         if who is None or not caller.is_secret:
             raise PermissionDenied("renewing a certificate requires connecting with it")
         if who.cluster != self._node.config.cluster:
-            raise PermissionDenied(f"{who} is of another cluster")
+            raise PermissionDenied(f"{who} belongs to another cluster")
         hosts, authority = self._registrar.read(request.certificate, caller.serial)
         if is_revoked(self._read, who, caller.serial):
             raise PermissionDenied(f"the certificate of {who.short} was revoked")
@@ -280,7 +280,7 @@ class IdentityService:
         """Revoke whoever has not renewed."""
         late = self._waits_for(authorities)
         if not authorities.signs:
-            raise ChangeRefused(f"the new CA cannot sign for all yet: it waits for {', '.join(late)}")
+            raise ChangeRefused(f"the new CA cannot issue certificates yet: waiting for {', '.join(late)}")
         for start in range(0, len(late), _PAGE_KEYS):
             revoked = [
                 Put(revoked_key(who), pack_revoked(max(new_serial(), self._newest_of(who) + 1)))

@@ -54,4 +54,4 @@ class Revocations:
         self._due, self._not_before = None, self._edge.loop.time() + PAUSE_S
         self._transport.exclude(self.concern)
         # Not PermissionDenied, which says that nothing was done: an offer may be on its way to a slot.
-        self._disconnect(self.concern, Unavailable("the certificate that this came by was revoked"))
+        self._disconnect(self.concern, Unavailable("the certificate of this connection was revoked"))

@@ -77,7 +77,7 @@ class Service:
             if room < 0:
                 raise InvalidRequest(
                     "keys",
-                    f"the values are over get_bytes_max={self._edge.limits.get_bytes_max}: ask for fewer",
+                    f"the values are over get_bytes_max={self._edge.limits.get_bytes_max}: get fewer keys",
                 )
             records.append(pack_record(key, record))
         return pb.GetReply(revision=revision, records=records, history=self._node.history)

@@ -74,7 +74,7 @@ async def test_what_must_not_go_on_in_doubt_is_cancelled_before_the_lease_can_en
 ) -> None:
     cluster = FakeCluster()
     async with client(cluster) as journal:
-        with pytest.raises(LeaseLost, match="no node has kept it alive") as lost:
+        with pytest.raises(LeaseLost, match="no node renewed it") as lost:
             async with journal.lease(3.0) as lease:
                 await lease.hold_surely()
                 await trio.sleep(10)

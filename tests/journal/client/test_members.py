@@ -113,7 +113,7 @@ async def test_without_a_leader_it_says_so(autojump_clock: MockClock) -> None:
         await trio.sleep(5)
         with pytest.raises(Unavailable, match="no leader answered within 4 s"):
             await journal.members(timeout_s=4)
-        with pytest.raises(Unavailable, match="not made within 4 s, or that is not known"):
+        with pytest.raises(Unavailable, match="not confirmed within 4 s"):
             await journal.change_members(Remove(NodeId(1)), timeout_s=4)
 
 

@@ -71,7 +71,7 @@ def client(addresses: Addresses, endpoints: list[str], cluster: str | None = Non
 
 OTHERS: dict[str, tuple[dict[str, Any], str]] = {
     "restored": ({"name": "restored"}, "this is cluster restored, not test"),
-    "made anew": ({"made": 2}, "this cluster test is not the one that had this id before, but was made anew"),
+    "made anew": ({"made": 2}, "cluster test was created again under the same id"),
 }
 
 
@@ -182,7 +182,7 @@ async def test_what_was_kept_is_checked_when_it_comes_back(autojump_clock: objec
             assert (await tail.__anext__()).first == revision + 1
         addresses.there = ByEndpoint(new)
         async with client(addresses, new.endpoints, kept, seed=3) as again:
-            with pytest.raises(WrongCluster, match="was made anew"):
+            with pytest.raises(WrongCluster, match="was created again"):
                 async with again.tail(revision) as tail:
                     await tail.__anext__()
 

@@ -118,7 +118,7 @@ async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_has_the
     events: list[str] = []
 
     async def holder(journal: Journal, held: trio.Event) -> None:
-        with pytest.raises(LeaseLost, match="no node has kept it alive") as lost:
+        with pytest.raises(LeaseLost, match="no node renewed it") as lost:
             async with recipes.lock(journal, b"job", ttl_s=3.0):
                 held.set()
                 try:
@@ -239,7 +239,7 @@ async def test_a_condition_is_asked_about_every_value_however_short_it_lived() -
         assert record is not None
         assert record.value == b"5"
         assert (await recipes.wait_for(journal, b"level")) is not None
-        with pytest.raises(NotInTime, match="b'level' was not as waited for within 1 s"):
+        with pytest.raises(NotInTime, match="b'level' did not meet the condition within 1 s"):
             await recipes.wait_for(journal, b"level", recipes.is_absent, timeout_s=1)
 
 

@@ -365,7 +365,7 @@ async def test_a_replica_that_cannot_be_filled_says_so(autojump_clock: object) -
     for node in cluster.nodes.values():
         node.up = False
     async with client(cluster) as journal:
-        with pytest.raises(Unavailable, match="could not be filled within 3 s"):
+        with pytest.raises(Unavailable, match="could not be loaded within 3 s"):
             async with journal.replica(timeout_s=3.0):
                 pass
 

@@ -137,4 +137,4 @@ def test_whose_word_counts_no_more(tmp_path: Path) -> None:
     assert not door.refusal(ann)
     assert door.refusal(ann._replace(serial=4)) == "the certificate of operator/ann was revoked"
     elsewhere = ann._replace(identity=identity("other", "operator", "ann"))
-    assert door.refusal(elsewhere) == "operator/ann is of cluster other, and this is prod"
+    assert door.refusal(elsewhere) == "operator/ann belongs to cluster other, not to prod"

@@ -58,7 +58,7 @@ async def fine(_request: Request) -> Reply:
         (request("/told?q=a%20b&q=c+d"), "HTTP/1.1 200 OK", "c d\n"),
         (request("/no"), "HTTP/1.1 503 Service Unavailable", "not yet\n"),
         (request("/told", more="Accept: this\n"), "HTTP/1.1 200 OK", "this\n"),
-        (request("/else"), "HTTP/1.1 404 Not Found", "not found: there is /bug, /no, /ok, /told\n"),
+        (request("/else"), "HTTP/1.1 404 Not Found", "not found; available paths: /bug, /no, /ok, /told\n"),
         (request("/ok", "DELETE"), "HTTP/1.1 405 Method Not Allowed", "only GET and HEAD\n"),
         (request("/ok", "HEAD"), "HTTP/1.1 200 OK", ""),
         (
@@ -67,7 +67,7 @@ async def fine(_request: Request) -> Reply:
             "internal error of this process; its log has the details\n",
         ),
         ("GET /ok HTTP/1.0\n\n", "HTTP/1.1 200 OK", "fine\n"),
-        ("\x00\x01\x02\n\n", "HTTP/1.1 400 Bad Request", "This is not HTTP/1.1 as it should be.\n"),
+        ("\x00\x01\x02\n\n", "HTTP/1.1 400 Bad Request", "The request is not valid HTTP/1.1.\n"),
     ],
 )
 async def test_replies(asked: str, first: str, last: str) -> None:

@@ -77,7 +77,7 @@ def test_a_copy_that_is_put_back_lacks_what_was_told_since() -> None:
     folder.write(100)  # it has come farther since, by another way
     assert folder.course.lacks([told]) == told
     text = folder.course.describe(told, TWO)
-    assert "node 2 knows it further on (at batch 5, here it is at 105)" in text
+    assert "node 2 has seen it further ahead (at batch 5, but it is at 105)" in text
     assert "synod member replace 1 NEW=HOST:PORT" in text
 
 

@@ -131,7 +131,7 @@ async def test_a_tail_over_an_entry_that_is_gone_is_refused_and_the_entry_repair
         outcome = node.space.slots.outcome(number_of(key))
         assert outcome is not None
         before = outcome_head(outcome).before
-        with pytest.raises(RecordDamaged, match="it is gone"):
+        with pytest.raises(RecordDamaged, match="it is missing"):
             node.tails.read(before, 1)
         await cluster.until(lambda: storage.get(key) == whole)
         assert node.tails.read(before, 1).commits
@@ -484,7 +484,7 @@ async def test_a_deletion_that_does_not_fit_waits_in_memory_and_survives_a_crash
         await cluster.start(1)
         leader = await cluster.leader()
         await barrier(leader)
-        await cluster.until(lambda: "no offers" in leader.status().health)
+        await cluster.until(lambda: "data are refused" in leader.status().health)
         assert leader.parts.writer.is_holding_back
         assert leader.space.get(b"big 3") is None and leader.space.get(b"big 3", at=20) is not None
         with pytest.raises(Unavailable, match="disk is full"):
@@ -496,7 +496,9 @@ async def test_a_deletion_that_does_not_fit_waits_in_memory_and_survives_a_crash
         else:
             leave(storage, 1 << 30)
         await cluster.until(lambda: leader.parts.writer.flushed == leader.space.applied)
-        await cluster.until(lambda: "no offers" not in leader.status().health and not leader.is_compacting)
+        await cluster.until(
+            lambda: "data are refused" not in leader.status().health and not leader.is_compacting
+        )
         await submit(leader, put("more"))
         assert not cluster.failures
         assert len(keys_of(storage, CURRENT)) <= 2 or way_out == "space", "the tombstones are swept"

@@ -130,5 +130,5 @@ async def test_planted_without_the_leaders_revision_new_clients_are_refused_for_
         for number in range(1, 3):
             await rejected(cluster, number)
         for number in range(3, 6):
-            with pytest.raises(Unavailable, match="believes no base yet"):
+            with pytest.raises(Unavailable, match="accepts no base yet"):
                 await rejected(cluster, number)

@@ -29,7 +29,7 @@ async def test_a_node_knows_a_revision_by_the_folders_of_those_who_have_it(autoj
         for witness in (here, before):
             node.check_history(witness)
         other = Witness("test", {NodeId(1): "0" * 8, NodeId(2): "0" * 8})
-        with pytest.raises(WrongCluster, match="cluster test is not the one that had this id before"):
+        with pytest.raises(WrongCluster, match="cluster test was created again under the same id"):
             node.check_history(other)
         for replaced in ({**other.folders, NodeId(2): here.folders[NodeId(2)]}, {NodeId(7): "0" * 8}):
             node.check_history(Witness("test", replaced))  # nodes lose their folders, and come and go
@@ -67,7 +67,7 @@ def test_a_pin_is_of_whoever_is_met_first() -> None:
         (
             "prod",
             ANEW,
-            "made anew: the data folder of node 1 is 11121314 here, and was 01020304",
+            "under the same id: the data directory of node 1 is 11121314 here, but was 01020304",
         ),
     ):
         with pytest.raises(WrongCluster, match=why):

@@ -68,11 +68,11 @@ async def test_who_is_disowned_says_nothing_more(autojump_clock: MockClock) -> N
         other = next(node for node in cluster.nodes.values() if node is not old)
         old.peer_refused(other.config.node, Disowned("another folder: synod member replace"))
         await silent(cluster, number)
-        with pytest.raises(Unavailable, match="takes no part any more: another folder"):
+        with pytest.raises(Unavailable, match="no longer participates: another folder"):
             await submit(old, put("b"))
-        with pytest.raises(Unavailable, match="takes no part any more"):
+        with pytest.raises(Unavailable, match="no longer participates"):
             await barrier(old)
-        with pytest.raises(WrongCluster, match="keeps still"):
+        with pytest.raises(WrongCluster, match="no longer participates"):
             await admit(old, int(other.config.node), ONE)
         await cluster.leader(other_than=number)
         await submit_somewhere(cluster, put("b"), client=b"c")
@@ -83,7 +83,7 @@ async def test_who_is_disowned_says_nothing_more(autojump_clock: MockClock) -> N
         await silent(cluster, number)
         status = cluster.nodes[number].status()
         assert (status.role, status.leader) == ("follower", None)
-        assert status.health == "takes no part any more: another folder: synod member replace"
+        assert status.health == "no longer participates: another folder: synod member replace"
         cluster.nodes[number].stop()
         await cluster.ended[number].wait()
 

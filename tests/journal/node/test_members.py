@@ -150,7 +150,7 @@ async def test_a_change_that_the_leader_before_proposed_is_not_undone(autojump_c
             while (new := cluster.leader_now()) is None:  # noqa: ASYNC110
                 await trio.sleep(0.0005)
         assert not new.parts.core.is_recovered
-        with pytest.raises(Unavailable, match="only begun to lead"):
+        with pytest.raises(Unavailable, match="just become leader"):
             new.change_members(AddLearner(NodeId(9), endpoint_of(9)), lambda _result: None)
         await change(cluster, AddLearner(NodeId(9), endpoint_of(9)))
         _first, newest = (await cluster.leader()).parts.core.newest_membership  # it may have removed itself
@@ -168,7 +168,7 @@ async def test_a_change_waits_until_the_one_before_is_settled(autojump_clock: Mo
         await cluster.until(lambda: leader.parts.core.newest_membership[1].nodes == (1, 2, 3))
         for node in others:  # they hear no more of it, and it not of them
             cluster.network.cut |= {(number, node), (node, number)}
-        with pytest.raises(Unavailable, match="another change of the members is under way"):
+        with pytest.raises(Unavailable, match="another membership change is in progress"):
             leader.change_members(AddLearner(NodeId(5), endpoint_of(5)), answers.append)
         await cluster.until(lambda: answers)
         assert isinstance(answers[0], Unavailable)
@@ -224,7 +224,7 @@ async def test_a_new_leader_takes_nobody_for_alive_unheard(autojump_clock: MockC
         await cluster.kill(int(old.config.node))
         new = await cluster.leader(other_than=int(old.config.node))
         third = next(node.config.node for node in cluster.nodes.values() if node is not new)
-        with pytest.raises(ChangeRefused, match="only these answer"):
+        with pytest.raises(ChangeRefused, match="only these respond"):
             await call(new.change_members, Remove(third))
         await call(new.change_members, Remove(old.config.node))
 
@@ -248,7 +248,7 @@ async def test_a_change_that_waits_is_answered_when_the_leadership_goes(
         answers: list[object] = []
         cluster.isolate(leader)
         leader.change_members(Remove(other), answers.append)
-        with pytest.raises(Unavailable, match="another change of the members is under way"):
+        with pytest.raises(Unavailable, match="another membership change is in progress"):
             leader.change_members(Remove(other), answers.append)
         await cluster.until(lambda: answers)
         assert isinstance(answers[0], (NotLeader, ChangeRefused))
@@ -312,5 +312,5 @@ def test_a_learner_becomes_a_voter_by_promotion_only() -> None:
 
 def test_the_alive_must_be_a_quorum_of_what_comes() -> None:
     check_alive(Membership(members(1, 2, 3)), {NodeId(1), NodeId(3)})
-    with pytest.raises(ValueError, match=r"of the voters \[1, 2, 3\] only these answer: 1"):
+    with pytest.raises(ValueError, match=r"of the voters \[1, 2, 3\] only these respond: 1"):
         check_alive(Membership(members(1, 2, 3)), {NodeId(1), NodeId(4)})

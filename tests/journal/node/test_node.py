@@ -239,7 +239,7 @@ async def test_leadership_moves_on_request(autojump_clock: MockClock) -> None:
         assert (await cluster.leader()).config.node == target
         with pytest.raises(NotLeader):
             await call(leader.transfer_leadership, None)
-        with pytest.raises(Unavailable, match="leadership cannot go to node 9"):
+        with pytest.raises(Unavailable, match="cannot transfer leadership to node 9"):
             await call((await cluster.leader()).transfer_leadership, NodeId(9))
 
 

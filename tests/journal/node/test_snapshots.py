@@ -661,7 +661,7 @@ async def test_a_node_that_lost_its_space_behind_a_trimmed_log_fetches_one(autoj
         late = cluster.nodes[3]
         # It knows that the trimmed slots are chosen: what it accepted there is forgotten.
         assert late.parts.core.chosen >= last
-        with pytest.raises(Unavailable, match="cannot be read from yet"):
+        with pytest.raises(Unavailable, match="cannot serve reads yet"):
             await barrier(late, linearizable=False)
         await load(cluster, 30, first=61)
         await cluster.until(lambda: late.parts.catch_up.fetched == 1)

@@ -33,7 +33,7 @@ def test_a_node_that_is_well() -> None:
     ("changed", "names", "health", "ready"),
     [
         ({"stopping": True, "leaderless": "no leader"}, ["stopping"], "stopping", "stopping"),
-        ({"disowned": "told so"}, ["disowned"], "takes no part any more: told so", "takes no part"),
+        ({"disowned": "told so"}, ["disowned"], "no longer participates: told so", "no longer participates"),
         ({"removed": True}, ["removed"], "was removed from the cluster: stop it", "was removed"),
         ({"leaderless": "no leader; x"}, ["no_leader"], "no leader; x", "no leader; x"),
         ({"lag": 32}, [], "ok", ""),

@@ -113,7 +113,7 @@ B11, B12, B22 = Ballot(1, NodeId(1)), Ballot(1, NodeId(2)), Ballot(2, NodeId(2))
         (1, 2, Accept(B11, Slot(3), BROKEN_MEMBERSHIP, Slot(1)), "does not decode"),
         (1, 2, Learn(Slot(0), Slot(4)), "learn of slots"),
         (1, 2, Learn(Slot(5), Slot(4)), "learn of slots"),
-        (1, 2, Learned(Slot(2), (AcceptedValue(Slot(2), B11, b"not two"),)), "not what is held"),
+        (1, 2, Learned(Slot(2), (AcceptedValue(Slot(2), B11, b"not two"),)), "differs from the one at"),
         (3, 2, Learned(Slot(2), (AcceptedValue(Slot(2), B22, BROKEN_MEMBERSHIP),)), "does not decode"),
         (2, 1, Nack(B11, B11), "lower promise"),
     ],

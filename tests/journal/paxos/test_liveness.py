@@ -295,14 +295,14 @@ def test_transfers_that_cannot_be_give_their_reason() -> None:
     cluster = Cluster(3, learners=1)
     cluster.elect(1)
     cluster.run(0.5)
-    for to, reason in ((1, "leads already"), (4, "not a voter"), (9, "not a voter")):
+    for to, reason in ((1, "is the leader already"), (4, "not a voter"), (9, "not a voter")):
         with pytest.raises(ValueError, match=reason):
             cluster[1].transfer(NodeId(to), cluster.now)
-    with pytest.raises(ValueError, match="does not lead"):
+    with pytest.raises(ValueError, match="is not the leader"):
         cluster[2].transfer(NodeId(3), cluster.now)
     cluster.hosts[3].crash()
     cluster.run(1.5)
-    with pytest.raises(ValueError, match="not heard"):
+    with pytest.raises(ValueError, match="has not responded"):
         cluster[1].transfer(NodeId(3), cluster.now)
     assert cluster[1].can_propose
     cluster[1].transfer(NodeId(2), cluster.now)

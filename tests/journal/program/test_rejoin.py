@@ -142,7 +142,7 @@ def test_damaged_or_disowned_it_comes_back_as_a_learner_and_keeps_the_old_files(
     trio.run(other_folder, folder, c.cluster.cluster_id, lost)
     c.cluster.start_node(lost)
     until(lambda: learners(c) == {6}, "it is one once more")
-    assert "comes with another incarnation" in log(c, lost)
+    assert "has another incarnation" in log(c, lost)
 
     c.cluster.wait_ready(30.0)
     c.kill(lost)  # LevelDB would take a log that is gone for one that never was

@@ -96,5 +96,5 @@ def test_a_learner_comes_back_as_one_that_had_no_vote() -> None:
 def test_who_is_not_expected_stays_away() -> None:
     with pytest.raises(NotExpected, match="is no longer a member of the cluster"):
         begin(plan(), told(membership(1, 2, retired=(3,))))
-    with pytest.raises(NotExpected, match="is at host:7402, and this one at host:7403"):
+    with pytest.raises(NotExpected, match="is at host:7402, but this one is at host:7403"):
         begin(Plan(NodeId(2), at(3)), told(membership(1, 2, 3)))

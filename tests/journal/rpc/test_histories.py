@@ -20,9 +20,9 @@ def test_a_caller_of_another_history_is_refused(direct_port: bool) -> None:
     async def run() -> None:
         async with served() as here:
             for history, why in (
-                (ANEW, "was made anew"),
+                (ANEW, "was created again"),
                 (OURS.replace(CLUSTER, "other"), f"this is cluster {CLUSTER}, not other"),
-                ("nonsense", "history: 'nonsense' is not of the form"),
+                ("nonsense", "history: 'nonsense' is not a history id"),
             ):
                 with pytest.raises(grpc.aio.AioRpcError) as refused:
                     await here.call(

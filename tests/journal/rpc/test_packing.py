@@ -87,7 +87,7 @@ def test_what_is_damaged_is_said_to_be() -> None:
             changed += error.status == 13
     assert changed > 1_800
     for wrong in (data[:-1], data + b"\0", data + data, MESSAGE, packed(MESSAGE, "deflate")):
-        with pytest.raises(NotUnpacked, match="not in gzip"):
+        with pytest.raises(NotUnpacked, match="invalid gzip"):
             unpacked("gzip", wrong, 100_000)
 
 

@@ -22,7 +22,7 @@ def test_a_token_is_read_as_it_is_written():
     "text", ["", "nonsense", str(TOKEN)[:-1], str(TOKEN).replace("agent", "king")], ids=range(4)
 )
 def test_what_is_none_is_refused_and_not_repeated(text):
-    with pytest.raises(TokenInvalid, match="copy it whole") as refused:
+    with pytest.raises(TokenInvalid, match="copy all of it") as refused:
         parse_token(text)
     assert not text or text not in str(refused.value)
 

@@ -61,11 +61,11 @@ def test_a_new_key_seals_and_the_old_ones_open(tmp_path: Path) -> None:
     [
         ("", "there is no key"),
         ("a " + "0" * 64 + "\nb 12ab\n", "line 2 is not an id and 32 bytes in hex"),
-        ("a " + "0" * 64 + "\na " + "1" * 64, "line 2 has the id a once more"),
+        ("a " + "0" * 64 + "\na " + "1" * 64, "line 2 repeats the id a"),
     ],
 )
 def test_a_bad_file_is_named_and_not_shown(tmp_path: Path, text: str, why: str) -> None:
-    with pytest.raises(VaultClosed, match=r"No such file or directory\. `synod init` makes the keys"):
+    with pytest.raises(VaultClosed, match=r"No such file or directory\. `synod init` creates the keys"):
         Vault(tmp_path)
     Vault.make(tmp_path)
     good = (tmp_path / SEALING).read_bytes()

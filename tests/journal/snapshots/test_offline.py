@@ -84,8 +84,8 @@ def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> N
             "is not the data directory of a node; it contains nodes' directories: again, ",
             (tmp_path,),
         ),
-        (DataFolderError, "both of node 1", (one, Path(shutil.copytree(one, tmp_path / "again")))),
-        (DataFolderError, "of cluster 'other'", (one, made(tmp_path / "x", 2, folded=1, cluster="other"))),
+        (DataFolderError, "both belong to node 1", (one, Path(shutil.copytree(one, tmp_path / "again")))),
+        (DataFolderError, "to cluster 'other'", (one, made(tmp_path / "x", 2, folded=1, cluster="other"))),
         (DataFolderError, "nothing was ever committed", (made(tmp_path / "new", 3, folded=0),)),
     ]
     cut = made(tmp_path / "cut", 2, folded=3)

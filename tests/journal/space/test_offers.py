@@ -333,4 +333,4 @@ def test_every_receipt_reads_as_a_sentence() -> None:
     assert "mutations[0]: task/1 was modified at revision 7 by 'run-task'" in sentences
     assert "mutations[0]: task/1: field 'cpu' is at 3 and would leave its bounds" in sentences
     assert str(Rejected(Reason.EXPECT, "expect[0]", b"a")) == "expect[0]: a does not exist"
-    assert "forgotten" in str(EXPIRED)
+    assert "has expired" in str(EXPIRED)

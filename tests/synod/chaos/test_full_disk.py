@@ -207,7 +207,7 @@ def test_a_disk_that_others_fill_to_the_last_byte(tmp: Path, is_down: bool) -> N
             if is_down:
                 nodes.start(1)
             journal.offer(Offer((Delete(b"deleted"),)))
-            until(lambda: "no offers" in health(journal, nodes.endpoints[1]), "the alarm")
+            until(lambda: "data are refused" in health(journal, nodes.endpoints[1]), "the alarm")
             assert journal.get(b"kept") is not None
             journal.compact(journal.revision())
             until(lambda: is_taken(journal, b"again"), "offers are taken again")

@@ -85,7 +85,7 @@ def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[in
         plan["created"] = plan["created"] and plan["node"] != lost
     (c.cluster.folder / "cluster.json").write_text(json.dumps(state))
     c.cluster.start_node(lost)
-    until(lambda: says(c, lost, "takes no part any more"), "the node says that it was disowned")
+    until(lambda: says(c, lost, "no longer participates"), "the node says that it was disowned")
     assert says(c, lost, f"`synod member replace {lost} NEW=HOST:PORT`")
     c.progress()
     log = c.cluster.log(f"node-{lost}")
@@ -97,7 +97,7 @@ def test_a_node_that_lost_its_folder_is_refused_and_replaced(chaos: Callable[[in
     c.kill(lost)
     c.kill(third)
     c.cluster.start_node(lost)
-    until(lambda: says(c, lost, "takes no part any more"), "it remembers")
+    until(lambda: says(c, lost, "no longer participates"), "it remembers")
     until(lambda: says(c, leader, "no leader"), "the leader steps down")
     c.cluster.start_node(third)
     c.progress()

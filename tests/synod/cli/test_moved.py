@@ -92,7 +92,7 @@ def test_what_is_no_move_of_all_is_refused(synod: Synod, tmp_path: Path) -> None
         (
             {"--members": "2=127.0.0.1:1"},
             1,
-            f"node 2 is not a member as far as {cluster.node_folder(1)} knows: 1={at}",
+            f"node 2 is not a member according to {cluster.node_folder(1)}: 1={at}",
         ),
         ({"--members": "1=127.0.0.1:1", "--cluster": "x"}, 1, "not to 'x'"),
         ({"--members": "1=127.0.0.1:1", "--node": "2"}, 1, "belongs to node 1, not to node 2"),

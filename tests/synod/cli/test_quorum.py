@@ -139,7 +139,7 @@ def put_back(*nodes: int) -> World:
     """These run on old copies of their data, and take no streams."""
     world = World().split(*((node,) for node in nodes), tuple({1, 2, 3} - set(nodes)))
     for node in nodes:
-        world.health[node] = f"takes no part any more: node {node} {OLD_COPY}: node 3 knows"
+        world.health[node] = f"no longer participates: node {node} {OLD_COPY}: node 3 knows"
     return world
 
 
@@ -262,7 +262,7 @@ def test_one_node_that_was_put_back_is_told_from_a_whole_cluster() -> None:
     assert found.details[0].startswith("restart nodes 2 and 3: they are a majority")
 
     world = put_back(1, 2)
-    world.health[3] = f"no leader; refused by node 1: node 1 keeps still: node 1 {OLD_COPY}"
+    world.health[3] = f"no leader; refused by node 1: node 1 no longer participates: node 1 {OLD_COPY}"
     found = world.diagnosis()
     assert found.sentence.endswith(
         "nodes 1 and 2 cannot vote with an old copy of the data, so 1 of 3 voters is left, 2 are needed"

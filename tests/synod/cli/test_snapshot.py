@@ -152,7 +152,7 @@ def test_a_lost_majority_comes_back_as_a_new_cluster(synod: Synod, tmp_path: Pat
         here = ("--dir", str(lost.folder))
         last = revision(synod("put", "worst/day", "survived", *here).out)
         runs = synod("snapshot", "save", str(tmp_path / "file"), "--from-folder", str(lost.node_folder(1)))
-        assert runs.code == 1 and "its node runs. Stop it first" in runs.err
+        assert runs.code == 1 and "its node is running. Stop it first" in runs.err
         third = ("--endpoints", lost.endpoint(3), "--consistency", "local")
         deadline = time.monotonic() + READY_S
         while synod("get", "worst/day", *third).code != 0:
@@ -186,7 +186,7 @@ def test_restore_says_what_it_needs(synod: Synod, tmp_path: Path) -> None:
     file = tmp_path / "x"
     file.write_bytes(b"not a snapshot")
     done = synod("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"))
-    assert done.code == 1 and "does not begin like a snapshot" in done.err
+    assert done.code == 1 and "is not a Synod snapshot" in done.err
     options = ("snapshot", "restore", str(file), "--dir", str(tmp_path / "new"))
     assert synod(*options, "--only", "1").code == 64
     assert synod(*options, "--from-folder", str(tmp_path)).code == 64

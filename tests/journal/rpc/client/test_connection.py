@@ -132,7 +132,7 @@ def test_a_connection_that_dies_without_a_word_is_noticed() -> None:
                         await connection.get([], at=None, consistency=LINEARIZABLE)
 
                 async def submit() -> None:
-                    with pytest.raises(Unavailable, match="not known"):
+                    with pytest.raises(Unavailable, match="is unknown"):
                         await connection.submit(batch(A_PUT))
 
                 with trio.fail_after(5):

@@ -64,7 +64,7 @@ def test_who_is_not_trusted_learns_why_and_is_not_asked_to_try_again(tmp_path):
     old = timedelta(seconds=-60)
     cases = [
         (made(tmp_path / "other", foreign, "node", "1"), agent, r"is not trusted by agent/a1"),
-        (made(tmp_path / "false", authority), agent, r"not a node: its certificate is of another role"),
+        (made(tmp_path / "false", authority), agent, r"not a node: its certificate has another role"),
         (made(tmp_path / "late", authority, "node", "1", old), agent, r"is not trusted .*expired"),
         (
             node,

@@ -388,7 +388,7 @@ def test_what_breaks_the_protocol_closes_the_connection(heard: bytes) -> None:
 def test_what_is_not_http2_closes_the_connection() -> None:
     said = Said()
     said.hear(frames.whole_reply(1, b""))
-    assert said.closing == ["settings come first (PROTOCOL_ERROR)"]
+    assert said.closing == ["expected SETTINGS first (PROTOCOL_ERROR)"]
 
 
 def test_a_connection_whose_numbers_are_used_up_takes_no_more_calls() -> None:

@@ -373,7 +373,7 @@ async def test_a_peer_that_leaves_the_direct_stream_has_left_altogether() -> Non
             async def read() -> None:
                 await asyncio.get_running_loop().create_future()
 
-            with pytest.raises(Unavailable, match="node 2 has left"):
+            with pytest.raises(Unavailable, match="node 2 has closed its stream"):
                 await bridge.host().run(incoming.receive, read)
 
 

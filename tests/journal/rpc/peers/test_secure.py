@@ -74,7 +74,7 @@ def test_peers_speak_plain_with_who_knows_no_tls_until_that_is_not_allowed(tmp_p
             assert sorted(ways(two)) == sorted(ways(three)) == ["TLS", "TLS", "direct port"]
             assert ways(four) == ["TLS", "TLS"]
             (refused,) = one.log.named("peer.refused")
-            assert "speaks TLS only (--tls require)" in refused["reason"]
+            assert "accepts TLS only (--tls require)" in refused["reason"]
             (refused,) = four.log.named("peer.refused")
             assert "has no TLS, which --tls require refuses" in refused["reason"]
             for sender in (one, two, three):
@@ -121,8 +121,8 @@ def test_nobody_passes_for_a_node(tmp_path, authority):
                     await eventually(lambda: one.log.named("peer.refused") and two.log.named("peer.refused"))
                     (here,), (there,) = one.log.named("peer.refused"), two.log.named("peer.refused")
                     expected = {
-                        "agent/2": ("its certificate is of another role", "agent/2 may not speak for node 2"),
-                        "node/3": ("node/3 is there, and not node 2", "node/3 may not speak for node 2"),
+                        "agent/2": ("its certificate has another role", "agent/2 may not act as node 2"),
+                        "node/3": ("node/3, expected node 2", "node/3 may not act as node 2"),
                         "foreign": ("is not trusted by node/1", "is not trusted by node/2"),
                     }[name]
                     assert expected[0] in here["reason"] and expected[1] in there["reason"]
@@ -155,7 +155,7 @@ def test_a_peer_waits_until_its_stream_is_accepted(tmp_path, authority):
                             assert await call.code() is grpc.StatusCode.OK
                         else:
                             await call.write(b"")
-                            assert "waits until its stream is accepted" in await call.details()
+                            assert "must wait until its stream is accepted" in await call.details()
 
             await bridge.host().run(hurry)
             await eventually(lambda: is_idle(one.server))

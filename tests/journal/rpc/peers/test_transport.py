@@ -268,7 +268,7 @@ def test_a_peer_that_does_not_fit_is_refused_and_logged_once(
                 assert len(one.log.named("peer.refused")) == 1, one.log.entries
                 (refused,) = one.log.named("peer.refused")
                 by_tls = access_of(1) is not None and node != 2  # then its certificate says so before
-                assert ("node/3 is there, and not node 2" if by_tls else reason) in refused["reason"]
+                assert ("node/3, expected node 2" if by_tls else reason) in refused["reason"]
                 assert other.got == []
 
     run()
@@ -490,7 +490,7 @@ async def test_what_does_not_say_how_far_a_storage_had_come_is_refused(told: str
     transport = make_transport(2)
     transport.identify(Known())
     metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: told}
-    with pytest.raises(WrongCluster, match=r"synod-reached: .* does not say how far a storage had come"):
+    with pytest.raises(WrongCluster, match=r"synod-reached: .* is not a valid storage position"):
         await transport.admit(NodeId(1), metadata)
 
 

@@ -89,11 +89,11 @@ def test_plain_is_refused_in_words_where_tls_is_required(node, agent):
                 for method in (methods.SUBMIT_ONCE, methods.GET):
                     error = await refused(plain, method, method.request())
                     assert error.code() is grpc.StatusCode.PERMISSION_DENIED
-                    assert "speaks TLS only (--tls require): call it with an identity" in error.details()
+                    assert "accepts TLS only (--tls require): call it with an identity" in error.details()
                 error = await refused(plain, methods.EXCHANGE, pb.GetRequest())
                 assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
-            assert [entry["reason"][:19] for entry in here.log.named("caller.refused")] == [
-                "this node speaks TL"
+            assert [entry["reason"][:20] for entry in here.log.named("caller.refused")] == [
+                "this node accepts TL"
             ]
             assert here.server.plain_callers == 0
             by_tls = channel(here.endpoint, agent)
@@ -130,11 +130,11 @@ def test_who_is_not_of_the_cluster_is_refused(tmp_path, node, agent, authority):
             error = await refused(made_by_another, methods.GET, pb.GetRequest())
             assert error.code() is grpc.StatusCode.UNAVAILABLE
             (said,) = here.log.named("caller.refused")
-            assert said["reason"].startswith("its certificate does not count here: ")
+            assert said["reason"].startswith("its certificate is not trusted: ")
             of_another = channel(here.endpoint, elsewhere)
             error = await refused(of_another, methods.GET, pb.GetRequest())
             assert error.code() is grpc.StatusCode.PERMISSION_DENIED
-            assert "agent/a1 is of cluster other" in error.details()
+            assert "agent/a1 belongs to cluster other" in error.details()
             for each in (made_by_another, of_another):
                 await bridge.host().run(each.close)
 
@@ -289,7 +289,7 @@ def test_strangers_are_few_and_ask_for_little(node, agent, authority, monkeypatc
             await eventually(lambda: len(listener._connections) == 4)
             large = pb.GetRequest(keys=[bytes(2_000)] * 100)
             error = await refused(nobodies[-1], methods.GET, large)
-            assert "may not ask for so much" in error.details()
+            assert "may not send a request this large" in error.details()
 
             async def watch():
                 watches = [

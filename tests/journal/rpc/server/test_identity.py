@@ -98,7 +98,7 @@ async def test_a_token_of_the_journal_keeps_the_name_that_one_has(tmp_path):
     async with founded(tmp_path / "node-1") as here:
         first = await joined(here, tmp_path / "a", await tokened(here), name="box-7")
         assert first.identity.short == "agent/box-7"
-        with pytest.raises(PermissionDenied, match=r"agent/box-7 already.*--name box-7"):
+        with pytest.raises(PermissionDenied, match=r"agent/box-7 exists already.*--name box-7"):
             await joined(here, tmp_path / "b", await tokened(here), name="box-7")
         again = await joined(here, tmp_path / "b", await tokened(here, name="box-7"))  # it was off too long
         assert again.identity == first.identity
@@ -115,7 +115,7 @@ async def test_what_is_no_good_is_refused_with_the_reason(tmp_path):
         ):
             await joined(here, tmp_path / "a", other.tokens["agent"])
         unknown, _kept = new_token(Role.AGENT, "", (), here.tokens["agent"].fingerprint)
-        with pytest.raises(InvalidRequest, match="no join token that is known here"):
+        with pytest.raises(InvalidRequest, match="no known join token"):
             await joined(here, tmp_path / "a", unknown)
         assert not (tmp_path / "a" / "identity.pem").exists()
 

@@ -637,7 +637,7 @@ async def test_chain_is_given_by_slot() -> None:
 @guest
 async def test_leadership_goes_nowhere_in_a_cluster_of_one() -> None:
     async with served() as here:
-        with pytest.raises(Unavailable, match="nobody to hand over to"):
+        with pytest.raises(Unavailable, match="no other voter is reachable"):
             await here.connection.transfer_leadership(None)
         await here.connection.transfer_leadership(NodeId(1))
         with pytest.raises(InvalidRequest, match="node 2 is not a member"):
