@@ -19,6 +19,7 @@ from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
 from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
 from synod.apply.compose_container import MEMORY_MIB, container_of
 from synod.apply.compose_devices import mounted_tmpfs
+from synod.apply.compose_fields import ignored_in
 from synod.apply.compose_values import pairs
 from synod.apply.compose_variables import Interpolation
 from synod.apply.shape import (
@@ -311,9 +312,7 @@ class _Conversion:
             self._made.notes.append(unsupported(f"{where}.networks"))
         if service.get("container_name"):
             self._made.notes.append(f"{where}.container_name is ignored: each task names its containers")
-        for key in self._deploy(name):
-            if key not in ("mode", "replicas", "resources", "restart_policy", "update_config"):
-                self._made.notes.append(unsupported(f"{where}.deploy.{key}"))
+        self._made.notes += ignored_in(service, where)
 
     def _environment(self, name: str) -> dict[str, str]:
         """Return a service's variables: of its files, and over them its own."""

@@ -208,12 +208,6 @@ def _resources(service: Mapping[str, Any], where: str, notes: list[str]) -> dict
     given = as_map(as_map(service.get("deploy") or {}, f"{where}.deploy").get("resources") or {}, place)
     limits = as_map(given.get("limits") or {}, f"{place}.limits")
     reserved = as_map(given.get("reservations") or {}, f"{place}.reservations")
-    for part, fields in (("limits", limits), ("reservations", reserved)):
-        notes += [
-            unsupported(f"{place}.{part}.{name}")
-            for name in fields
-            if name not in ("cpus", "memory") and (part, name) != ("reservations", "devices")
-        ]
     found: dict[str, Any] = {}
     cores = reserved.get("cpus") or limits.get("cpus") or service.get("cpus")
     if cores:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import shlex
 from collections.abc import Iterator
 from typing import Any
@@ -446,3 +447,33 @@ def test_a_command_is_split_as_shlex_splits_it() -> None:
     for _ in range(20_000):
         command = "".join(rng.choices("a \t\n\r\f'\"\\#$é", k=rng.randrange(10)))
         assert split(shell_words, command) == split(shlex.split, command), command
+
+
+@pytest.mark.parametrize(
+    ("fields", "said"),
+    [
+        ("deploy: {update_config: {paralelism: 1}}", "paralelism: unknown field; did you mean parallelism?"),
+        ("deploy: {update_config: {order: start-frist}}", "order: expected stop-first or start-first"),
+        ("deploy: {mode: globl}", "deploy.mode: expected replicated or global"),
+        ("deploy: {replica: 2}", "did you mean replicas?"),
+        ("deploy: {resources: {limit: {memory: 1g}}}", "did you mean limits?"),
+        ("depends_on: {db: {conditon: service_healthy}}", "depends_on.db.conditon: unknown field"),
+        ("volumes: [{type: bind, source: /a, target: /a, readonly: true}]", "did you mean read_only?"),
+        ("ports: [{target: 80, publish: 8080}]", "ports[0].publish: unknown field"),
+    ],
+)
+def test_a_typo_in_a_nested_field_is_refused(fields, said):
+    with pytest.raises(InputInvalid, match=re.escape(said)):
+        _of(f"services: {{db: {{image: db}}, web: {{image: web, {fields}}}}}")
+
+
+def test_nested_fields_without_effect_are_named():
+    deploy = {
+        "update_config": {"order": "start-first", "parallelism": 1, "failure_action": "rollback", "x-own": 1},
+        "restart_policy": {"condition": "none"},
+    }
+    notes = _of({"services": {"web": {"image": "web", "mem_limit": "1g", "deploy": deploy}}}).notes
+    ignored = ("update_config.parallelism", "update_config.failure_action", "restart_policy.condition: none")
+    assert [note.partition("web.deploy.")[2] for note in notes] == [
+        f"{name} is not supported, and is ignored" for name in ignored
+    ]
