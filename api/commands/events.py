@@ -44,7 +44,13 @@ async def list_events(
     position = await _start(session, after, since_ms)
     end = None if follow else Position(await journal.revision())
     wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
+    same = {"region": region, "account": account, "cluster": cluster, "service": service, "types": types}
+
+    def resume() -> Json:
+        return {"resume": ("ListEvents", {**same, "follow": follow, "after": str(position)})}
+
     with session.reading_events() as shared:
+        await session.send(resume())
         async with trio.open_nursery() as nursery:
             hub = shared or Hub(journal, arns, get_logger())
             if shared is None:
@@ -52,7 +58,7 @@ async def list_events(
             while end is None or position < end:
                 events, position = await hub.until(position, end)
                 if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
-                    await session.send({"events": shown})
+                    await session.send({"events": shown, **resume()})
             nursery.cancel_scope.cancel()
     return {}
 

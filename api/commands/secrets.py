@@ -20,7 +20,6 @@ from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.secrets import store
 from cluster.secrets.references import SUFFIX
 from cluster.secrets.versions import VALUE_BYTES_MAX, living, new_secret, with_version
-from journal.offers import prefix_range
 
 LIST = "secretsmanager:ListSecrets"
 
@@ -33,8 +32,7 @@ async def list_secrets(session: Session) -> Json:
 async def get_secret(session: Session, *, name: str, stage: str, version: str = "") -> Json:
     """Return the ``value``, or why it is ``missing``."""
     await _require(session, "GetSecretValue", name)
-    at = await session.journal.get(keys.secret(name))
-    secret = living(at.value, time.time()) if at else None
+    secret = living(await store.SECRETS.get(session.journal, name), time.time())
     found = secret.version(id=version, stage=stage) if secret and secret.deleted_at is None else None
     value = await store.read(session.journal, keys.secret(name), found.id) if found else None
     if value is not None:
@@ -53,7 +51,7 @@ async def put_secret(
 
     async def decide(stored: bytes | None) -> store.Change:
         now = time.time()
-        before = living(stored, now) or fresh
+        before = living(store.SECRETS.decode(keys.secret(name), stored), now) or fresh
         await _require(session, "CreateSecret" if before is fresh else "PutSecretValue", name)
         if before is not fresh and description is not None:
             await _require(session, "UpdateSecret", name)
@@ -99,8 +97,8 @@ async def _require(session: Session, action: str, name: str) -> None:
 
 
 async def _all(session: Session) -> list[StoredSecret]:
-    rows = (await session.journal.scan(*prefix_range(keys.NAMED_SECRETS))).items
-    return sorted(filter(None, (living(at.value, time.time()) for _key, at in rows)), key=lambda it: it.name)
+    secrets = await store.SECRETS.list(session.journal, report=lambda error: session.note(f"synod: {error}"))
+    return sorted((it for it in secrets.values() if living(it, time.time())), key=lambda it: it.name)
 
 
 async def _suggestion(session: Session, name: str) -> str:

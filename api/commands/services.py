@@ -127,10 +127,25 @@ def _is_inactive(view: ServiceView) -> bool:
 async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``."""
     await session.warn_no_scheduler()
+    state = (await session.feed()).state
+    view = find_service(state, cluster, name)
+    if not wait:
+        return {"service": _described(state, view), "failure": ""}
+    primary = view.service.primary
+    return await _settled(session, cluster, name, primary.id if primary else "", quiet)
+
+
+async def wait_deployment(session: Session, *, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
+    """Go on waiting for a deployment. Returns as ``_outcome``."""
+    await permitted_service(session, cluster, name, "DescribeServices")
+    return await _settled(session, cluster, name, deployment, quiet)
+
+
+async def _settled(session: Session, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
     feed = await session.feed()
-    view = find_service(feed.state, cluster, name)
-    deployment = view.service.primary.id if view.service.primary else ""
-    seen = {event.id for event in view.rollout.events}
+    seen = {event.id for event in find_service(feed.state, cluster, name).rollout.events}
+    params = {"cluster": cluster, "name": name, "deployment": deployment, "quiet": quiet}
+    await session.send({"resume": ("WaitDeployment", params)})
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)
@@ -140,9 +155,8 @@ async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet:
             seen.add(event.id)
         return now is None or bool(_failure(now, deployment)) or _is_rolled_out(state, now, deployment)
 
-    if wait:
-        view = find_service(await feed.until(is_settled), cluster, name)
-    return {"service": _described(feed.state, view), "failure": _failure(view, deployment) if wait else ""}
+    view = find_service(await feed.until(is_settled), cluster, name)
+    return {"service": _described(feed.state, view), "failure": _failure(view, deployment)}
 
 
 def _failure(view: ServiceView, deployment: str) -> str:

@@ -105,9 +105,20 @@ async def run_command(
         )
         placed = await _in_batches(session, place, count, count if gang or queue else BATCH_TASKS)
     if wait and placed:
-        views = await run_task.wait_tasks(feed, cluster, placed)
-        for start in range(0, len(views) or 1, PAGE_ROWS):
-            await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS])})
+        await wait_tasks(session, cluster=cluster, tasks=tuple(placed))
+    return {}
+
+
+async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) -> Json:
+    """Send tasks in pages, once they have all stopped."""
+    from schedulers import run_task
+
+    await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+    await session.send({"resume": ("WaitTasks", {"cluster": cluster, "tasks": tasks})})
+    feed = await session.feed()
+    views = await run_task.wait_tasks(feed, cluster, tasks)
+    for start in range(0, len(views) or 1, PAGE_ROWS):
+        await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS]), "resume": None})
     return {}
 
 
@@ -189,7 +200,7 @@ async def stop_tasks(
     session: Session, *, cluster: str, tasks: tuple[str, ...], reason: str, wait: bool = False
 ) -> Json:
     """Stop tasks, named by prefixes of their ids. None is stopped unless all are found and allowed."""
-    from schedulers.run_task import wait_tasks
+    from schedulers import run_task
 
     feed, views = await session.feed(), []
     for prefix in tasks:
@@ -201,7 +212,7 @@ async def stop_tasks(
     revisions = [await ops.stop_task(session.journal, view, now=time.time(), reason=reason) for view in views]
     await feed.reached(max(filter(None, revisions), default=0))
     if wait:
-        views = await wait_tasks(feed, cluster, [view.id for view in views])
+        views = await run_task.wait_tasks(feed, cluster, [view.id for view in views])
     views = [feed.state.task(cluster, view.id) or view for view in views]
     return {"revision": feed.state.revision, "tasks": _rows(feed.state, views)}
 

@@ -10,8 +10,10 @@ from typing import Any, Final
 from api.aws.arns import Arns
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import SECRETS, described, find, living, named
+from api.secretsmanager.lookup import described, find, named
 from cluster.records.secrets import StoredSecret
+from cluster.secrets.store import SECRETS
+from cluster.secrets.versions import living
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _WORD_PART: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W_A-Za-z0-9]+")
@@ -36,7 +38,7 @@ async def list_secrets(call: Call[Arns]) -> Mapping[str, Any]:
         is_visible = secret.deleted_at is None or call.get("IncludePlannedDeletion", False)
         return is_visible and all(_passes(secret, key, values) for key, values in filters)
 
-    secrets = [secret for secret in (await call.api.list(SECRETS)).values() if living(call, secret)]
+    secrets = [secret for secret in (await call.api.list(SECRETS)).values() if living(secret, call.now())]
     shown, more = call.paginate(secrets, position, keep=is_listed, descending=call.get("SortOrder") == "desc")
     return {"SecretList": [described(call, secret) for secret in shown], **more}
 

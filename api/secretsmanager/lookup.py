@@ -17,10 +17,9 @@ from cluster.arn import name_in
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.secrets.references import SUFFIX
-from cluster.secrets.store import Change
-from cluster.update import SetAside, Table, resolved
-
-SECRETS = Table(StoredSecret, keys.secret, keys.NAMED_SECRETS)
+from cluster.secrets.store import SECRETS, Change
+from cluster.secrets.versions import living
+from cluster.update import SetAside, resolved
 
 
 def refused(message: str) -> ApiError:
@@ -39,11 +38,6 @@ def name_in_arn(text: str) -> str | None:
     return name_in(text, "secretsmanager", "secret:")
 
 
-def living(call: Call[Arns], secret: StoredSecret | None) -> StoredSecret | None:
-    """Return a secret unless its recovery window is over, and it only waits to be erased."""
-    return None if secret and secret.goes_at is not None and secret.goes_at <= call.now() else secret
-
-
 async def find(call: Call[Arns], secret_id: str) -> StoredSecret:
     """Return the secret that has this name or ARN, whole or without the six characters that end it.
 
@@ -55,7 +49,7 @@ async def find(call: Call[Arns], secret_id: str) -> StoredSecret:
     if in_arn and (match := SUFFIX.fullmatch(name)):
         names.append(match[1])
     for one in names:
-        secret = living(call, (await SECRETS.read(call.api.journal, one))[0])
+        secret = living((await SECRETS.read(call.api.journal, one))[0], call.now())
         if secret is not None and name in (secret.name, f"{secret.name}-{secret.suffix}"):
             return secret
     raise not_found()
@@ -86,7 +80,7 @@ async def change(call: Call[Arns], changed: Changed, *, may_be_deleted: bool = F
 
     async def decide(value: bytes | None) -> Change | None:
         nonlocal last
-        secret = living(call, SECRETS.decode(key, value))
+        secret = living(SECRETS.decode(key, value), call.now())
         if secret is None or secret.suffix != last.suffix:
             raise not_found()
         if not may_be_deleted:

@@ -11,14 +11,14 @@ from api.aws.arns import Arns
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.secretsmanager.lookup import SECRETS, change, described, find, living, named, refused, wrong
+from api.secretsmanager.lookup import change, described, find, named, refused, wrong
 from api.secretsmanager.values import DAY_S, NewValue, new_value, with_value
 from cluster import keys
 from cluster.controller.scan import Page, Scan
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
-from cluster.secrets.store import Change
-from cluster.secrets.versions import NameRefused, is_expired, new_secret
+from cluster.secrets.store import SECRETS, Change
+from cluster.secrets.versions import NameRefused, is_expired, living, new_secret
 from cluster.update import SetAside
 from journal.offers import Offer
 
@@ -47,7 +47,7 @@ async def create_secret(call: Call[Arns]) -> Mapping[str, Any]:
 
     async def decide(there: bytes | None) -> Change | None:
         nonlocal made
-        old = living(call, SECRETS.decode(key, there))
+        old = living(SECRETS.decode(key, there), call.now())
         if old is None:
             made = replace(made, versions=())
             wanted = Change(made) if value is None else await with_value(call, made, value)

@@ -16,7 +16,6 @@ from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
 from api.secretsmanager.lookup import (
-    SECRETS,
     arn_of,
     change,
     check_kept,
@@ -139,7 +138,7 @@ async def _note_access(call: Call[Arns], secret: StoredSecret) -> None:
     today, label = call.now() // DAY_S * DAY_S, f"read secret {secret.name}"
     if secret.accessed_at != today:
         with suppress(JournalError):
-            await SECRETS.update(
+            await store.SECRETS.update(
                 call.api.journal,
                 secret.name,
                 lambda old: old and replace(old, accessed_at=today),

@@ -9,10 +9,12 @@ from cluster import keys
 from cluster.codec import Record
 from cluster.records.secrets import StoredSecret
 from cluster.secrets.references import Found, find, parse, records_of
-from cluster.update import transact
+from cluster.update import Table, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.offers import Delete, DeleteRange, Offer, prefix_range
+
+SECRETS = Table(StoredSecret, keys.secret, keys.NAMED_SECRETS)
 
 
 class Change(NamedTuple):

@@ -7,7 +7,6 @@ that is tried out before it becomes the current one (``move``).
 
 from __future__ import annotations
 
-import math
 import re
 import string
 from collections.abc import Iterable
@@ -50,21 +49,17 @@ def new_secret(name: str, now: float, rng: Random, suffix: str = "") -> StoredSe
     return StoredSecret(name=name, suffix=suffix, created_at=now, changed_at=now)
 
 
-def living(value: bytes | None, now: float) -> StoredSecret | None:
-    """Return the secret of a record, None where there is none, or none any more."""
-    if value is None:
-        return None
-    try:
-        secret = StoredSecret.unpack(value)
-    except RecordInvalid:
-        return None  # it counts as absent, as every such record does
-    return None if secret.goes_at is not None and secret.goes_at <= now else secret
+def living(secret: StoredSecret | None, now: float) -> StoredSecret | None:
+    """Return a secret unless its recovery window is over, and it only waits to be erased."""
+    return None if secret and secret.goes_at is not None and secret.goes_at <= now else secret
 
 
 def is_expired(value: bytes, now: float) -> bool:
     """Say whether a record is that of a deleted secret whose recovery window is over."""
-    secret = living(value, -math.inf)
-    return secret is not None and secret.goes_at is not None and secret.goes_at <= now
+    try:
+        return living(StoredSecret.unpack(value), now) is None
+    except RecordInvalid:
+        return False
 
 
 def with_version(secret: StoredSecret, version: SecretVersion) -> StoredSecret:

@@ -40,7 +40,7 @@ def emit_table(
         table(columns, rows, right=right)
 
 
-def warn(text: str) -> None:
+def warn(text: str | Exception) -> None:
     click.echo(f"synod: {text}", err=True)
 
 

@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -255,7 +256,7 @@ def update(target: Target, name: str, policies: list[Attached]) -> None:
 @target_options
 def list_(target: Target) -> None:
     """List users and roles, with their policies and keys."""
-    found = with_journal(target, users.TABLE.list)
+    found = with_journal(target, functools.partial(replace(users.TABLE, unreadable=None).list, report=warn))
     rows = []
     for name, one in found.items():
         keys = (f"{key.id} ({clock(key.created_at, '%F')})" for key in one.keys)

@@ -9,6 +9,7 @@ import re
 import secrets
 import sys
 import time
+from functools import partial
 from urllib.parse import urlsplit
 
 import click
@@ -26,7 +27,7 @@ from journal.offers import Offer, Put, prefix_range
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse, validating
 from synod.cli.options import examples, option
-from synod.cli.output import emit, emit_table
+from synod.cli.output import emit, emit_table, warn
 
 KEY_BYTES = 32
 
@@ -112,7 +113,7 @@ def list_webhooks(target: Target) -> None:
 
     The path of a URL is secret, and not shown.
     """
-    records = with_journal(target, Table(Webhook, webhook_key, WEBHOOKS).list)
+    records = with_journal(target, partial(Table(Webhook, webhook_key, WEBHOOKS).list, report=warn))
     rows = [
         {"name": name, "origin": it.origin, "networks": it.networks, "arn": _arn(name)}
         for name, it in records.items()

@@ -91,6 +91,8 @@ def of_commands(app, task):
         "stop_timeout_s": 1,
         "attributes": {},
         "reason": "",
+        "deployment": "",
+        "quiet": True,
         "changes": {},
         "stage": "A",
         "value": "eA==",

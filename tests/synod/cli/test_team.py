@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import urllib.request
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 import boto3
@@ -397,6 +397,54 @@ def test_calls_are_validated(site, service, operation, params, code, words):
     assert failure.value.code == code
 
 
+def test_waits_go_on_when_the_api_restarts(people, site, tmp_path):
+    serve(people, "back", tmp_path)
+    assert people.member("service", "scale", "back", "1", "--wait").code == 0
+    site.kill("scheduler-1")  # so the deployment outlasts the API
+    gate, key = tmp_path / "gate", ("--profile", "ann")
+    script = f"until [ -e {gate} ]; do sleep 0.1; done; exit 7"
+    with ExitStack() as stack:
+
+        def start(*words):
+            process = stack.enter_context(synod_process(*words))
+            stack.callback(process.kill)
+            return process
+
+        events = start("events", "--follow", "--after", "0", "--json", *key)
+        seen = [events.stdout.readline()]
+        run_ = start(
+            "run", "--wait", "--cpu", "1", "--family", "default-gate", *key, "--", "sh", "-c", script
+        )
+        restart = start("service", "restart", "back", "--wait", *key)
+        until(lambda: "default-gate" in people.member("ps").out)
+        until(lambda: len(people.member("service", "show", "back", "--json").json["deployments"]) == 2)
+        site.kill("api")
+        gate.touch()
+        site.start()
+        site.start_api()
+        out, err = run_.communicate(timeout=DEADLINE_S)
+        assert run_.returncode == 1 and "reconnecting" in err and out.count("default-gate") == 1, (out, err)
+        _, err = restart.communicate(timeout=DEADLINE_S)
+        assert restart.returncode == 0 and "reconnecting" in err, err
+        whole = people.member("events", "--after", "0", "--json").out.splitlines(keepends=True)
+        seen += [events.stdout.readline() for _ in whole[1:]]
+        assert seen == whole, "none is lost or repeated"
+    assert people.member("ps", "--all").out.count("default-gate") == 1
+    assert people.member("service", "rm", "back", "--force", "--wait").code == 0
+
+
+def test_invalid_records_are_named_and_not_overwritten(people):
+    for key, command in (("secret/named", "secret"), ("webhook", "webhook"), ("identity/user", "user")):
+        assert people.operator("put", f"{key}/junk", "garbage").code == 0
+        done = people.operator(command, "list")
+        assert done.code == 0 and "junk" not in done.out and f"{key}/junk is invalid" in done.err, done
+        if command == "secret":
+            for words in (("get", "junk"), ("put", "junk", "--value", "x")):
+                done = people.operator("secret", *words)
+                assert done.code == 1 and f"{key}/junk is invalid" in done.err, done
+        assert people.operator(command, "rm", "junk").code == 0
+
+
 def test_following_ends_with_its_reader(people):
     assert people.operator("run", "--wait", "--", "true").code == 0
     with synod_process("events", "--follow", "--after", "0", "--profile", "ann") as process:
@@ -418,7 +466,7 @@ def test_following_ends_with_the_users_key(people):
             _, err = process.communicate(timeout=DEADLINE_S)
         finally:
             process.kill()
-    assert process.returncode == 3 and "permissions changed" in err, err
+    assert process.returncode == 1 and "permissions changed" in err, err
 
 
 @pytest.mark.parametrize(
