@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -120,9 +120,9 @@ class Worker:
         try:
             for key, parsed in changed or ():
                 if parsed is not None and parsed.kind in self._kinds:
-                    concerned += self.controller.keys_for(context, parsed)
+                    concerned += _checked(self.controller.keys_for(context, parsed))
                 elif key.startswith(self._prefixes):
-                    concerned += self.controller.keys_for_record(context, key)
+                    concerned += _checked(self.controller.keys_for_record(context, key))
         except Exception as error:
             self._runtime.log.error("controller.bug", controller=self.controller.name, exc_info=error)
             concerned.append(ALL)
@@ -169,7 +169,7 @@ class Worker:
         if ALL in queue.due(now) and queue.take(ALL, now):
             failures = {}
             try:
-                for key in controller.keys(context):
+                for key in _checked(controller.keys(context)):
                     queue.add(key)
             except Exception as error:
                 failures[""] = self._failure(ALL, error)
@@ -199,14 +199,17 @@ class Worker:
             result = controller.reconcile(context, key)
             offers = [("", offer) for offer in result.offers]
             parts = {part: made for part, made in result.parts.items() if part not in held}
+            offers += [(part, made) for part, made in parts.items() if not isinstance(made, Exception)]
+            for _, made in offers:
+                if not isinstance(made, Offer):
+                    raise TypeError(f"expected an Offer, got {type(made).__name__}")
+            if result.pause_s:
+                queue.pause(key, now + result.pause_s)
             if result.wake_at is not None:
                 queue.add_at(key, context.monotonic + max(WAKE_MIN_S, result.wake_at - context.now))
         except Exception as error:
             self._settle(key, {"": self._failure(key, error)}, now, won=False)
             return None
-        if result.pause_s:
-            queue.pause(key, now + result.pause_s)
-        offers += [(part, made) for part, made in parts.items() if isinstance(made, Offer)]
         races = offers and not isinstance(controller, Reading)  # copies read at different times
         if races and queue.yields(key, [offer for _, offer in offers], now):
             return None
@@ -275,6 +278,14 @@ class Worker:
             log.error("controller.failing", controller=name, key=shown(each), reason=after[each])
         for each in sorted(before.keys() - after.keys()):
             log.info("controller.recovered", controller=name, key=shown(each))
+
+
+def _checked(given: Iterable[Key]) -> Iterator[Key]:
+    """Keys are hashed and sorted later, where an error could not be blamed on their controller."""
+    for key in given:
+        if not isinstance(key, tuple) or not all(isinstance(part, str) for part in key):
+            raise TypeError(f"a key must be a tuple of strings, not {key!r:.80}")
+        yield key
 
 
 def prefixes_of(controllers: Iterable[Controller]) -> list[bytes]:

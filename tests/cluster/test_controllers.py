@@ -300,6 +300,39 @@ async def test_no_bug_in_listing_keys_ends_it_and_timers_follow_the_wall_clock(t
         assert await here.journal.get(b"rang") and count(runtimes, "accepted") == 1
 
 
+@pytest.mark.parametrize(
+    ("key", "result"),
+    [
+        (("bad",), Result([b"not an offer"])),
+        (("bad",), Result(parts={"part": None})),
+        (("bad",), Result(pause_s="soon")),
+        (("bad",), Result([Offer((Put(b"key", object()),))])),
+        (["bad"], Result()),
+        ((7,), Result()),
+    ],
+)
+async def test_a_value_of_the_wrong_type_is_listed_and_delays_no_other(key, result, tmp_path, autojump_clock):
+    class Careless(Alarm):
+        def keys(self, context):
+            return [("good",), key]
+
+        def keys_for(self, context, changed):
+            return [key]
+
+        def reconcile(self, context, key):
+            return Result([Offer((Put(b"done", b""),))], pause_s=600) if key == ("good",) else result
+
+    async with stage(tmp_path) as here:
+        runtimes = []
+        here.nursery.start_soon(
+            lambda: run_controllers(here.journal, [Careless()], wall=wall, started=runtimes.append)
+        )
+        await trio.sleep(5)
+        await here.journal.offer(puts(cluster_of("c")))
+        await trio.sleep(5)
+        assert len(runtimes[0].errors()) == 1 and await here.journal.get(b"done")
+
+
 def test_a_copy_that_lost_yields_while_the_winner_makes_steps_and_no_longer():
     queue, key = WorkQueue(random.Random(0)), ("k",)
 
