@@ -70,7 +70,7 @@ class Record:
         try:
             value = msgpack.unpackb(data)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise RecordInvalid("", f"not a msgpack map: {error}") from error
+            raise RecordInvalid("", "not a msgpack map") from error
         return cls.from_map(value)
 
     @classmethod

@@ -305,7 +305,7 @@ async def ensure_definition(
         revisions = [at.record for at in state.family(family)]
         wanted = TaskDefinition(
             family=family,
-            revision=revisions[-1].revision + 1 if revisions else 1,
+            revision=state.next_revision(family),
             cpu=cpu,
             memory=memory,
             container_definitions=tuple(containers),

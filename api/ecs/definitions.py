@@ -99,9 +99,7 @@ async def register_task_definition(call: Call) -> Mapping[str, Any]:
         fields[present.ASKED] = changes
 
     def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
-        known = state.family(family)
-        revision = known[-1].record.revision + 1 if known else 1
-        record = _record({**fields, "revision": revision}, tags)
+        record = _record({**fields, "revision": state.next_revision(family)}, tags)
         return offers.register_task_definition(record, at=state.revision), record
 
     record = await call.change(decide)

@@ -364,6 +364,12 @@ class ClusterState:
         the placeholder of an erased revision."""
         return list(self._tables.families.get(family, {}).values())
 
+    def next_revision(self, family: str) -> int:
+        """Return a family's first number that was never used. An invalid record keeps its number."""
+        invalid = (keys.parse(key) for key in self.invalid if key.startswith(keys.family(family)))
+        numbers = [at.record.revision for at in self.family(family)[-1:]]
+        return max([0, *numbers, *(parsed.revision for parsed in invalid if parsed)]) + 1
+
     def revisions(self, family: str) -> list[At[TaskDefinition]]:
         """Return the revisions of a family that have not been erased, in order."""
         return [at for at in self.family(family) if not at.record.is_erased]
