@@ -5,8 +5,8 @@ command's own process; with an access key, in an API process (``route``). Either
 ``async (Session, **parameters) -> JSON``: its signature declares its parameters, and it checks its own
 permissions. To add one, write the function and list it here.
 
-An operation that goes on to wait or follow sends a part with ``resume``: the operation and parameters that do the
-rest. If the API then restarts, the command calls that, and so repeats no change.
+An operation that goes on to wait or follow sends a part with ``resume``: the operation and parameters that
+do the rest. If the API then restarts, the command calls that, and so repeats no change.
 
 Modules are imported on first use, so that a command loads only what it needs.
 """

@@ -68,15 +68,18 @@ async def node_keys(journal: Journal, access: Access, request: pb.KeysRequest) -
 
     Those count as failures: a member can sign itself a new certificate, and fetch the new key with it.
     """
-    revoked, found = await revoked_names(journal), []
-    for member, status in await statuses_of(journal, await journal.members(), CALL_S):
-        if f"node/{member.node}" in revoked:
-            status = f"it was revoked: run `synod member remove {member.node}` first"
+    revoked, members = await revoked_names(journal), await journal.members()
+    found = {
+        it.node: NodeKeys(it.node, error=f"it was revoked: run `synod member remove {it.node}` first")
+        for it in members
+        if f"node/{it.node}" in revoked
+    }
+    for member, status in await statuses_of(journal, [it for it in members if it.node not in found], CALL_S):
         if isinstance(status, str):
-            found.append(NodeKeys(member.node, error=status))
+            found[member.node] = NodeKeys(member.node, error=status)
         else:
-            found.append(await trio.to_thread.run_sync(_keys_of, member, access, request))
-    return found
+            found[member.node] = await trio.to_thread.run_sync(_keys_of, member, access, request)
+    return [found[node] for node in sorted(found)]
 
 
 def _keys_of(member: NodeMember, access: Access, request: pb.KeysRequest) -> NodeKeys:

@@ -101,8 +101,8 @@ class Interpolation:
 
         A name without a value takes that of ``variables``. ``raw``: no quotes, comments or interpolation.
         """
-        line_end = "\r\n" if "\n" in data else "\r"
-        data = data.removeprefix("\ufeff").replace(line_end, "\n") + "\n"
+        line_end = "\r\n" if "\n" in data.rstrip("\n") else "\r"
+        data = data.removeprefix("\ufeff").replace("\r\n", "\n").replace(line_end, "\n") + "\n"
         scope = ChainMap(variables, earlier)  # type: ignore[arg-type]  # it is only read
         at, number = 0, 1
         while at < len(data):

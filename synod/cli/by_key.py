@@ -81,9 +81,9 @@ def _request(
     timeout = httpx.Timeout(api.timeout_s, read=silent_s)
     try:
         with (
-            suppress(httpx.RemoteProtocolError),
             httpx.Client(verify=_trust(api), timeout=timeout, trust_env=False) as client,
             client.stream(method, api.url + path, headers=headers, content=body) as reply,
+            suppress(httpx.RemoteProtocolError),
         ):
             yield reply
     except httpx.HTTPError as error:
@@ -177,7 +177,7 @@ def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) ->
             except (ValueError, TypeError, KeyError, AttributeError):
                 raise _refused(line) from None
             print_piece(piece)
-    raise CommandFailed(f"the API at {api.url} {ENDED_EARLY}")
+    raise unavailable(f"the API at {api.url} {ENDED_EARLY}", "")
 
 
 def _signed(

@@ -167,8 +167,8 @@ def _mutation(data: Any, where: str) -> Mutation:
             return DeleteRange(*_range(subject, place))
         case "adjust":
             _need(fields, "deltas", where)
-            amounts = (_numbers(fields.get(name, {}), f"{where}.{name}") for name in _MUTATIONS[kind])
-            return Adjust(from_json(subject, place), *amounts)
+            amounts = {name: _numbers(fields.get(name, {}), f"{where}.{name}") for name in _MUTATIONS[kind]}
+            return Adjust(from_json(subject, place), **amounts)
         case "add" | "remove":
             return (SetAdd if kind == "add" else SetRemove)(
                 from_json(subject, place), *_members(fields, where)

@@ -77,9 +77,8 @@ def _given(command: click.Command, context: click.Context, words: Sequence[str])
         if source is ParameterSource.COMMANDLINE:
             if isinstance(path := context.params[name], Path) and not path.is_absolute():
                 raise misuse(f"{flag} {path}: a unit needs an absolute path")
-            is_negated = (
-                typed[name] is False and option.default is None
-            )  # omitting it would mean a third thing
+            # Omitting such a flag would mean a third thing.
+            is_negated = typed[name] is False and option.default is None
             yield (option.secondary_opts[0], True) if is_negated else (flag, typed[name])
         elif source is ParameterSource.ENVIRONMENT and name == "endpoints":
             yield flag, ",".join(context.params[name])

@@ -152,8 +152,9 @@ def test_any_text_is_read_or_refused():
         assert Interpolation().fill(text.replace("$", "$$"), SHELL, "") == text
 
 
+@pytest.mark.parametrize("last", ["", "\n"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_an_env_file_may_have_any_line_ends(line_end: str) -> None:
+def test_an_env_file_may_have_any_line_ends(line_end: str, last: str) -> None:
     variables: dict[str, str] = {}
-    Interpolation().read_env_file(line_end.join(["# note", "A=1", 'B="2"', ""]), ".env", {}, variables)
+    Interpolation().read_env_file(line_end.join(["# note", "A=1", 'B="2"', last]), ".env", {}, variables)
     assert variables == {"A": "1", "B": "2"}

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
@@ -15,6 +17,7 @@ import pytest
 
 from api.commands.expose import NOT_FOUND, Exposure, overlapped
 from api.elbv2.listeners import LISTENERS_MAX
+from cluster import keys
 from cluster.records import Action, ForwardTo, Listener, Rule
 from synod.cli.api_client import KeyTarget, settings_of
 from synod.cli.app import run
@@ -434,15 +437,43 @@ def test_waits_go_on_when_the_api_restarts(people, site, tmp_path):
 
 
 def test_invalid_records_are_named_and_not_overwritten(people):
-    for key, command in (("secret/named", "secret"), ("webhook", "webhook"), ("identity/user", "user")):
-        assert people.operator("put", f"{key}/junk", "garbage").code == 0
+    for command, key in (
+        ("secret", keys.secret("junk").decode()),
+        ("webhook", "webhook/junk"),
+        ("user", "identity/user/junk"),
+    ):
+        assert people.operator("put", key, "garbage").code == 0
         done = people.operator(command, "list")
-        assert done.code == 0 and "junk" not in done.out and f"{key}/junk is invalid" in done.err, done
+        assert done.code == 0 and "junk" not in done.out and f"{key} is invalid" in done.err, done
         if command == "secret":
             for words in (("get", "junk"), ("put", "junk", "--value", "x")):
                 done = people.operator("secret", *words)
-                assert done.code == 1 and f"{key}/junk is invalid" in done.err, done
+                assert done.code == 1 and f"{key} is invalid" in done.err, done
         assert people.operator(command, "rm", "junk").code == 0
+
+
+def test_an_invalid_task_definition_keeps_its_number(people):
+    assert people.operator("put", "taskdef/default-junk/1", "garbage").code == 0
+    ran = people.member("run", "--family", "default-junk", "--wait", "--", "true")
+    assert ran.code == 0 and "default-junk:2" in ran.out, ran
+    assert people.operator("del", "taskdef/default-junk/1").code == 0
+
+
+@pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"])
+@pytest.mark.parametrize("words", [["ps"], ["logs", "abc"]], ids=" ".join)
+def test_an_api_that_hangs_up_is_unavailable(synod, monkeypatch, words, sent):
+    monkeypatch.delenv("AWS_PROFILE", raising=False)
+
+    def hang_up():
+        with server.accept()[0] as connection:
+            connection.recv(65_536)
+            connection.sendall(sent)
+
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as thread:
+        server.settimeout(DEADLINE_S)
+        thread.submit(hang_up)
+        done = synod(*words, "--endpoint-url", f"http://127.0.0.1:{server.getsockname()[1]}")
+    assert done.code == 3 and "the API at" in done.err, done
 
 
 def test_following_ends_with_its_reader(people):
