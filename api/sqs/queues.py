@@ -47,6 +47,8 @@ async def create_queue(call: Call[Arns]) -> Mapping[str, Any]:
     queue, _ = queue_of(call)
     if attributes.changed(queue, given) != queue:
         raise ApiError("QueueNameExists", f"The queue {name} already exists, with different attributes.")
+    if not new.tags.items() <= queue.tags.items():
+        call.warnings["tags"] = "is not applied to a queue that exists: use TagQueue"
     return {"QueueUrl": _url(call, name)}
 
 

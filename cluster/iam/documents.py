@@ -181,8 +181,6 @@ def read_arns(given: object, where: str) -> tuple[str, ...]:
     for place, pattern in patterns:
         if pattern != "*" and Arn.parse(pattern) is None:
             raise DocumentInvalid(f'{place}: {pattern[:80]!r} is neither "*" nor an ARN of six parts')
-        if "${" in pattern:
-            raise DocumentInvalid(f"{place}: policy variables are not supported")
     return tuple(pattern for _, pattern in patterns)
 
 
@@ -195,6 +193,8 @@ def read_strings(given: object, where: str) -> Sequence[tuple[str, str]]:
     for place, item in zip(places, items, strict=True):
         if not isinstance(item, str) or not 1 <= len(item) <= PATTERN_CHARACTERS_MAX:
             raise DocumentInvalid(f"{place}: expected a string of 1 to {PATTERN_CHARACTERS_MAX} characters")
+        if "${" in item:
+            raise DocumentInvalid(f"{place}: policy variables are not supported")
     return list(zip(places, items, strict=True))
 
 

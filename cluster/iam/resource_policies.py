@@ -22,6 +22,7 @@ from cluster.iam.documents import Condition, DocumentInvalid, Need, Statement
 _ANY = ("*",)
 _ELEMENTS = ("Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource")
 _OPERATOR = re.compile(r"(?:(?:Arn|String)(?P<negated>Not)?(?:Equals|Like)|Bool)(?P<if_exists>IfExists)?")
+_ACCOUNT = re.compile(r"[0-9]{12}|[0-9]*[*?][0-9*?]*|\$\{aws:\w+Account\}")
 _ARN_KEYS = ("aws:sourcearn", "aws:principalarn")
 _ACCOUNT_KEYS = ("aws:sourceaccount", "aws:sourceowner", "aws:principalaccount")
 _FLAG_KEYS = ("aws:securetransport", "aws:principalisawsservice")
@@ -39,8 +40,8 @@ class Denial(NamedTuple):
 def from_user(arn: str, *, is_tls: bool) -> dict[str, str]:
     """Return the context of a request by the root, a user or a task."""
     return {
-        "Principal": _principal(arn),
-        "aws:principalarn": _canonical(arn),
+        "Principal": f"AWS:{arn.rpartition(':')[2]}",
+        "aws:principalarn": re.sub(r":sts:(:[^:]*):assumed-role/([^/]+)/.*", r":iam:\1:role/\2", arn),
         "aws:principalaccount": "",
         "aws:principalisawsservice": "false",
         "aws:securetransport": json.dumps(is_tls),
@@ -119,12 +120,12 @@ def _element(name: str, given: Any, where: str) -> Condition:
     principals = {"AWS": given} if given == "*" else given
     documents.check_object(principals, where, ("AWS", "Service"))
     patterns = [
-        _principal(text) if kind == "AWS" else f"Service:{text}"
+        _principal(text, place) if kind == "AWS" else f"Service:{text}"
         for kind, texts in principals.items()
-        for _, text in documents.read_strings(texts, f"{where}.{kind}")
+        for place, text in documents.read_strings(texts, f"{where}.{kind}")
     ]
-    if "" in patterns:
-        raise DocumentInvalid(f'{where}.AWS: expected "*", an account, or the ARN of a user or a role')
+    if not patterns:
+        raise DocumentInvalid(f"{where}: expected AWS or Service")
     if "AWS:root" in patterns and not is_negated:  # a Deny of an account covers its users and roles
         patterns.append("AWS:*")
     return Condition(key, tuple(patterns), is_negated)
@@ -133,15 +134,20 @@ def _element(name: str, given: Any, where: str) -> Condition:
 def _condition(operator: str, key: str, given: Any, where: str) -> Condition:
     form, name = _OPERATOR.fullmatch(operator), key.lower()
     where = f"{where}.{documents.shown(operator)}.{documents.shown(key)}"
-    if name not in _KEYS or not (form or operator == "Null"):
+    keys = _FLAG_KEYS if operator.startswith("Bool") else _ARN_KEYS if operator.startswith("Arn") else _KEYS
+    if name not in keys or not (form or operator == "Null"):
         raise DocumentInvalid(f"{where}: not supported")
     if form is None or name in _FLAG_KEYS:
         patterns = tuple(str(value).lower() for value in _listed(given))
         if patterns not in (("true",), ("false",)):
             raise DocumentInvalid(f"{where}: expected true or false")
     elif name in _ARN_KEYS:
-        patterns = tuple(map(_canonical, documents.read_arns(given, where)))
+        patterns = tuple(_without_path(arn, where) for arn in documents.read_arns(given, where))
+        if any(":sts:" in arn for arn in patterns):
+            raise DocumentInvalid(f"{where}: expected the ARN of a role, not of a session")
     elif name in _ACCOUNT_KEYS:  # as in ARNs, any account means this cluster
+        if given == [] or not all(_ACCOUNT.fullmatch(str(value)) for value in _listed(given)):
+            raise DocumentInvalid(f"{where}: expected an account of 12 digits")
         patterns = _ANY
     else:
         patterns = tuple(text for _, text in documents.read_strings(given, where))
@@ -150,19 +156,24 @@ def _condition(operator: str, key: str, given: Any, where: str) -> Condition:
     return Condition(name, patterns, bool(form["negated"]), bool(form["negated"] or form["if_exists"]))
 
 
-def _principal(text: str) -> str:
-    """Return ``AWS:root``, ``AWS:user/NAME``, ``AWS:role/NAME`` or ``*``; "" for anything else."""
+def _principal(text: str, where: str) -> str:
+    """Return a pattern for the ``Principal`` of ``from_user``. A role stands for all its sessions."""
     if re.fullmatch(r"[0-9]{12}", text):
         return "AWS:root"
-    if arn := re.fullmatch(r"arn:[^:]*:iam::[^:]*:(root|(user|role)/.+)", _canonical(text)):
-        return f"AWS:{arn[1]}"
-    return "*" if text == "*" else ""
+    form = r"arn:[^:]*:(?:iam|sts)::[^:]*:(root|user/.+|role/(?P<role>.+)|assumed-role/.+/.+)"
+    if arn := re.fullmatch(form, _without_path(text, where)):
+        return f"AWS:assumed-role/{arn['role']}/*" if arn["role"] else f"AWS:{arn[1]}"
+    if text != "*":
+        raise DocumentInvalid(f'{where}: expected "*", an account, or the ARN of a user, a role or a session')
+    return text
 
 
-def _canonical(arn: str) -> str:
-    """Return a role's ARN for that of its session, and drop IAM paths: users and roles have none here."""
-    arn = re.sub(r":sts:(:[^:]*):assumed-role/([^/]+)/.*", r":iam:\1:role/\2", arn)
-    return re.sub(r"(:iam::[^:]*:(?:user|role))/[^*?]*(/[^/*?]+)$", r"\1\2", arn)
+def _without_path(arn: str, where: str) -> str:
+    """Drop an IAM path, except those of certificate holders: no other user or role has one here."""
+    parts = re.fullmatch(r"((?:[^:]*:){5}(?:user/(?!(?:operator|reader)/[^/]+$)|role/)).*/(.*)", arn)
+    if parts and not {"*", "?"}.isdisjoint(arn.removeprefix(parts[1])):
+        raise DocumentInvalid(f"{where}: a path with a wildcard is not supported")
+    return parts[1] + parts[2] if parts else arn
 
 
 def _listed(given: Any) -> list[Any]:

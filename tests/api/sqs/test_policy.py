@@ -73,6 +73,7 @@ POLICIES = [
     (condition("Null", "aws:SourceArn", "false"), "rule schedule"),
     (condition("ArnNotLike", "aws:PrincipalArn", f"{IAM}:role/work*"), "root ann rule schedule"),
     (condition("StringNotEquals", "aws:SourceAccount", "111122223333"), "root ann task"),
+    (condition("StringNotEquals", "aws:PrincipalAccount", "${aws:ResourceAccount}"), "rule schedule"),
     (condition("StringEquals", "aws:PrincipalServiceName", "events.amazonaws.com"), "rule"),
     # What cannot be evaluated matches; the rest of its statement still counts.
     (condition("NotIpAddress", "aws:SourceIp", "10.0.0.0/8"), ALL),
@@ -91,6 +92,48 @@ POLICIES = [
 def test_who_may_not_send(policy, refused):
     queue = records.Queue(name="q", store="s", policy=policy)
     assert [name for name, it in CALLERS.items() if queue.denial("sqs:SendMessage", it)] == refused.split()
+
+
+@pytest.mark.parametrize(
+    ("policy", "refused"),
+    [
+        (condition("ArnLike", "aws:PrincipalArn", "arn:aws:iam::*:user/operator/*"), "user/operator/ann"),
+        (deny(Principal={"AWS": f"{IAM}:user/reader/ann"}), "user/reader/ann"),
+        (
+            deny(NotPrincipal={"AWS": [f"{IAM}:user/ann", f"{IAM}:role/a/w"]}),
+            "user/operator/ann user/reader/ann",
+        ),
+        (deny(NotPrincipal={"AWS": [f"{IAM}:user/*", f"{STS}:assumed-role/w/2"]}), "assumed-role/w/1"),
+        (deny(Principal={"AWS": f"{STS}:assumed-role/w/2"}), "assumed-role/w/2"),
+    ],
+    ids=range(5),
+)
+def test_certificate_holders_and_sessions_are_told_apart(policy, refused):
+    queue = records.Queue(name="q", store="s", policy=policy)
+    arns = [f"{IAM}:user/{path}ann" for path in ("", "operator/", "reader/")]
+    arns += [f"{STS}:assumed-role/w/{task}" for task in (1, 2)]
+    denied = [arn for arn in arns if queue.denial("sqs:SendMessage", from_user(arn, is_tls=True))]
+    assert [arn.rpartition(":")[2] for arn in denied] == refused.split()
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        condition("ArnLike", "aws:PrincipalArn", f"{IAM}:user/staff/*"),
+        deny(Principal={"AWS": f"{IAM}:role/*/worker"}),
+        condition("ArnNotEquals", "aws:PrincipalArn", f"{STS}:assumed-role/worker/other"),
+        deny(Principal={}),
+        deny(Principal={"AWS": f"{IAM}:user/${{aws:username}}"}),
+        deny(Principal={"Service": "${aws:username}"}),
+        condition("Bool", "aws:PrincipalServiceName", "true"),
+        condition("ArnEquals", "aws:PrincipalServiceName", RULE),
+        *(condition("StringNotEquals", "aws:PrincipalAccount", odd) for odd in ({"a": 1}, [], "ann", None)),
+    ],
+    ids=range(12),
+)
+def test_a_deny_that_makes_no_sense_is_assumed_to_match(policy):
+    queue = records.Queue(name="q", store="s", policy=policy)
+    assert all("assumed to match" in queue.denial("sqs:SendMessage", it) for it in CALLERS.values())
 
 
 def test_any_document_can_be_evaluated():
@@ -178,6 +221,14 @@ async def test_what_cannot_be_evaluated_is_named(tmp_path, autojump_clock):
         assert warning["resource"] == f"{SQS}:q" and "Condition.NotIpAddress" in warning["reason"]
         with pytest.raises(Failed, match=rf"{DENIED}.*Statement\[0\].Condition.NotIpAddress"):
             await queue.send("a")
+
+
+async def test_creating_a_queue_again_warns_of_tags_that_it_does_not_apply(tmp_path, autojump_clock):
+    async with world(tmp_path) as here, api_process(here) as app:
+        for tags, warnings in (({"a": "1"}, 0), ({"a": "1"}, 0), ({}, 0), ({"a": "2"}, 1)):
+            with capture_logs() as logged:
+                await Client(app, "sqs")("CreateQueue", QueueName="q", tags=tags)
+            assert sum("TagQueue" in line.get("reason", "") for line in logged) == warnings
 
 
 async def test_rules_and_schedules_are_refused_by_their_arn(tmp_path, autojump_clock):
