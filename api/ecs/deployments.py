@@ -40,15 +40,16 @@ async def list_service_deployments(call: Call) -> Mapping[str, Any]:
     view = SERVICES.require(call, cluster, call.get("service", ""))
     statuses, when = call.get("status", []), call.get("createdAt", {})
     before, after = when.get("before"), when.get("after")
-    fitting = {}
-    for number, record in enumerate(reversed(view.service.deployments)):
+    page, fitting = call.page(usual=LISTED), []
+    is_past_cursor = not page.after  # the cursor is an ARN, as in the tokens of release 0.2.0
+    for record in view.service.deployments:
         created, shown = record.created_at, _deployment(call, Found(view, record))
         in_time = (before is None or created < before) and (after is None or created > after)
-        if in_time and (not statuses or shown["status"] in statuses):
-            shown["targetServiceRevisionArn"] = shown["targetServiceRevision"]["arn"]
-            fitting[f"{created:020.6f} {number:05}"] = shown
-    page, more = call.paginate(fitting, descending=True, usual=LISTED)
-    return {"serviceDeployments": [fitting[key] for key in page], **more}
+        if is_past_cursor and in_time and (not statuses or shown["status"] in statuses):
+            fitting.append({**shown, "targetServiceRevisionArn": shown["targetServiceRevision"]["arn"]})
+        is_past_cursor |= shown["serviceDeploymentArn"] == page.after
+    listed, token = page.cut(iter(fitting), lambda shown: shown["serviceDeploymentArn"])
+    return {"serviceDeployments": listed, "nextToken": token}
 
 
 @acts_on("serviceDeploymentArns")

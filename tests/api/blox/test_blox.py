@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
@@ -118,6 +119,19 @@ async def test_every_instance_keeps_one_task_and_one_without_room_is_named(tmp_p
         assert (await blox("GET", E))["health"] == "healthy"
         (listed,) = (await blox.ecs("ListServiceDeployments", service="blox-e"))["serviceDeployments"]
         assert listed["status"] == "SUCCESSFUL"
+
+
+async def test_a_page_of_deployments_ends_at_an_arn_as_in_release_0_2_0(tmp_path, autojump_clock):
+    async with serving(tmp_path, "ab") as blox:
+        await blox.deploy()
+        await blox.settled()
+        await blox.ecs("UpdateService", service="blox-e", forceNewDeployment=True)
+        first = await blox.ecs("ListServiceDeployments", service="blox-e", maxResults=1)
+        (newest,), token = first["serviceDeployments"], first["nextToken"]
+        assert base64.urlsafe_b64decode(token).decode().endswith(newest["serviceDeploymentArn"])
+        rest = await blox.ecs("ListServiceDeployments", service="blox-e", nextToken=token)
+        (older,) = rest["serviceDeployments"]
+        assert older["serviceDeploymentArn"] != newest["serviceDeploymentArn"]
 
 
 async def test_an_instance_where_the_task_keeps_failing_is_named(tmp_path, autojump_clock):
