@@ -35,6 +35,8 @@ class Exemption(NamedTuple):
     kind: str
     """``stored``, ``ignored``, ``unenforced`` or ``refused``: see ``acts_on``."""
     reason: str = ""
+    warns: Callable[[Any], bool] = lambda value: bool(value) and value != "DISABLED"
+    """Of ``unenforced``: whether to warn of a value. By default, if it turns the protection on."""
 
 
 Declared = dict[str, "Declared | Exemption"]
@@ -47,7 +49,7 @@ def acts_on(
     serves: str = "",
     stored: str = "",
     ignored: Mapping[str, str] | None = None,
-    unenforced: Mapping[str, str] | None = None,
+    unenforced: Mapping[str, str | Exemption] | None = None,
     refused: str = "",
 ) -> Callable[[H], H]:
     """Declare a handler's parameters. A wrapper keeps the declaration with ``functools.wraps``.
@@ -56,7 +58,7 @@ def acts_on(
     a protection: ``stored`` are kept and returned, and do nothing else; ``ignored`` have no meaning here,
     each for the reason given; ``refused`` are those that the handler rejects with a message of its own.
     ``unenforced`` are protections that an earlier release accepted and that Synod cannot give, each with what
-    to do instead. A call that asks for one succeeds with a warning.
+    to do instead, or a whole ``Exemption``. A call that asks for one succeeds with a warning.
     """
     declared: Declared = {}
     groups: list[tuple[str, Exemption | None]] = [
@@ -64,7 +66,10 @@ def acts_on(
         (stored, Exemption("stored")),
         (refused, Exemption("refused")),
         *((text, Exemption("ignored", reason)) for text, reason in (ignored or {}).items()),
-        *((text, Exemption("unenforced", advice)) for text, advice in (unenforced or {}).items()),
+        *(
+            (text, Exemption("unenforced", advice) if isinstance(advice, str) else advice)
+            for text, advice in (unenforced or {}).items()
+        ),
     ]
     for text, exemption in groups:
         for *parents, name in _paths(text):
@@ -138,7 +143,7 @@ def check_declared(handler: Callable[..., Any], shape: Any, params: Mapping[str,
     for path, exemption, value in () if declared is None else _without_effect(declared, shape, params):
         if exemption is None:
             raise invalid(f"The parameter {path} is not supported by this version of Synod.")
-        if exemption.kind == "unenforced" and value and value != "DISABLED":
+        if exemption.kind == "unenforced" and exemption.warns(value):
             warnings[path] = f"is not enforced: {exemption.reason}"
     return warnings
 

@@ -9,6 +9,7 @@ from typing import Any
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.aws.model import load
+from api.aws.parameters import Exemption
 from api.aws.protocols import json
 from api.aws.shapes import check
 from api.core import calls
@@ -16,7 +17,7 @@ from api.ecs import SERVICE
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import cluster_of
-from api.ecs.run_task import COUNT_MAX, constraints_of, strategy_of, wanted_task
+from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, NO_FIREWALL, constraints_of, strategy_of, wanted_task
 from cluster.records import QueuedRun
 
 ECS_PARAMETERS = """
@@ -26,9 +27,18 @@ ECS_PARAMETERS = """
 """The members of ``EcsParameters`` that take effect, besides ``Tags``, whose form depends on the service."""
 ECS_PARAMETERS_STORED = """
     NetworkConfiguration.awsvpcConfiguration(Subnets AssignPublicIp)
-    PlatformVersion CapacityProviderStrategy EnableExecuteCommand ReferenceId
+    PlatformVersion CapacityProviderStrategy ReferenceId
 """
-ECS_SECURITY_GROUPS = "EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups"
+NO_ROLE = Exemption(
+    "unenforced",
+    "no role is assumed; limit the author, who needs the permissions of the target's action",
+    lambda _: False,  # AWS requires it in most calls
+)
+TARGET_UNENFORCED: Mapping[str, str | Exemption] = {
+    "EcsParameters.NetworkConfiguration.awsvpcConfiguration.SecurityGroups": NO_FIREWALL,
+    "EcsParameters.EnableExecuteCommand": ALWAYS_EXEC,
+    "RoleArn": NO_ROLE,
+}
 
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from api.aws.errors import translate
-from api.aws.parameters import acts_on
+from api.aws.parameters import Exemption, acts_on
 from api.ecs import present
 from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, with_amounts
@@ -63,13 +63,16 @@ _TASK = f"""
     overrides(containerOverrides({OVERRIDABLE}) cpu memory taskRoleArn executionRoleArn
         inferenceAcceleratorOverrides(deviceName deviceType))
 """
-_STORED = """
-    referenceId enableExecuteCommand
-    overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)
-"""
+_STORED = "referenceId overrides(ephemeralStorage containerOverrides.resourceRequirements.sharingStrategy)"
 NO_VPC = {"networkConfiguration.awsvpcConfiguration(subnets assignPublicIp)": "there is no VPC"}
 NO_FIREWALL = "security groups have no rules here; restrict traffic with the machines' firewall"
-SECURITY_GROUPS = {"networkConfiguration.awsvpcConfiguration.securityGroups": NO_FIREWALL}
+ALWAYS_EXEC = Exemption(
+    "unenforced", "false does not turn exec off; deny ecs:ExecuteCommand in policies", lambda is_on: not is_on
+)
+UNENFORCED: Mapping[str, str | Exemption] = {
+    "networkConfiguration.awsvpcConfiguration.securityGroups": NO_FIREWALL,
+    "enableExecuteCommand": ALWAYS_EXEC,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +90,7 @@ class Outcome:
     f"{_TASK} {PLACEMENT} count clientToken",
     stored=f"{_STORED} platformVersion",
     ignored=NO_VPC,
-    unenforced=SECURITY_GROUPS,
+    unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
 async def run_task(call: Call) -> Mapping[str, Any]:
@@ -168,7 +171,7 @@ def _ids(call: Call, cluster: str, count: int, token: str | None) -> list[str]:
     f"{_TASK} containerInstances",
     stored=_STORED,
     ignored=NO_VPC,
-    unenforced=SECURITY_GROUPS,
+    unenforced=UNENFORCED,
     refused="volumeConfigurations",
 )
 async def start_task(call: Call) -> Mapping[str, Any]:

@@ -19,7 +19,7 @@ from api.ecs.present import ZONE
 from api.ecs.run_task import (
     NO_VPC,
     PLACEMENT,
-    SECURITY_GROUPS,
+    UNENFORCED,
     constraints_of,
     refuse_unsupported,
     strategy_of,
@@ -74,7 +74,7 @@ _service_parameters = acts_on(
     serviceRegistries(registryArn port containerName containerPort)
     serviceConnectConfiguration(enabled namespace
         services(portName discoveryName clientAliases(port dnsName)))""",
-    stored="""availabilityZoneRebalancing platformVersion role enableExecuteCommand
+    stored="""availabilityZoneRebalancing platformVersion role
     deploymentConfiguration.bakeTimeInMinutes loadBalancers.advancedConfiguration
     serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
         services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
@@ -83,7 +83,7 @@ _service_parameters = acts_on(
         "gatewayConnectors": "there are no gateways",
         "monitoring": "there are no CloudWatch metrics",
     },
-    unenforced=SECURITY_GROUPS,
+    unenforced=UNENFORCED,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
     serviceConnectConfiguration.services.tls
     deploymentConfiguration(alarms lifecycleHooks linearConfiguration canaryConfiguration

@@ -11,6 +11,7 @@ from typing import Any
 from api.aws import tags
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
+from api.ecs.as_target import NO_ROLE
 from api.ecs.calls import Call
 from api.events import patterns, store
 from api.events.arns import rule_arn
@@ -27,7 +28,8 @@ def pattern_of(call: Call) -> patterns.Pattern:
 
 
 @acts_on(
-    "Name EventBusName EventPattern ScheduleExpression State Description Tags(Key Value)", stored="RoleArn"
+    "Name EventBusName EventPattern ScheduleExpression State Description Tags(Key Value)",
+    unenforced={"RoleArn": NO_ROLE},
 )
 async def put_rule(call: Call) -> Mapping[str, Any]:
     name, is_enabled = call.get("Name"), call.get("State") != "DISABLED"

@@ -10,9 +10,8 @@ from api.aws.errors import ApiError, invalid
 from api.aws.model import load
 from api.aws.parameters import acts_on
 from api.aws.shapes import answer
-from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, ECS_SECURITY_GROUPS, run_of
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, TARGET_UNENFORCED, run_of
 from api.ecs.calls import Call
-from api.ecs.run_task import NO_FIREWALL
 from api.events import inputs, store
 from api.events.arns import Sink, sink_of
 from cluster.messages.records import queue_key
@@ -31,8 +30,8 @@ _OWN: Mapping[Sink | None, str] = {Sink.TASK: "EcsParameters", Sink.QUEUE: "SqsP
         RetryPolicy(MaximumRetryAttempts MaximumEventAgeInSeconds) SqsParameters.MessageGroupId
         EcsParameters({ECS_PARAMETERS} Tags(Key Value))
     )""",
-    stored=f"Targets(RoleArn EcsParameters({ECS_PARAMETERS_STORED}))",
-    unenforced={f"Targets.{ECS_SECURITY_GROUPS}": NO_FIREWALL},
+    stored=f"Targets(EcsParameters({ECS_PARAMETERS_STORED}))",
+    unenforced={f"Targets.{name}": advice for name, advice in TARGET_UNENFORCED.items()},
     refused="""Targets(
         AppSyncParameters BatchParameters HttpParameters KinesisParameters RedshiftDataParameters
         RunCommandParameters SageMakerPipelineParameters

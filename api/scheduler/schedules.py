@@ -11,8 +11,7 @@ from api.aws.arns import Arns
 from api.aws.errors import invalid, translate
 from api.aws.parameters import acts_on
 from api.core.calls import Call
-from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, ECS_SECURITY_GROUPS, run_of
-from api.ecs.run_task import NO_FIREWALL
+from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, TARGET_UNENFORCED, run_of
 from api.events.arns import Sink, sink_of
 from api.events.targets import foreign_member
 from api.scheduler import groups, queues, tokens
@@ -36,8 +35,8 @@ _writes_schedule = acts_on(
         Arn Input DeadLetterConfig.Arn RetryPolicy.MaximumEventAgeInSeconds SqsParameters.MessageGroupId
         EcsParameters({ECS_PARAMETERS} Tags)
     )""",
-    stored=f"Target(RoleArn RetryPolicy.MaximumRetryAttempts EcsParameters({ECS_PARAMETERS_STORED}))",
-    unenforced={f"Target.{ECS_SECURITY_GROUPS}": NO_FIREWALL},
+    stored=f"Target(RetryPolicy.MaximumRetryAttempts EcsParameters({ECS_PARAMETERS_STORED}))",
+    unenforced={f"Target.{name}": advice for name, advice in TARGET_UNENFORCED.items()},
     refused="""KmsKeyArn Target(
         EventBridgeParameters EventBridgePutEventsV2Parameters EventBridgePutRawEventsParameters
         KinesisParameters SageMakerPipelineParameters

@@ -30,6 +30,13 @@ A parameter that AWS has added since this version of Synod is refused by name, w
 installed. Differences in behaviour, and the keys of attribute maps, are on each service's page:
 [ECS and Logs](ecs-api.md), [load balancers](load-balancers.md), [service discovery](names.md),
 [secrets](secrets.md), [queues](queues.md), [events](events.md) and [schedules](schedules.md).
+
+Some values are refused too. In ECS: a deployment `strategy` other than `ROLLING` (such as `BLUE_GREEN`), a
+`deploymentController` other than `ECS`, and the `launchType` `MANAGED_INSTANCES`. In SSM: a `DataType` other
+than `text` (such as `aws:ec2:image`).
+
+Tag keys that begin with `aws:` are reserved, but Logs, SQS, EventBridge and Scheduler accept them,
+because release 0.2.0 did.
 """
 NOT_ENFORCED = """
 ## Not enforced
@@ -37,7 +44,8 @@ NOT_ENFORCED = """
 **These parameters protect nothing here.** They are accepted, so that files written for AWS still apply.
 A call that asks for one logs `api.parameter_warning` with the resource, and returns the warning in the
 header `x-synod-warnings` (a JSON list), which `synod apply` prints. The same goes for two
-[settings of load balancers](load-balancers.md#not-enforced).
+[settings of load balancers](load-balancers.md#not-enforced). `enableExecuteCommand` warns only if it is
+sent as false. `RoleArn` never warns, because AWS requires it in most calls.
 
 | service | calls | parameters | why, and what to do instead |
 |---|---|---|---|"""
@@ -77,7 +85,7 @@ def _rows(service: Service[Any], kinds: dict[str, str]) -> Iterator[str]:
         for exempt in _exempt(declared_by(service.handlers[name]) or {}, operations[name].input):
             calls[exempt].append(name)
     paths: dict[tuple[str, str], list[str]] = defaultdict(list)
-    for (path, (kind, reason)), names in calls.items():
+    for (path, (kind, reason, _)), names in calls.items():
         if kind in kinds:
             paths[", ".join(names), ": ".join(filter(None, (kinds[kind], reason)))].append(f"`{path}`")
     for (called, effect), found in sorted(paths.items()):

@@ -126,17 +126,20 @@ async def test_a_protection_that_is_not_enforced_is_logged_with_its_resource(
     groups = {"Subnets": ["a"], "SecurityGroups": ["sg-1"]}
     task = {"TaskDefinitionArn": "f", "NetworkConfiguration": {"awsvpcConfiguration": groups}}
     target = {"Id": "t", "Arn": "arn:aws:ecs:us-east-1:123456789012:cluster/default", "EcsParameters": task}
+    role = {"RoleArn": "arn:aws:iam::123456789012:role/any"}
     calls = [
         ("ecs:CreateCluster", {}, "", ""),
         ("ecs:RegisterTaskDefinition", definition("DISABLED"), "", ""),
         ("ecs:RegisterTaskDefinition", definition("ENABLED"), "task-definition/f", "transitEncryption"),
         ("ecs:CreateService", service("open"), "", ""),
         ("ecs:CreateService", service("web", "sg-1"), "service/default/web", "securityGroups"),
+        ("ecs:UpdateService", {"service": "web", "enableExecuteCommand": True}, "", ""),
+        ("ecs:UpdateService", {"service": "web", "enableExecuteCommand": False}, "web", "ExecuteCommand"),
         ("elbv2:CreateLoadBalancer", {"Name": "a", "Scheme": "internal", "Subnets": ["a"]}, "", ""),
         ("elbv2:CreateLoadBalancer", {"Name": "b", "SecurityGroups": ["sg-1"]}, "app/b/", "SecurityGroups"),
         ("logs:CreateLogGroup", {"logGroupName": "g", "kmsKeyId": "k"}, "log-group:g", "kmsKeyId"),
-        ("events:PutRule", {"Name": "r", "ScheduleExpression": "rate(1 day)"}, "", ""),
-        ("events:PutTargets", {"Rule": "r", "Targets": [target]}, "rule/r", "SecurityGroups"),
+        ("events:PutRule", {"Name": "r", "ScheduleExpression": "rate(1 day)", **role}, "", ""),
+        ("events:PutTargets", {"Rule": "r", "Targets": [target | role]}, "rule/r", "SecurityGroups"),
     ]
     async with world(tmp_path) as here, api_process(here) as app:
         for call, params, resource, parameter in calls:
