@@ -1,8 +1,8 @@
-"""One task on every instance that an expression means, as long as it means it.
+"""One task on every instance that matches an expression, for as long as it matches.
 
     python docs/examples/everywhere.py 127.0.0.1:7401,127.0.0.1:7402 logs:1 'attribute:rack == r1'
 
-Run as many copies as you like: each instance gets one task all the same.
+Run as many copies as you like: each instance still gets one task.
 """
 
 import sys
@@ -18,7 +18,7 @@ async def main(endpoints: str, definition: str, expression: str) -> None:
             wanted = scheduler.instances(expression)
             for slot in scheduler.tasks():
                 if slot not in wanted:
-                    await scheduler.stop(slot, "the expression does not mean its instance any more")
+                    await scheduler.stop(slot, "its instance no longer matches")
             for instance in wanted:
                 if scheduler.is_free(instance):
                     why = await scheduler.fill(instance, scheduler.definition(definition), on=instance)
