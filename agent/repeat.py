@@ -6,6 +6,9 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+RECOVERED_S = 60.0
+"""A step that follows something never returns. If it fails after this long, that is a new outage."""
+
 
 async def repeat(
     step: Callable[[], Awaitable[object]],
@@ -16,11 +19,12 @@ async def repeat(
     """Run ``step`` until cancelled. An ``expected`` error is logged, as ``reason``, unless it is a repeat."""
     logged: str | None = None
     while True:
+        began = trio.current_time()
         try:
             await step()
             logged = None
         except expected as error:
-            if str(error) != logged:
+            if str(error) != logged or trio.current_time() - began > RECOVERED_S:
                 log(reason=str(error))
             logged = str(error)
         await trio.sleep(pause_s)

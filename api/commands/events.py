@@ -57,8 +57,10 @@ async def list_events(
                 nursery.start_soon(hub.run)
             while end is None or position < end:
                 events, position = await hub.until(position, end)
-                if shown := [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]:
-                    await session.send({"events": shown, **resume()})
+                shown = [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]
+                await session.send(
+                    {"events": shown, **resume()}
+                )  # even if empty: old positions are compacted
             nursery.cancel_scope.cancel()
     return {}
 

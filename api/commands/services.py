@@ -137,7 +137,7 @@ async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet:
 
 async def wait_deployment(session: Session, *, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
     """Go on waiting for a deployment. Returns as ``_outcome``."""
-    await permitted_service(session, cluster, name, "DescribeServices")
+    await permitted_service(session, cluster, name, "UpdateService")
     return await _settled(session, cluster, name, deployment, quiet)
 
 

@@ -115,8 +115,8 @@ async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) 
 
     await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
     await session.send({"resume": ("WaitTasks", {"cluster": cluster, "tasks": tasks})})
-    feed = await session.feed()
-    views = await run_task.wait_tasks(feed, cluster, tasks)
+    feed, is_visible = await session.feed(), session.permissions.visible("tasks", cluster)
+    views = await run_task.wait_tasks(feed, cluster, [*filter(is_visible, tasks)])
     for start in range(0, len(views) or 1, PAGE_ROWS):
         await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS]), "resume": None})
     return {}

@@ -28,7 +28,7 @@ _FIELDS = {
 """By a mapping's path: its fields that are read, and Compose's others. A list's items have its path."""
 _CHOICES = {
     "deploy.mode": ("replicated global", "replicated-job global-job"),
-    "deploy.restart_policy.condition": ("any", "none on-failure"),
+    "deploy.restart_policy.condition": ("any always unless-stopped", "none no on-failure"),
     "deploy.update_config.order": ("stop-first start-first", ""),
 }
 """The same for a field's values."""
@@ -36,7 +36,7 @@ _CHOICES = {
 
 def ignored_in(value: Any, where: str, path: str = "") -> Iterator[str]:
     """Yield a note for each nested setting that has no effect. Raises ``Unfit`` for an unknown one."""
-    if path in _CHOICES and value is not None:
+    if path in _CHOICES and value not in (None, ""):
         used, others = map(str.split, _CHOICES[path])
         if value in others:
             yield unsupported(f"{where}: {value}")

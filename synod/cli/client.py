@@ -21,6 +21,8 @@ AnyTarget = Target | KeyTarget
 
 RECONNECT_S = 60.0
 RECONNECT_PAUSE_S = 0.5
+STABLE_S = 5.0
+"""A connection that lasted this long has ended an outage."""
 
 
 def call(
@@ -39,33 +41,17 @@ def call(
     it ends when nobody reads standard output any more.
     """
     plain = {name: list(value) if isinstance(value, tuple) else value for name, value in params.items()}
-    resume: tuple[str, Json] | None = None
-    lost_at: float | None = None
-
-    def receive(part: Json) -> None:
-        nonlocal resume, lost_at
-        resume, lost_at = part.pop("resume", resume), None
-        if part and on_part:
-            on_part(part)
-
+    receive = _Receiver(on_part)
     while isinstance(target, KeyTarget):
         from synod.cli.by_key import call_api
 
+        forever = waits or prints
         try:
-            return call_api(
-                target, service, operation, plain, receive, forever=waits or prints, prints=prints
-            )
+            return call_api(target, service, operation, plain, receive, forever=forever, prints=prints)
         except CommandFailed as error:
-            if error.code != UNAVAILABLE:
-                raise
-            if resume is None or time.monotonic() > (lost_at or math.inf) + RECONNECT_S:
-                error.hint = error.hint or ("What was begun goes on without this command." if waits else "")
-                raise
-            if lost_at is None:
-                lost_at = time.monotonic()
-                warn(f"{error}; reconnecting for up to {RECONNECT_S:g} s")
-        operation, plain = resume
-        time.sleep(RECONNECT_PAUSE_S)
+            if error.code == UNAVAILABLE and waits and not error.hint:
+                error.hint = "If the request reached the cluster, its work goes on."
+            operation, plain = receive.resume_after(error)
     from api.commands.session import Session
     from synod.cli.in_process import with_session
 
@@ -73,3 +59,32 @@ def call(
         return session.call(service, operation, plain)
 
     return dict(with_session(target, run, receive, forever=waits, prints=prints))
+
+
+class _Receiver:
+    """Passes parts on, and keeps the call that would do the rest of the operation."""
+
+    def __init__(self, on_part: Callable[[Json], None] | None) -> None:
+        self._on_part = on_part
+        self._resume: tuple[str, Json] | None = None
+        self._connected_at = self._deadline = math.inf
+
+    def __call__(self, part: Json) -> None:
+        self._connected_at = min(self._connected_at, time.monotonic())
+        self._resume = part.pop("resume", self._resume)
+        if part and self._on_part:
+            self._on_part(part)
+
+    def resume_after(self, error: CommandFailed) -> tuple[str, Json]:
+        """Return the call to make next, after a pause. Raises ``error`` if there is none, or no time left."""
+        now = time.monotonic()
+        if error.code != UNAVAILABLE or self._resume is None:
+            raise error
+        if self._deadline == math.inf or now - self._connected_at > STABLE_S:
+            self._deadline = now + RECONNECT_S
+            warn(f"{error}; reconnecting for up to {RECONNECT_S:g} s")
+        if now > self._deadline:
+            raise error
+        self._connected_at = math.inf
+        time.sleep(RECONNECT_PAUSE_S)
+        return self._resume

@@ -42,7 +42,7 @@ OTHERWISE = {
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
-    ".*/synod/Wait.*": READERS,
+    ".*/synod/WaitTasks": READERS,
     RESET: {"admin"},
 }
 FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"

@@ -473,6 +473,8 @@ def test_nested_fields_without_effect_are_named():
         "restart_policy": {"condition": "none"},
     }
     notes = _of({"services": {"web": {"image": "web", "mem_limit": "1g", "deploy": deploy}}}).notes
+    usual = {"mode": "", "restart_policy": {"condition": "unless-stopped"}}
+    assert not _of({"services": {"web": {"image": "web", "mem_limit": "1g", "deploy": usual}}}).notes
     ignored = ("update_config.parallelism", "update_config.failure_action", "restart_policy.condition: none")
     assert [note.partition("web.deploy.")[2] for note in notes] == [
         f"{name} is not supported, and is ignored" for name in ignored

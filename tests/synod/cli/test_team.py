@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import socket
@@ -11,6 +12,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import boto3
 import pytest
@@ -22,7 +24,7 @@ from cluster.records import Action, ForwardTo, Listener, Rule
 from synod.cli.api_client import KeyTarget, settings_of
 from synod.cli.app import run
 from synod.cli.client import call
-from synod.cli.failures import CommandFailed
+from synod.cli.failures import CommandFailed, unavailable
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
@@ -434,6 +436,37 @@ def test_waits_go_on_when_the_api_restarts(people, site, tmp_path):
         assert seen == whole, "none is lost or repeated"
     assert people.member("ps", "--all").out.count("default-gate") == 1
     assert people.member("service", "rm", "back", "--force", "--wait").code == 0
+
+
+def test_waiting_shows_no_task_that_is_denied(people, tmp_path):
+    hidden, shown = (
+        row["task"]
+        for row in people.member("run", "--count", "2", "--wait", "--json", "--", "true").json["tasks"]
+    )
+    deny = {"Effect": "Deny", "Action": "ecs:DescribeTasks", "Resource": f"arn:aws:ecs:*:*:task/*/{hidden}"}
+    allow = {"Effect": "Allow", "Action": "ecs:DescribeTasks", "Resource": "*"}
+    (policy := tmp_path / "policy.json").write_text(json.dumps({"Statement": [allow, deny]}))
+    assert people.operator("user", "create", "cy", "--policy", str(policy)).code == 0
+    settings, parts = settings_of("cy"), []
+    target = KeyTarget(settings["endpoint_url"], settings, DEADLINE_S)
+    call(target, "synod", "WaitTasks", {"cluster": "default", "tasks": [hidden, shown]}, on_part=parts.append)
+    assert [row["task"] for part in parts for row in part["tasks"]] == [shown]
+
+
+def test_reconnecting_ends_if_every_connection_fails_at_once(monkeypatch):
+    def fails(_api, _service, operation, _params, on_part, **_options):
+        called.append(operation)
+        on_part({"resume": ("Rest", {})})
+        raise unavailable("gone")
+
+    called, clock = [], itertools.count()
+    monkeypatch.setattr("synod.cli.by_key.call_api", fails)
+    monkeypatch.setattr(
+        "synod.cli.client.time", SimpleNamespace(monotonic=lambda: next(clock), sleep=lambda _s: None)
+    )
+    with pytest.raises(CommandFailed, match="gone"):
+        call(KeyTarget("http://127.0.0.1:1", {}, 1), "synod", "First", {})
+    assert called[0] == "First" and set(called[1:]) == {"Rest"} and len(called) < 40
 
 
 def test_invalid_records_are_named_and_not_overwritten(people):
