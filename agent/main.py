@@ -133,7 +133,7 @@ async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool)
     """Go over to the successor of the folder's journal; return whether there is one. False after a signal."""
     has_moved = False
     async with trio.open_nursery() as nursery:
-        await nursery.start(on_signal, "agent", nursery.cancel_scope.cancel, get_logger())
+        await nursery.start(on_signal, "agent.stopping", nursery.cancel_scope.cancel, get_logger())
         log = get_logger(instance=folder.identity.instance)
         has_moved = await succeed(options.endpoints, folder, options.access(), log, waits=waits)
         nursery.cancel_scope.cancel()

@@ -12,7 +12,9 @@ A port speaks TLS and plain (``door``).
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 
 import h11
@@ -113,15 +115,9 @@ class HttpServer:
         """Serve until cancelled, or until ``stop`` is set: then let what is being served end in time."""
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as accepting:
-
-                async def accept() -> None:
-                    await trio.serve_listeners(self._connection, sockets, handler_nursery=connections)
-
-                accepting.start_soon(accept)
-                if stop is None:
-                    await trio.sleep_forever()
-                else:
-                    await stop.wait()
+                listen = partial(trio.serve_listeners, handler_nursery=connections)
+                accepting.start_soon(listen, self._connection, sockets)
+                await (trio.Event() if stop is None else stop).wait()
                 accepting.cancel_scope.cancel()
             self._stopping = True
             for connection in list(self._connections):
@@ -244,11 +240,8 @@ class _Connection:
 
     async def aclose(self) -> None:
         """Say goodbye, where TLS has a word for that and it can be said at once, and close."""
-        with trio.CancelScope(deadline=trio.current_time() + GOODBYE_S):
-            try:
-                await self._stream.aclose()
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                pass
+        with trio.move_on_after(GOODBYE_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            await self._stream.aclose()
 
     async def request(self) -> Request | None:
         """Return the next request; None where there is none: the client has gone, or was idle too long.

@@ -48,10 +48,10 @@ from journal.open_files import raise_limit
 from journal.paxos.membership import Membership
 from journal.program import logs
 from journal.program.compiled import check_compiled
-from journal.program.cycles import free_cycles
 from journal.program.issued import list_issued
 from journal.program.options import NodeOptions as NodeOptions
 from journal.program.options import membership_of
+from journal.program.process import free_cycles
 from journal.program.rejoin import Others, ask_for_vote, finish, is_under_way, others_lead, rejoin
 from journal.program.rejoin_plan import VOTER, Plan
 from journal.program.secure import GIVE_IDENTITY, OPEN_TO_ALL, find_identity, keeper_of, life_of
@@ -426,8 +426,8 @@ async def run_served(
     node: Node,
     server: Server,
     log: FilteringBoundLogger,
-    beside: Iterable[Callable[[], Awaitable[None]]] = (),
-    is_told_to_stop: trio.Event | None = None,
+    beside: Iterable[Callable[[], Awaitable[None]]],
+    is_told_to_stop: trio.Event,
 ) -> None:
     """Run a node behind its server until it stops, and beside it what else is to go on so long.
 
@@ -441,8 +441,7 @@ async def run_served(
             async def stop_on_signal() -> None:
                 async for number in signals:
                     log.info("node.signal", signal=signal.Signals(number).name)
-                    if is_told_to_stop is not None:
-                        is_told_to_stop.set()
+                    is_told_to_stop.set()
                     node.stop()
 
             nursery.start_soon(stop_on_signal)

@@ -1,41 +1,16 @@
-"""A process of the project from its start to its exit code: faults that can be expected, and signals."""
+"""What every long-running process needs: its signals, its garbage, and the errors that end it."""
 
 from __future__ import annotations
 
+import gc
 import signal
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from journal.open_files import raise_limit
-
-EXIT_OK: Final = 0
-EXIT_FAILED: Final = 1
-
-
-def run_program(
-    program: str,
-    main: Callable[..., Awaitable[None]],
-    *args: Any,
-    expected: tuple[type[Exception], ...],
-    log: FilteringBoundLogger,
-) -> int:
-    """Run ``main`` with ``args`` until it returns; return the exit code. An ``expected`` fault is one line of
-    the log and no traceback."""
-    raise_limit(log)
-    faults: list[BaseException] = []
-    try:
-        trio.run(main, *args)
-    except* expected as group:
-        faults = leaves(group)
-    for fault in faults:
-        log.error(f"{program}.failed", reason=str(fault))
-    if faults:
-        return EXIT_FAILED
-    log.info(f"{program}.stopped")
-    return EXIT_OK
+CYCLES_INTERVAL_S = 60.0
 
 
 def leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:
@@ -47,15 +22,26 @@ def leaves(group: BaseExceptionGroup[Any]) -> list[BaseException]:
 
 
 async def on_signal(
-    program: str,
+    event: str,
     stop: Callable[[], None],
     log: FilteringBoundLogger,
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Call ``stop`` at each SIGTERM and SIGINT, until cancelled."""
+    """Log ``event`` and call ``stop`` at each SIGTERM and SIGINT, until cancelled."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         task_status.started()
         async for number in signals:
-            log.info(f"{program}.stopping", signal=signal.Signals(number).name)
+            log.info(event, signal=signal.Signals(number).name)
             stop()
+
+
+async def free_cycles() -> None:
+    """Free reference cycles until cancelled, in a program that has calmed the collector.
+
+    A call that has ended leaves a cycle, with its buffers. The collector counts objects, not bytes or time:
+    under light load it would leave them for half an hour.
+    """
+    while True:
+        await trio.sleep(CYCLES_INTERVAL_S)
+        gc.collect(1)

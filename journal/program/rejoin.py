@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import signal
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import asdict
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,13 +16,15 @@ from structlog.typing import FilteringBoundLogger
 
 from journal.client import ClientConfig, Journal, connect
 from journal.client.members import is_made
-from journal.errors import ChangeRefused, DataFolderError, InvalidRequest, JournalError, StorageFailed
+from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
 from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
+from journal.program.process import on_signal
 from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
 from journal.program.secure import IDENTITY
 from journal.security.access import Access, terms
 from journal.security.audit import PLACE
+from journal.snapshots.file import sync_folder
 from journal.types import NodeId
 
 NOTE = "rejoin.json"
@@ -59,20 +61,13 @@ async def rejoin(plan: Plan, folder: Path, others: Others, log: FilteringBoundLo
     """
     done: Plan | None = None
     failure: JournalError | None = None
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        async with trio.open_nursery() as nursery:
-
-            async def stop_on_signal() -> None:
-                async for number in signals:
-                    log.info("node.signal", signal=signal.Signals(number).name)
-                    nursery.cancel_scope.cancel()
-
-            nursery.start_soon(stop_on_signal)
-            try:
-                done = await _rejoin(plan, folder, others, log)
-            except JournalError as error:
-                failure = error
-            nursery.cancel_scope.cancel()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(on_signal, "node.signal", nursery.cancel_scope.cancel, log)
+        try:
+            done = await _rejoin(plan, folder, others, log)
+        except JournalError as error:
+            failure = error
+        nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure
     return done
@@ -167,7 +162,7 @@ def finish(folder: Path) -> None:
     """The node has its new folder: forget the note. Raises ``StorageFailed``."""
     try:
         (folder / NOTE).unlink(missing_ok=True)
-        _sync(folder)
+        sync_folder(folder)
     except OSError as error:
         raise StorageFailed(f"{folder}: {error}") from error
 
@@ -185,16 +180,15 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
                 )
             plan = noted
         else:
-            shutil.rmtree(
-                folder / LOST, ignore_errors=True
-            )  # of an earlier time: what was in it is lost twice
+            # Of an earlier time: what was in it is lost twice.
+            shutil.rmtree(folder / LOST, ignore_errors=True)
             _write_note(plan, folder)
         lost = folder / LOST
         lost.mkdir(exist_ok=True)
         for path in sorted(folder.iterdir()):
             if path.name not in (NOTE, LOST, IDENTITY, PLACE.parts[0]):
                 path.rename(lost / path.name)
-        _sync(folder)
+        sync_folder(folder)
     except (KeyError, TypeError, ValueError) as error:
         raise DataFolderError(f"{folder / NOTE} cannot be read: {error}") from error
     except OSError as error:
@@ -206,21 +200,13 @@ def _write_note(plan: Plan, folder: Path) -> None:
     temporary = folder / f"{NOTE}.tmp"
     try:
         with temporary.open("w") as file:
-            json.dump(plan.facts(), file)
+            json.dump(asdict(plan), file)
             file.flush()
             os.fsync(file.fileno())
         temporary.replace(folder / NOTE)
-        _sync(folder)
+        sync_folder(folder)
     except OSError as error:
         raise StorageFailed(f"{folder}: {error}") from error
-
-
-def _sync(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
 
 
 async def ask_for_vote(node: Node, others: Others, log: FilteringBoundLogger) -> None:
@@ -237,8 +223,6 @@ async def ask_for_vote(node: Node, others: Others, log: FilteringBoundLogger) ->
                 continue
             try:
                 await journal.change_members(Promote(NodeId(number)))
-            except ChangeRefused as refused:
-                log.info("node.promotion_waits", reason=str(refused))
             except JournalError as error:
                 log.info("node.promotion_waits", reason=str(error))
             else:

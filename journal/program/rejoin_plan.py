@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Protocol
+from typing import Any
 
 from journal.paxos.changes import AddLearner, Remove
+from journal.status import NodeMember
 from journal.types import NodeId
 
 LEARNER = "learner"
@@ -26,17 +27,6 @@ VOTER = "voter"
 WAYS = (LEARNER, VOTER)
 """As what a node comes back: a learner that the operator promotes, or one that asks to be promoted when it
 has caught up, if it voted before."""
-
-
-class Member(Protocol):
-    """A member as the leader tells of it."""
-
-    @property
-    def node(self) -> NodeId: ...
-    @property
-    def endpoint(self) -> str: ...
-    @property
-    def voter(self) -> bool: ...
 
 
 class NotExpected(Exception):
@@ -57,16 +47,6 @@ class Plan:
     reason: str = ""
     """What happened to the data."""
 
-    def facts(self) -> dict[str, Any]:
-        """Return what a note says."""
-        return {
-            "node": self.node,
-            "endpoint": self.endpoint,
-            "number": self.number,
-            "voted": self.voted,
-            "reason": self.reason,
-        }
-
     @classmethod
     def read(cls, facts: Mapping[str, Any]) -> Plan:
         """Return what a note says. Raises ``KeyError``, ``TypeError`` or ``ValueError``."""
@@ -79,7 +59,7 @@ class Plan:
         )
 
 
-def begin(plan: Plan, members: Iterable[Member]) -> Plan:
+def begin(plan: Plan, members: Iterable[NodeMember]) -> Plan:
     """Return the plan with a number to ask for, once the members are known.
 
     Raises ``NotExpected`` where no member has the node's address: then it was removed, and to come back is
@@ -102,7 +82,7 @@ def begin(plan: Plan, members: Iterable[Member]) -> Plan:
     return replace(plan, number=number, voted=any(member.voter for member in ours))
 
 
-def next_step(plan: Plan, members: Iterable[Member]) -> Remove | AddLearner | None:
+def next_step(plan: Plan, members: Iterable[NodeMember]) -> Remove | AddLearner | None:
     """Return what is to be asked of the cluster; None: the new number is a member."""
     assert plan.number is not None
     ours = sorted(member.node for member in members if member.endpoint == plan.endpoint)

@@ -23,10 +23,13 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import Journal, connect
 from journal.errors import JournalError
 from journal.http import Door
+from journal.open_files import raise_limit
 from journal.program.logs import configure, get_logger
-from journal.program.process import EXIT_FAILED, on_signal, run_program
+from journal.program.process import leaves, on_signal
 from journal.program.watched import Watched
 from journal.security.access import Access, find_access, terms
+
+EXIT_OK, EXIT_FAILED = 0, 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +87,19 @@ def run_with(
     except ValueError as error:
         log.error(f"{name}.refused", reason=str(error))
         return EXIT_FAILED
-    return run_program(name, main, options, expected=(Refused, JournalError, *expected), log=log)
+    raise_limit(log)
+    expected = (Refused, JournalError, *expected)
+    faults: list[BaseException] = []
+    try:
+        trio.run(main, options)
+    except* expected as group:
+        faults = leaves(group)
+    for fault in faults:
+        log.error(f"{name}.failed", reason=str(fault))
+    if faults:
+        return EXIT_FAILED
+    log.info(f"{name}.stopped")
+    return EXIT_OK
 
 
 @dataclass(slots=True)
@@ -124,7 +139,7 @@ async def open_program(name: str, options: ProgramOptions, *, instance: str = ""
         program = Program(
             options, access, log, Watched(name, log, name=instance), nursery.cancel_scope.cancel
         )
-        await nursery.start(on_signal, name, lambda: program.on_stop(), log)
+        await nursery.start(on_signal, f"{name}.stopping", lambda: program.on_stop(), log)
         if options.http_listen:
             nursery.start_soon(program.watched.serve, options.http_listen, Door(options.probe_access()))
         yield program

@@ -24,7 +24,7 @@ from journal.client.reach import Reach
 from journal.heartbeats import Heartbeat, abridged
 from journal.http import Door, HttpServer, Reply, Request, by_path, listeners, text
 from journal.program.clock import Clock
-from journal.program.cycles import free_cycles
+from journal.program.process import free_cycles
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

@@ -5,7 +5,7 @@ import weakref
 
 import trio
 
-from journal.program.cycles import INTERVAL_S, free_cycles
+from journal.program.process import CYCLES_INTERVAL_S, free_cycles
 
 
 class Call:
@@ -18,9 +18,9 @@ async def test_a_cycle_is_freed_though_nothing_is_allocated(autojump_clock, nurs
     try:
         call = weakref.ref(Call())
         nursery.start_soon(free_cycles)
-        await trio.sleep(INTERVAL_S / 2)
+        await trio.sleep(CYCLES_INTERVAL_S / 2)
         assert call() is not None
-        await trio.sleep(INTERVAL_S)
+        await trio.sleep(CYCLES_INTERVAL_S)
         assert call() is None
     finally:
         gc.enable()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from itertools import pairwise
 
 import pytest
@@ -60,10 +61,10 @@ def test_after_a_crash_at_any_step_it_goes_on_with_the_same_number() -> None:
     begun = begin(plan(), told(of))
     whole = [of, *(after for _step, after, _plan in steps(of, begun))]
     for crashed_at, _next in pairwise(whole):
-        again = Plan.read(begun.facts())
+        again = Plan.read(asdict(begun))
         *_some, (_step, after, used) = steps(crashed_at, again)
         assert (after, used.number) == (whole[-1], begun.number)
-    assert next_step(Plan.read(begun.facts()), told(whole[-1])) is None
+    assert next_step(Plan.read(asdict(begun)), told(whole[-1])) is None
 
 
 def test_who_loses_the_note_as_well_takes_a_number_that_was_never_used() -> None:
