@@ -12,7 +12,7 @@ Records:
 Reading and writing:
 
 * ``state``: ``ClusterState``, folded from commits. ``feed``: keeps one up to date from a tail.
-* ``invalid``: logs the records that a state sets aside. ``controller``: the runtime of control loops.
+* ``invalid``: logs the records that a state sets aside.
 * ``update``: the two ways to read, modify and write a record.
 * ``controller``: the runtime of everything that follows the state, decides and offers.
 * ``ops``: look something up, stop a task, drain an instance. ``rollback``: find a service's earlier release.

@@ -62,12 +62,9 @@ class _NotRefused(Demand):
 
 def demands_of(definition: TaskDefinition) -> tuple[Demand, ...]:
     """Return what a definition demands of each instance."""
-    return (
-        *_file_systems(definition),
-        *_platform(definition),
-        *_privileges(definition),
-        *_sandbox(definition),
-    )
+    hazards = hazards_of(definition)
+    privileges = (_NotRefused(CONFINED, None, hazards=hazards),) if hazards else ()
+    return (*_file_systems(definition), *_platform(definition), *privileges, *_sandbox(definition))
 
 
 def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:
@@ -76,11 +73,6 @@ def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:
     mode = given.get("isolationMode") if isinstance(given, Mapping) else None
     if mode not in (None, "SHARED"):
         yield Demand(f"isolation-mode.{mode}", None, reason=f"does not support the isolationMode {mode}")
-
-
-def _privileges(definition: TaskDefinition) -> Iterator[Demand]:
-    if hazards := hazards_of(definition):
-        yield _NotRefused(CONFINED, None, hazards=hazards)
 
 
 def _file_systems(definition: TaskDefinition) -> Iterator[Demand]:

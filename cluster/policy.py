@@ -165,7 +165,7 @@ class _Rights:
         return any(
             (how in may or (how == "create" and "put" in may))
             and of.has(key)
-            and (not only or CONDITIONS[only](self.who.name, mutation, read))
+            and (not only or _is_met(only, self.who.name, mutation, read))
             for of, may, only in self._rules
         )
 
@@ -173,21 +173,22 @@ class _Rights:
 _rights = lru_cache(maxsize=RIGHTS_MAX)(_Rights)
 
 
+def _is_met(condition: str, name: str, mutation: Any, read: Read) -> bool:
+    try:
+        return CONDITIONS[condition](name, mutation, read)
+    except RecordInvalid:
+        return False
+
+
 def _is_of_own_task(name: str, mutation: Any, read: Read) -> bool:
     """Whether a line of a service's index is of a task on the caller's instance, or gone."""
     line = read(mutation[1])
-    try:
-        return line is None or ServiceTask.unpack(line).instance == name
-    except RecordInvalid:
-        return False
+    return line is None or ServiceTask.unpack(line).instance == name
 
 
 def _is_ended(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a task definition is one that nothing new is started of, and no secret opened for."""
-    try:
-        definition = TaskDefinition.unpack(mutation[2])
-    except RecordInvalid:
-        return False
+    definition = TaskDefinition.unpack(mutation[2])
     return (
         definition.status is DefinitionStatus.INACTIVE
         and definition.registered_by == TAKEN_IN
@@ -199,18 +200,12 @@ def _is_ended(_name: str, mutation: Any, _read: Read) -> bool:
 def _is_bare(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a cluster has the name in its key, and no settings."""
     at = keys.parse(mutation[1])
-    try:
-        return at is not None and Cluster.unpack(mutation[2]) == Cluster(cluster_name=at.cluster)
-    except RecordInvalid:
-        return False
+    return at is not None and Cluster.unpack(mutation[2]) == Cluster(cluster_name=at.cluster)
 
 
 def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:
     """Whether a task says of itself that an agent entered it: no secret is opened for such a one."""
-    try:
-        task = Task.unpack(mutation[2])
-    except RecordInvalid:
-        return False
+    task = Task.unpack(mutation[2])
     return task.started_by == TAKEN_IN and not task.service
 
 

@@ -38,7 +38,7 @@ class Answer:
     rows: tuple[tuple[Any, ...], ...]
 
 
-def query(state: ClusterState, statement: str, *, rows_max: int = ROWS_MAX) -> Answer:
+def query(state: ClusterState, statement: str) -> Answer:
     """Run one SELECT. Raises ``SqlInvalid``."""
     connection = database(state)
     steps = 0
@@ -53,14 +53,14 @@ def query(state: ClusterState, statement: str, *, rows_max: int = ROWS_MAX) -> A
         cursor = connection.execute(statement)
         if cursor.description is None:
             raise SqlInvalid("expected a SELECT statement")
-        rows = cursor.fetchmany(rows_max + 1)
+        rows = cursor.fetchmany(ROWS_MAX + 1)
         columns = tuple(column[0] for column in cursor.description)
     except (sqlite3.Error, sqlite3.Warning) as error:
         raise SqlInvalid(_why(error, steps)) from error
     finally:
         connection.close()
-    if len(rows) > rows_max:
-        raise SqlInvalid(f"more than {rows_max} rows: add a LIMIT")
+    if len(rows) > ROWS_MAX:
+        raise SqlInvalid(f"more than {ROWS_MAX} rows: add a LIMIT")
     return Answer(at=state.revision, columns=columns, rows=tuple(rows))
 
 

@@ -102,13 +102,12 @@ class RunResult:
 
 
 @dataclass(slots=True)
-class _Round:
-    """What came of one plan's offers."""
+class _Tally:
+    """What came of the offers so far."""
 
     placed: list[Placed] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
     conflicts: int = 0
-    newest: Revision = Revision(0)  # noqa: RUF009
 
 
 async def run_tasks(
@@ -119,33 +118,27 @@ async def run_tasks(
     ``wall`` gives seconds since the epoch. What the journal could not be told is in ``failures``;
     raises what the feed raises, ``StrategyInvalid``, and ``QueryInvalid`` for a constraint.
     """
-    placed: list[Placed] = []
-    failures: list[Failure] = []
-    conflicts = 0
+    done = _Tally()
     plan = None
     for _ in range(ROUNDS_MAX):
-        left = request.count - len(placed) - len(failures)
+        left = request.count - len(done.placed) - len(done.failures)
         if left == 0:
             break
         plan = place(feed.state, _request(request, left), rng)
         if not plan.placements or (request.gang and plan.unplaced):
-            failures += [_no_room(plan)] * left
+            done.failures += [_no_room(plan)] * left
             # Nothing was waited for: who asks again and again would stop all others.
             await trio.lowlevel.checkpoint()
             break
-        done = await _offer(journal, plan, request, rng, wall())
-        placed += done.placed
-        failures += done.failures
-        conflicts += done.conflicts
-        await feed.reached(done.newest)
+        await feed.reached(await _offer(journal, plan, request, rng, wall(), done))
     else:
-        left = request.count - len(placed) - len(failures)
+        left = request.count - len(done.placed) - len(done.failures)
         why = f"gave up after {ROUNDS_MAX} attempts that conflicted with other writers"
-        failures += [Failure(code="CONFLICT", reason=why)] * left
+        done.failures += [Failure(code="CONFLICT", reason=why)] * left
     return RunResult(
-        placed=tuple(placed),
-        failures=tuple(failures),
-        conflicts=conflicts,
+        placed=tuple(done.placed),
+        failures=tuple(done.failures),
+        conflicts=done.conflicts,
         at=plan.at if plan else feed.state.revision,
     )
 
@@ -263,9 +256,9 @@ def _request(request: RunRequest, count: int) -> Request:
 
 
 async def _offer(
-    journal: TakesOffers, plan: Plan, request: RunRequest, rng: random.Random, now: float
-) -> _Round:
-    """Offer a plan, each task by itself or a gang as a whole, and sort the verdicts."""
+    journal: TakesOffers, plan: Plan, request: RunRequest, rng: random.Random, now: float, done: _Tally
+) -> int:
+    """Offer a plan, each task by itself or a gang as a whole; return the revision that shows the verdicts."""
     task = task_of(
         request.definition,
         overrides=request.overrides,
@@ -285,21 +278,21 @@ async def _offer(
         parts = [tasks]
     if plan.volumes:
         batch = [offers.together(offer, *plan.volumes) for offer in batch]
-    done = _Round()
+    newest = 0
     for part, verdict in zip(parts, await _verdicts(journal, batch), strict=True):
         if isinstance(verdict, int):
             done.placed += [Placed(task_id, instance, Revision(verdict)) for task_id, instance in part]
-            done.newest = max(done.newest, Revision(verdict))
+            newest = max(newest, verdict)
         elif isinstance(verdict, Rejected):
             done.conflicts += 1
-            done.newest = max(done.newest, _news(verdict, plan))
+            newest = max(newest, _news(verdict, plan))
         elif isinstance(verdict, OfferUnknown):
             done.failures += [
                 Failure(code="UNKNOWN", reason=str(verdict), task=task_id) for task_id, _ in part
             ]
         else:
             done.failures += [Failure(code="UNAVAILABLE", reason=str(verdict))] * len(part)
-    return done
+    return newest
 
 
 def _news(verdict: Rejected, plan: Plan) -> Revision:

@@ -22,9 +22,10 @@ from api.ecs.find import (
     require_cluster,
     tags_of,
 )
-from api.ecs.tasks import give_up, stopping
+from api.ecs.tasks import give_up
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
+from cluster.offers.tasks import stopping
 from cluster.records import (
     Alive,
     Attribute,

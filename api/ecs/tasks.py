@@ -13,6 +13,7 @@ from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of
 from cluster import offers
+from cluster.offers.tasks import stopping
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer
@@ -81,14 +82,6 @@ async def stop_task(call: Call) -> Mapping[str, Any]:
         lambda _: stopping(TASKS.require(call, cluster, view.id), StopCode.USER_INITIATED, reason, call.now())
     )
     return {"task": present.task(call, call.state.task(cluster, view.id) or view, with_tags=True)}
-
-
-def stopping(view: TaskView, code: StopCode, reason: str, now: float) -> Offer | None:
-    """Return the offer that asks a task to stop; None if it was asked already, or has stopped."""
-    if view.desired is None or view.stopped or view.task.desired_status is DesiredStatus.STOPPED:
-        return None
-    where = view.cluster, view.instance, view.id
-    return offers.stop(*where, view.task, view.desired.revision, code=code, reason=reason, now=now)
 
 
 def changing(view: TaskView, new: Task) -> Offer | None:

@@ -70,9 +70,10 @@ def give_back(key: bytes, claim: Claim) -> list[Mutation]:
 
 def move(key: bytes, old: Capacity, new: Capacity) -> list[Mutation]:
     """Return what makes a capacity that was ``old`` when nothing was claimed be ``new``, claims kept."""
-    names = sorted({*old.resources, *new.resources})
-    before, after = _numbers(old, names), _numbers(new, names)
-    deltas = {name: after[name] - before[name] for name in after if after[name] != before[name]}
+    changes = {"cpu": new.cpu - old.cpu, "memory": new.memory - old.memory}
+    for name in sorted({*old.resources, *new.resources}):
+        changes[RESOURCE_FIELD + name] = new.resources.get(name, 0) - old.resources.get(name, 0)
+    deltas = {name: delta for name, delta in changes.items() if delta}
     mutations: list[Mutation] = []
     if deltas:
         mutations.append(Adjust(key, deltas, minimum=dict.fromkeys(deltas, 0)))
@@ -90,12 +91,6 @@ def move(key: bytes, old: Capacity, new: Capacity) -> list[Mutation]:
 def label_of(text: str) -> str:
     """Return a label within the journal's limit; names are ASCII, so characters are bytes."""
     return text[:LABEL_BYTES_MAX]
-
-
-def _numbers(capacity: Capacity, names: Iterable[str]) -> dict[str, int]:
-    named = {name: capacity.resources.get(name, 0) for name in names}
-    everything = Claim(cpu=capacity.cpu, memory=capacity.memory).numbers()
-    return everything | {RESOURCE_FIELD + name: value for name, value in named.items()}
 
 
 def _unique(items: Iterable[T]) -> tuple[T, ...]:

@@ -21,18 +21,10 @@ def put_schedule(cluster: str, name: str, schedule: Schedule, revision: Revision
 
 def delete_schedule(view: ScheduleView) -> Offer:
     """Delete a schedule and all that is kept of its runs. What was started goes on."""
-    assert view.desired is not None
-    key = keys.schedule(view.cluster, view.name)
-    mutations: list[Mutation] = [Delete(key), Delete(key + b"/progress")]
+    unchanged = _unchanged(view)
+    mutations = [Delete(key) for key, _ in unchanged]
     mutations += [Delete(keys.scheduled_run(view.cluster, view.name, run)) for run in view.runs]
-    return Offer(
-        tuple(mutations),
-        expect=(
-            (key, view.desired.revision),
-            (key + b"/progress", view.progress.revision if view.progress else 0),
-        ),
-        label=label_of(f"delete schedule {view.name}"),
-    )
+    return Offer(tuple(mutations), expect=unchanged, label=label_of(f"delete schedule {view.name}"))
 
 
 def decide_runs(
@@ -45,14 +37,16 @@ def decide_runs(
 ) -> Offer:
     """Write down what becomes of runs, with all that it takes (``more``), once: the offer stands on the
     schedule, and on its progress, which every other one changes. ``forget``: old runs that go."""
-    assert view.desired is not None
-    key, progress_key = (
-        keys.schedule(view.cluster, view.name),
-        keys.schedule_progress(view.cluster, view.name),
-    )
-    mutations: list[Mutation] = [Put(progress_key, progress.pack())]
+    mutations: list[Mutation] = [Put(keys.schedule_progress(view.cluster, view.name), progress.pack())]
     mutations += [Put(keys.scheduled_run(view.cluster, view.name, name), run.pack()) for name, run in runs]
     mutations += [Delete(keys.scheduled_run(view.cluster, view.name, name)) for name in forget]
-    stood = view.progress.revision if view.progress else Revision(0)
-    decided = Offer(tuple(mutations), expect=((key, view.desired.revision), (progress_key, stood)))
-    return together(decided, *more, label=label)
+    return together(Offer(tuple(mutations), expect=_unchanged(view)), *more, label=label)
+
+
+def _unchanged(view: ScheduleView) -> tuple[tuple[bytes, int], ...]:
+    """Return the keys of a schedule and of its progress, with the revisions at which they were seen."""
+    assert view.desired is not None
+    return (
+        (keys.schedule(view.cluster, view.name), view.desired.revision),
+        (keys.schedule_progress(view.cluster, view.name), view.progress.revision if view.progress else 0),
+    )

@@ -7,6 +7,7 @@ from dataclasses import replace
 from cluster import keys
 from cluster.offers.common import give_back, label_of, put_if, take
 from cluster.records import DesiredStatus, LastStatus, ServiceTask, StopCode, Task, TaskStatus
+from cluster.state import TaskView
 from cluster.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.types import Revision
@@ -67,6 +68,14 @@ def stop(
     """Ask for a task to stop; ``revision`` is where its record stands. Claims stay until it has stopped."""
     key = keys.task(cluster, instance, task_id)
     return put_if(key, revision, stopped(task, code=code, reason=reason, now=now), f"stop {task_id}")
+
+
+def stopping(view: TaskView, code: StopCode, reason: str, now: float) -> Offer | None:
+    """Return the offer that asks a task to stop; None if it was asked already, or has stopped."""
+    if view.desired is None or view.stopped or view.task.desired_status is DesiredStatus.STOPPED:
+        return None
+    where = view.cluster, view.instance, view.id
+    return stop(*where, view.task, view.desired.revision, code=code, reason=reason, now=now)
 
 
 def stopped(task: Task, *, code: StopCode, reason: str, now: float) -> Task:

@@ -11,9 +11,8 @@ person would expect at that place.
 
 from cluster.query.ast import And, Compare, Exists, Expression, In, Not, Or, Subject, SubjectKind
 from cluster.query.automaton import Budget, BudgetSpent
-from cluster.query.errors import TEXT_CHARACTERS_MAX, QueryInvalid
 from cluster.query.meaning import Facts, InstanceFacts, Query, compiled, facts_of
-from cluster.query.parse import parse
+from cluster.query.parse import TEXT_CHARACTERS_MAX, QueryInvalid, parse
 from cluster.query.show import show
 
 __all__ = [

@@ -52,6 +52,21 @@ _ORDER: Mapping[Operator, Callable[[Value, Value], bool]] = {
 """A negated operator has the test of its positive one."""
 _NEGATED = (Operator.NOT_EQUALS, Operator.NOT_MATCHES)
 _OF_TASKS = (SubjectKind.TASK_GROUP, SubjectKind.RUNNING_TASKS_COUNT)
+_LITERALS: Mapping[SubjectKind, Callable[[str], Value]] = {
+    SubjectKind.AGENT_VERSION: lambda text: version(text) or (),
+    SubjectKind.RUNNING_TASKS_COUNT: number,
+    SubjectKind.REGISTERED_AT: instant,
+}
+"""What reads the literals of a subject that is not compared as a string."""
+_READERS: Mapping[SubjectKind, Callable[[Facts, str], Value | None]] = {
+    SubjectKind.ATTRIBUTE: lambda facts, name: facts.attributes.get(name),
+    SubjectKind.AGENT_CONNECTED: lambda facts, _: "true" if facts.connected else "false",
+    SubjectKind.AGENT_VERSION: lambda facts, _: version(facts.agent_version),
+    SubjectKind.EC2_INSTANCE_ID: lambda facts, _: facts.ec2_instance_id or None,
+    SubjectKind.REGISTERED_AT: lambda facts, _: facts.registered_at or None,
+    SubjectKind.RUNNING_TASKS_COUNT: lambda facts, _: float(facts.running_tasks),
+}
+"""What reads a subject, with its name, of an instance; None where it does not have it."""
 
 
 class Facts(Protocol):
@@ -155,10 +170,10 @@ def check_of(expression: Expression, budget: Budget | None = None) -> Check:
 def _holds(subject: Subject, test: Test, negated: bool, *, if_missing: bool) -> Check:
     if subject.kind is SubjectKind.TASK_GROUP:
         return lambda facts: any(test(group) for group in facts.groups) != negated
-    read = _reader(subject)
+    read, name = _READERS[subject.kind], subject.name
 
     def check(facts: Facts) -> bool:
-        value = read(facts)
+        value = read(facts, name)
         return if_missing if value is None else test(value) != negated
 
     return check
@@ -171,34 +186,5 @@ def _test(subject: Subject, how: Operator, value: str, budget: Budget | None) ->
         matches = pattern(value).matches
         return lambda found: matches(str(found), budget)
     compare = _ORDER[how]
-    wanted = _wanted(subject.kind, value)
+    wanted = _LITERALS.get(subject.kind, str)(value)
     return lambda found: compare(found, wanted)
-
-
-def _wanted(kind: SubjectKind, value: str) -> Value:
-    match kind:
-        case SubjectKind.AGENT_VERSION:
-            return version(value) or ()
-        case SubjectKind.RUNNING_TASKS_COUNT:
-            return number(value)
-        case SubjectKind.REGISTERED_AT:
-            return instant(value)
-    return value
-
-
-def _reader(subject: Subject) -> Callable[[Facts], Value | None]:
-    """Return what reads a subject of an instance; None where it does not have it."""
-    name = subject.name
-    match subject.kind:
-        case SubjectKind.ATTRIBUTE:
-            return lambda facts: facts.attributes.get(name)
-        case SubjectKind.AGENT_CONNECTED:
-            return lambda facts: "true" if facts.connected else "false"
-        case SubjectKind.AGENT_VERSION:
-            return lambda facts: version(facts.agent_version)
-        case SubjectKind.EC2_INSTANCE_ID:
-            return lambda facts: facts.ec2_instance_id or None
-        case SubjectKind.REGISTERED_AT:
-            return lambda facts: facts.registered_at or None
-    assert subject.kind is SubjectKind.RUNNING_TASKS_COUNT, subject
-    return lambda facts: float(facts.running_tasks)

@@ -37,9 +37,10 @@ from cluster.query.ast import (
     Subject,
     SubjectKind,
 )
-from cluster.query.errors import TEXT_CHARACTERS_MAX, QueryInvalid
 from cluster.query.values import ValueUnreadable, check_value
 
+TEXT_CHARACTERS_MAX = 2_000
+SHOWN_CHARACTERS = 60
 NESTING_MAX = 50
 """Parentheses and negations are nested."""
 NAME_CHARACTERS_MAX = 128
@@ -54,6 +55,26 @@ _SYMBOL = re.compile(r"==|!=|>=|<=|=~|!~|>|<")
 _PLAIN = {str(kind): kind for kind in SubjectKind if kind is not SubjectKind.ATTRIBUTE}
 _COMPARED = (SubjectKind.AGENT_VERSION, SubjectKind.REGISTERED_AT, SubjectKind.RUNNING_TASKS_COUNT)
 _NAMED = (SubjectKind.AGENT_CONNECTED, SubjectKind.EC2_INSTANCE_ID)
+
+
+class QueryInvalid(ValueError):
+    """An expression that cannot be read. ``position`` counts characters from 0."""
+
+    def __init__(self, text: str, position: int, why: str) -> None:
+        super().__init__(text, position, why)
+        self.text = text
+        self.position = position
+        self.why = why
+
+    @property
+    def place(self) -> str:
+        """Return the text around the place, and a caret under it."""
+        start = max(0, self.position - SHOWN_CHARACTERS // 2)
+        shown = "".join(c if c.isprintable() else " " for c in self.text[start : start + SHOWN_CHARACTERS])
+        return f"{shown}\n{' ' * (self.position - start)}^"
+
+    def __str__(self) -> str:
+        return f"{self.why} at character {self.position + 1}:\n{self.place}"
 
 
 def parse(text: str) -> Expression:

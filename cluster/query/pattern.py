@@ -43,42 +43,20 @@ class Pattern:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self._fold = text.startswith("(?i)")
-        self._program = Program(_Reader(text, self._fold).whole(), PROGRAM_STEPS_MAX)
+        self.ignores_case = text.startswith("(?i)")
+        self.program = Program(_Reader(text, self.ignores_case).whole(), PROGRAM_STEPS_MAX)
         self._known: dict[str, bool] = {}
 
     def matches(self, value: str, budget: Budget | None = None) -> bool:
         """Say whether the whole of ``value`` matches. With a budget, raises ``BudgetSpent``."""
         if budget is not None:
-            return self._program.matches(value.lower() if self._fold else value, budget)
+            return self.program.matches(value.lower() if self.ignores_case else value, budget)
         known = self._known.get(value)
         if known is None:
             if len(self._known) >= REMEMBERED_VALUES_MAX:
                 self._known.clear()
             known = self._known[value] = self.matches(value, Budget(math.inf))
         return known
-
-    @property
-    def size(self) -> int:
-        """The number of its steps, which is also the state in which it has matched."""
-        return len(self._program.steps)
-
-    @property
-    def ignores_case(self) -> bool:
-        return self._fold
-
-    def closure(self, states: set[int], *, at_start: bool, at_end: bool) -> frozenset[int]:
-        """Return every state that can be reached from these without taking a character."""
-        return self._program.closure(states, at_start=at_start, at_end=at_end)
-
-    def taking(self, states: frozenset[int], character: str) -> list[int]:
-        """Return the states that follow these by taking a character."""
-        return self._program.taking(states, character)
-
-    def can_begin_later(self) -> bool:
-        """Say whether a match could begin after the start of a value."""
-        states = self.closure({0}, at_start=False, at_end=True)
-        return any(state == self.size or self._program.steps[state].test is not None for state in states)
 
 
 class _Reader:

@@ -24,18 +24,23 @@ class Search:
 
     def __init__(self, pattern: Pattern, steps: int = 0) -> None:
         self.steps_left = steps
-        self._pattern = pattern
+        self._program = program = pattern.program
+        self._ignores_case = pattern.ignores_case
+        self._accepted = len(program.steps)
+        """The state in which it has matched."""
         self._next: dict[tuple[States, str], States] = {}
         self._remembered = 0
-        self._start = pattern.closure({0}, at_start=True, at_end=False)
-        self._idle = pattern.closure({0}, at_start=False, at_end=False)
-        self._is_anchored = not pattern.can_begin_later()
+        self._start = program.closure({0}, at_start=True, at_end=False)
+        self._idle = program.closure({0}, at_start=False, at_end=False)
+        later = program.closure({0}, at_start=False, at_end=True)
+        self._is_anchored = not any(at == self._accepted or program.steps[at].test for at in later)
+        """Whether a match can begin only at the start of a text."""
 
     def finds(self, text: str) -> bool:
         """Say whether some part of ``text`` matches. Raises ``TooCostly``."""
-        pattern, states, known = self._pattern, self._start, self._next
-        accepted, idle = pattern.size, self._idle if self._is_anchored else None
-        for character in text.lower() if pattern.ignores_case else text:
+        program, states, known = self._program, self._start, self._next
+        accepted, idle = self._accepted, self._idle if self._is_anchored else None
+        for character in text.lower() if self._ignores_case else text:
             if accepted in states:
                 return True
             states = known.get((states, character)) or self._step(states, character)
@@ -44,15 +49,15 @@ class Search:
         if text and (states, "") in known:
             return accepted in known[states, ""]
         return accepted in (
-            self._step(states, "") if text else pattern.closure({0}, at_start=True, at_end=True)
+            self._step(states, "") if text else program.closure({0}, at_start=True, at_end=True)
         )
 
     def _step(self, states: States, character: str) -> States:
         """Return the states after a character; for "", at the end of the text."""
         if self.steps_left <= 0:
             raise TooCostly
-        taken = {0, *self._pattern.taking(states, character)} if character else set(states)
-        following = self._pattern.closure(taken, at_start=False, at_end=not character)
+        taken = {0, *self._program.taking(states, character)} if character else set(states)
+        following = self._program.closure(taken, at_start=False, at_end=not character)
         self.steps_left -= len(states) + len(following)
         self._remembered += len(following)
         if self._remembered > REMEMBERED_STATES_MAX:

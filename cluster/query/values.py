@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import datetime
 from functools import lru_cache
 
 from cluster.query.ast import MATCHING, Operator, SubjectKind
@@ -12,7 +12,9 @@ from cluster.query.pattern import Pattern, PatternInvalid
 _VERSION = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9}){0,9}", re.ASCII)
 _NUMBER = re.compile(r"-?[0-9]{1,15}(\.[0-9]{1,15})?", re.ASCII)
 _INSTANT = re.compile(
-    r"(\d{4})-(\d{2})-(\d{2})(?:T(\d{2}):(\d{2}):(\d{2})(\.\d{1,9})?(Z|[+-]\d{2}:?\d{2})?)?", re.ASCII
+    r"(?P<day>\d{4}-\d{2}-\d{2})"
+    r"(?:T(?P<time>\d{2}:\d{2}:\d{2})(?P<fraction>\.\d{1,9})?(?P<zone>Z|[+-]\d{2}:?\d{2})?)?",
+    re.ASCII,
 )
 
 
@@ -66,17 +68,8 @@ def instant(value: str) -> float:
     match = _INSTANT.fullmatch(value)
     if match is None:
         raise ValueUnreadable(f"{value!r} is not a time, such as 2018-06-18T22:28:28+00:00 or 2018-06-18")
-    year, month, day, hour, minute, second = (int(part or 0) for part in match.groups()[:6])
     try:
-        moment = datetime(year, month, day, hour, minute, second, tzinfo=_zone(match[8] or "Z"))
+        moment = datetime.fromisoformat(f"{match['day']}T{match['time'] or '00'}{match['zone'] or 'Z'}")
     except ValueError as error:
         raise ValueUnreadable(f"{value!r} is not a time: {error}") from error
-    return moment.timestamp() + float(match[7] or 0)
-
-
-def _zone(text: str) -> timezone:
-    if text == "Z":
-        return UTC
-    digits = text[1:].replace(":", "")
-    offset = timedelta(hours=int(digits[:2]), minutes=int(digits[2:]))
-    return timezone(-offset if text[0] == "-" else offset)
+    return moment.timestamp() + float(match["fraction"] or 0)

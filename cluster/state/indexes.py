@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar
 from sortedcontainers import SortedSet
 
 M = TypeVar("M", bound="str | tuple[str, str] | tuple[str, int]")
+K = TypeVar("K")
 T = TypeVar("T")
 
 Label = tuple[str, ...]
@@ -126,3 +127,21 @@ class Index(Generic[M]):
             raise ValueError(f"a page holds 1 to {PAGE_MAX}, not {limit}")
         made = map(make, self.walk(labels, after, descending=descending))
         return page_of((item for item in made if item is not None), limit)
+
+
+def put_in(into: dict[K, T], key: K, value: T | None) -> None:
+    """Set a key of a table, or with None delete it."""
+    if value is None:
+        into.pop(key, None)
+    else:
+        into[key] = value
+
+
+def put_within(into: dict[K, Any], outer: K, key: object, value: object, new: type = dict) -> None:
+    """Set or delete in a table of tables, and leave no empty one."""
+    inner = into.get(outer)
+    if inner is None:
+        inner = into[outer] = new()
+    put_in(inner, key, value)
+    if not inner:
+        del into[outer]

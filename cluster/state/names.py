@@ -7,6 +7,7 @@ from typing import Any
 
 from cluster.keys import Kind, Parsed
 from cluster.records.names import Aliases, Endpoint, Namespace, Registry, endpoint_label
+from cluster.state.indexes import put_in, put_within
 from cluster.state.views import At
 
 
@@ -42,19 +43,19 @@ class NameTable:
             case Kind.REGISTRY:
                 self._put_named(self.registries, record, parsed.name)
             case Kind.ALIASES:
-                _put(self.aliases, record, parsed.cluster)
+                put_in(self.aliases, parsed.cluster, record)
             case Kind.ENDPOINT:
-                _put(self._by_hand, record, parsed.owner, endpoint_label(parsed.name))
+                put_within(self._by_hand, parsed.owner, endpoint_label(parsed.name), record)
             case Kind.TASK_ENDPOINT:
-                _put(self._of_tasks, record, parsed.owner, endpoint_label(parsed.task))
-                _put(self.published, record, (parsed.cluster, parsed.task), parsed.owner)
+                put_within(self._of_tasks, parsed.owner, endpoint_label(parsed.task), record)
+                put_within(self.published, (parsed.cluster, parsed.task), parsed.owner, record)
 
     def _put_named(self, into: dict[str, At[Any]], record: At[Any] | None, key: str) -> None:
         for above in _names_above(into.get(key)):
-            _put(self._below, None, above, key)
+            put_within(self._below, above, key, None)
         for above in _names_above(record):
             self._below.setdefault(above, {})[key] = True
-        _put(into, record, key)
+        put_in(into, key, record)
 
 
 def _names_above(at: At[Any] | None) -> Iterator[tuple[str, str]]:
@@ -67,13 +68,3 @@ def _names_above(at: At[Any] | None) -> Iterator[tuple[str, str]]:
             return
     while name := name.partition(".")[2]:
         yield within, name.lower()
-
-
-def _put(into: dict[Any, Any], record: At[Any] | None, key: object, *deeper: object) -> None:
-    """Set or delete in nested dictionaries, and leave no empty one."""
-    if deeper:
-        _put(into.setdefault(key, {}), record, *deeper)
-    else:
-        into[key] = record
-    if not into[key]:
-        del into[key]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from sortedcontainers import SortedDict
@@ -27,7 +27,7 @@ from cluster.records import (
 )
 from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
-from cluster.state.indexes import Index, Label
+from cluster.state.indexes import Index, Label, put_in, put_within
 from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
 from journal.types import Revision
@@ -41,9 +41,6 @@ ERASED: Label = ("erased",)
 RECORDS_SHARED_MAX = 20_000
 """Different records that are remembered for when their bytes come again, while a table holds them."""
 SHARED_RECORD_BYTES_MAX = 4_096
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 @dataclass(slots=True)
@@ -102,7 +99,7 @@ class ClusterTables:
             view = replace(view, attributes=_attributes(view))
             self.instance_index.change(parsed.instance, _instance_labels(old), _instance_labels(view))
         there = view.registration or view.settings or view.capacity or view.alive or view.away
-        _set(self.instances, parsed.instance, view if there else None)
+        put_in(self.instances, parsed.instance, view if there else None)
         if self.cohorts and is_away(old) != is_away(view):
             for member in self.task_index.members(("instance", parsed.instance)):
                 self._regroup(self.tasks[member])
@@ -122,7 +119,7 @@ class ClusterTables:
             desired=desired,
             observed=observed,
         )
-        _set(self.tasks, member, view if view.desired or view.observed else None)
+        put_in(self.tasks, member, view if view.desired or view.observed else None)
         self.task_index.change(member, _task_labels(old), _task_labels(view))
         self._regroup(view)
         if _counted(old) != _counted(view):
@@ -136,7 +133,7 @@ class ClusterTables:
             self.where.pop(parsed.task, None)
 
     def put_seen(self, parsed: Parsed, record: At[Any] | None) -> None:
-        _set_within(self.seen, parsed.task, parsed.name, record)
+        put_within(self.seen, parsed.task, parsed.name, record)
         if where := self.where.get(parsed.task):
             for member in self.namesakes.get(parsed.task, (where,)):
                 self._regroup(self.tasks[member])
@@ -161,7 +158,7 @@ class ClusterTables:
             view = replace(view, desired=record)
         else:
             view = replace(view, progress=record)
-        _set(self.services, parsed.service, view if view.desired or view.progress else None)
+        put_in(self.services, parsed.service, view if view.desired or view.progress else None)
         self.service_index.change(parsed.service, _service_labels(old), _service_labels(view))
 
     def put_schedule(self, parsed: Parsed, record: At[Any] | None) -> None:
@@ -175,7 +172,7 @@ class ClusterTables:
             case Kind.SCHEDULE_PROGRESS:
                 view.progress = record
             case _:
-                _set(view.runs, parsed.name, record)
+                put_in(view.runs, parsed.name, record)
         if not (view.desired or view.progress or view.runs):
             del self.schedules[parsed.schedule]
 
@@ -235,9 +232,9 @@ class Tables:
             except RecordInvalid as error:
                 record, reason = None, str(error)
         if reason or key in self.invalid:
-            _set(self.invalid, key, reason)
+            put_in(self.invalid, key, reason)
             if parsed.kind in (Kind.TASK, Kind.STATUS):
-                _set_within(self.invalid_of_task, (parsed.cluster, parsed.task), key, reason)
+                put_within(self.invalid_of_task, (parsed.cluster, parsed.task), key, reason)
         match parsed.kind:
             case Kind.TASK | Kind.STATUS | Kind.CAPACITY:  # the most frequent
                 self._put_in_cluster(key, parsed, record)
@@ -248,7 +245,7 @@ class Tables:
             case _ if parsed.cluster:
                 self._put_in_cluster(key, parsed, record)
             case Kind.SEEN_REGISTERED:
-                _set_within(self.holds, parsed.name, key, record)
+                put_within(self.holds, parsed.name, key, record)
             case _:
                 self._put_unindexed(parsed, record)
 
@@ -257,7 +254,7 @@ class Tables:
         *outer, name = (getattr(parsed, each) for each in keys.FIELDS[parsed.kind])
         scope = (parsed.kind, *outer)
         existed = name in self.unindexed.get(scope, ())
-        _set_within(self.unindexed, scope, name, record, SortedDict)
+        put_within(self.unindexed, scope, name, record, SortedDict)
         return (record is not None) - existed
 
     def _put_in_cluster(self, key: bytes, parsed: Parsed, record: At[Any] | None) -> None:
@@ -274,13 +271,13 @@ class Tables:
             case Kind.SERVICE | Kind.ROLLOUT:
                 cluster.put_service(parsed, record)
             case Kind.SERVICE_TASK:
-                _set_within(cluster.service_tasks, parsed.service, parsed.task, record, SortedDict)
+                put_within(cluster.service_tasks, parsed.service, parsed.task, record, SortedDict)
             case Kind.TOKEN:
-                _set(cluster.tokens, key, record)
+                put_in(cluster.tokens, key, record)
             case Kind.SCHEDULE | Kind.SCHEDULE_PROGRESS | Kind.SCHEDULED_RUN:
                 cluster.put_schedule(parsed, record)
             case Kind.SEEN_TARGETS:
-                _set_within(self.holds, parsed.name, key, record)
+                put_within(self.holds, parsed.name, key, record)
                 cluster.put_seen(parsed, record)
             case _:
                 cluster.unindexed += self._put_unindexed(parsed, record)
@@ -298,7 +295,7 @@ class Tables:
             member, _definition_labels(member, old), _definition_labels(member, record)
         )
         self.family_index.change(parsed.family, before, _family_labels(self.definition_index, parsed.family))
-        _set(revisions, parsed.revision, record)
+        put_in(revisions, parsed.revision, record)
         if not revisions:
             del self.families[parsed.family]
 
@@ -394,23 +391,6 @@ def _tally(of: dict[str, dict[str, int]], instance: str, group: str, by: int) ->
         del groups[group]
         if not groups:
             del of[instance]
-
-
-def _set(into: dict[K, V], key: K, value: V | None) -> None:
-    if value is None:
-        into.pop(key, None)
-    else:
-        into[key] = value
-
-
-def _set_within(into: dict[K, Any], outer: K, key: object, value: object, new: type = dict) -> None:
-    """Set or delete in a table of tables, and leave no empty one."""
-    inner = into.get(outer)
-    if inner is None:
-        inner = into[outer] = new()
-    _set(inner, key, value)
-    if not inner:
-        del into[outer]
 
 
 _shared: WeakValueDictionary[tuple[Kind, bytes], Record] = WeakValueDictionary()

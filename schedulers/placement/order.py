@@ -21,7 +21,7 @@ from __future__ import annotations
 import heapq
 import random
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import StrEnum
 
 from cluster.records import Claim
@@ -56,9 +56,9 @@ class Candidate:
     room: int
     """How many more tasks of the request it takes."""
     clock: float = 0.0
-    own: tuple[int, ...] = field(default=())
+    own: tuple[int, ...] = ()
     """Its numbers of its own, one for each level; 0 where the level is of an attribute."""
-    values: tuple[str | None, ...] = field(default=())
+    values: tuple[str | None, ...] = ()
     """Its values of the attributes that are spread by; None where it has none."""
 
 
@@ -116,7 +116,7 @@ class Order:
         return tuple(numbers), candidate.clock, candidate.id
 
     def _new(self, step: int) -> _Branch | _Leaf:
-        return _Branch(self, step) if step < len(self._spread) else _Leaf(self)
+        return _Branch(self, step) if step < len(self._spread) else _Leaf()
 
     def _own(self, candidate: Candidate) -> tuple[int, ...]:
         return tuple([_NUMBERS[level.kind](candidate) for level in self.levels])
@@ -134,7 +134,7 @@ _NUMBERS: Mapping[LevelKind, Callable[[Candidate], int]] = {
 class _Leaf:
     """Candidates that have the same values of all attributes."""
 
-    def __init__(self, order: Order) -> None:
+    def __init__(self) -> None:
         self._heap: list[tuple[tuple[int, ...], float, str, Candidate]] = []
         self._built = False
 

@@ -16,12 +16,14 @@ offer by offer.
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from cluster.feasible import Judge, Need, Refusal
 from cluster.records import InstanceStatus, PlacementStrategy, StrategyType
 from cluster.state import ClusterState, InstanceView
+from cluster.volumes import named
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.placement.draw import Draw
@@ -29,8 +31,6 @@ from schedulers.placement.order import Candidate, Level, LevelKind, Order
 
 ZONE_ATTRIBUTE = "ecs.availability-zone"
 ATTRIBUTE_FIELD = "attribute:"
-INSTANCES_TOLD = 5
-"""Instances that ``Plan.why`` names for one reason."""
 
 ZONE_SPREAD = (PlacementStrategy(type=StrategyType.SPREAD, field=ATTRIBUTE_FIELD + ZONE_ATTRIBUTE),)
 """What ECS does with a service that says nothing."""
@@ -143,7 +143,9 @@ def _ordered(
             order.count(view.attributes, tasks)
         room = judge.room(view) if request.count else 0
         if room:
-            order.add(_candidate(view, tasks, room))
+            assert view.capacity is not None
+            left = view.capacity.record
+            order.add(Candidate(view.id, view.attributes, tasks, left.cpu, left.memory, room))
 
     def take() -> str | None:
         chosen = order.take()
@@ -194,21 +196,13 @@ def strategy_of(text: str) -> PlacementStrategy:
     return strategy
 
 
-def _candidate(view: InstanceView, tasks: int, room: int) -> Candidate:
-    assert view.capacity is not None
-    left = view.capacity.record
-    return Candidate(view.id, view.attributes, tasks=tasks, cpu=left.cpu, memory=left.memory, room=room)
-
-
 def registered(state: ClusterState, cluster: str) -> list[InstanceView]:
     """Return the instances that there are: an INACTIVE one was deregistered, and explains nothing."""
     return [view for view in state.instances(cluster) if view.status is not InstanceStatus.INACTIVE]
 
 
 def _refused(judge: Judge, views: Sequence[InstanceView], placements: Sequence[str]) -> dict[str, Refusal]:
-    taken: dict[str, int] = {}
-    for instance in placements:
-        taken[instance] = taken.get(instance, 0) + 1
+    taken = Counter(placements)
     refused: dict[str, Refusal] = {}
     for view in views:
         refusal = judge.refusal(view, taken.get(view.id, 0))
@@ -218,8 +212,6 @@ def _refused(judge: Judge, views: Sequence[InstanceView], placements: Sequence[s
 
 
 def _told(instances: list[str], reason: str) -> str:
-    names = ", ".join(instance[:8] for instance in instances[:INSTANCES_TOLD])
     if len(instances) == 1:
-        return f"instance {names} {reason}"
-    more = len(instances) - INSTANCES_TOLD
-    return f"{len(instances)} instances ({names}{f' and {more} more' if more > 0 else ''}): {reason}"
+        return f"instance {named(instances)} {reason}"
+    return f"{len(instances)} instances ({named(instances)}): {reason}"

@@ -17,10 +17,10 @@ from itertools import takewhile
 
 from cluster import keys, offers
 from cluster.offers.schedules import decide_runs, delete_schedule
+from cluster.offers.tasks import stopping
 from cluster.records import (
     ClusterStatus,
     DefinitionStatus,
-    DesiredStatus,
     Overlap,
     RunState,
     Schedule,
@@ -157,7 +157,7 @@ def decide(
         return Step(_pass_over(due))
     if _is_missed(view.schedule, due_at, now):
         if view.schedule.dead_letter is None:
-            return Step(_skip_missed(view, progress, due_at, now, zones))
+            return Step(_skip_missed(due, zones))
         counted = replace(due, progress=replace(progress, missed=progress.missed + 1))
         return Step(counted.given_up(MISSED, RunState.SKIPPED))
     return _send(due) if view.schedule.message else Step(_start(due, state))
@@ -226,12 +226,11 @@ def _remove(view: ScheduleView, now: float) -> Step:
     return Step(delete_schedule(view))
 
 
-def _skip_missed(
-    view: ScheduleView, progress: ScheduleProgress, due_at: float, now: float, zones: Zones
-) -> Offer:
+def _skip_missed(due: _Due, zones: Zones) -> Offer:
     """Write down all that is too late, the newest of it run by run."""
+    view, progress, now = due.view, due.progress, due.now
     schedule, zone = view.schedule, zones(view.schedule.timezone)
-    missed = [due_at]
+    missed = [due.at]
     while len(missed) < SKIPPED_AT_ONCE:
         following = due_after(schedule, zone, missed[-1])
         if following is None or following in progress.ran_early or not _is_missed(schedule, following, now):
@@ -316,22 +315,9 @@ def _stops(view: ScheduleView, state: ClusterState, name: str, now: float) -> li
         return []
     queued = state.queue(view.cluster).get(at.record.queued)
     stops = [offers.dequeue(view.cluster, at.record.queued, queued.revision)] if queued else []
-    for task in _tasks(view, state, at.record):
-        if task.task.desired_status is DesiredStatus.RUNNING and not task.stopped:
-            assert task.desired is not None
-            stops.append(
-                offers.stop(
-                    task.cluster,
-                    task.instance,
-                    task.id,
-                    task.task,
-                    task.desired.revision,
-                    code=StopCode.USER_INITIATED,
-                    reason=f"Replaced by the next run of schedule {view.name}",
-                    now=now,
-                )
-            )
-    return stops
+    reason = f"Replaced by the next run of schedule {view.name}"
+    tasks = _tasks(view, state, at.record)
+    return stops + [stop for task in tasks if (stop := stopping(task, StopCode.USER_INITIATED, reason, now))]
 
 
 def _ended(view: ScheduleView, state: ClusterState, name: str, now: float) -> ScheduledRun | None:

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import product
-from typing import Protocol
 
 from schedulers.schedule.fields import (
     DAY,
@@ -48,14 +47,6 @@ GRAMMAR = "rate(5 minutes), cron(0 3 * * ? *), at(2030-01-31T03:00:00), or 0 3 *
 _CALL = re.compile(r"(rate|cron|at)\((.*)\)")
 _RATE = re.compile(r"([1-9][0-9]{0,6}) +(minute|hour|day)(s?)")
 _AT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d(:\d\d)?")
-
-
-class Times(Protocol):
-    """The moments at which something is due."""
-
-    def after(self, moment: datetime) -> datetime | None:
-        """Return the first one after ``moment``, which has a time zone; None: there is none any more."""
-        ...
 
 
 def times(text: str, zone: tzinfo = UTC, since: datetime | None = None) -> Times:
@@ -145,6 +136,11 @@ class Cron:
             if self.fits(day):
                 yield day
             day += timedelta(days=1)
+
+
+Times = Rate | Once | Cron
+"""The moments at which something is due. ``after`` returns the first one after a moment that has a time zone;
+None: there is none any more."""
 
 
 def _existing(naive: datetime, zone: tzinfo) -> datetime | None:

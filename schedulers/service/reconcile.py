@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from cluster.offers import Placing
 from cluster.records import (
     Deployment,
     DesiredStatus,
@@ -19,7 +20,6 @@ from cluster.records import (
     Rollout,
     Service,
     ServiceStatus,
-    Task,
     TaskDefinition,
     task_of,
 )
@@ -53,14 +53,6 @@ TASK_ID_BITS = 128
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
-    instance: str
-    task_id: str
-    task: Task
-    alone: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class Stop:
     view: TaskView
     reason: str
@@ -76,7 +68,7 @@ class Step:
     service: Service
     """The service's record as the step leaves it."""
     rollout: Rollout
-    starts: tuple[Start, ...] = ()
+    starts: tuple[Placing, ...] = ()
     stops: tuple[Stop, ...] = ()
     abandoned: tuple[Stop, ...] = ()
     """Tasks of lost instances."""
@@ -109,7 +101,7 @@ class _Making:
     now: float
     rng: random.Random
     batch: int
-    starts: list[Start] = field(default_factory=list)
+    starts: list[Placing] = field(default_factory=list)
     stops: list[Stop] = field(default_factory=list)
     abandoned: list[Stop] = field(default_factory=list)
     volumes: list[Offer] = field(default_factory=list)
@@ -331,11 +323,16 @@ def _by_illness(members: Sequence[Member]) -> dict[str, list[Member]]:
 
 def _held(making: _Making) -> bool:
     """Say whether no task may be started now: the rollout was given up, or failures hold it back."""
-    current = making.progress.current
-    if making.now < current.next_attempt_at:
-        making.wake(current.next_attempt_at)
-        return True
-    return making.progress.stalled
+    return _backs_off(making, making.progress.primary) or making.progress.stalled
+
+
+def _backs_off(making: _Making, deployment: Deployment) -> bool:
+    """Say whether failures hold a deployment's tasks back. Those of the fallback may fail, too."""
+    known = making.progress.of(deployment.id)
+    if known is None or making.now >= known.next_attempt_at:
+        return False
+    making.wake(known.next_attempt_at)
+    return True
 
 
 def _definition(making: _Making, deployment: Deployment) -> TaskDefinition | None:
@@ -361,7 +358,7 @@ def _replicas(making: _Making) -> None:
     members, progress = making.tasks.members, making.progress
     goal = _goal(making, making.service.desired_count)
     wanted = starts(members, goal)
-    if wanted.again and progress.fallback is not None and _may_start_again(making):
+    if wanted.again and progress.fallback is not None and not _backs_off(making, progress.fallback):
         _start(making, progress.fallback, wanted.again)
     short = wanted.short
     held = _waits_for_volumes(making, bool(wanted.count or wanted.short)) or _held(making)
@@ -372,16 +369,6 @@ def _replicas(making: _Making) -> None:
     if short and not held and not chosen and not making.starts:
         _stuck(making, goal)
     _settle(making, goal)
-
-
-def _may_start_again(making: _Making) -> bool:
-    """Say whether tasks of the fallback may be started: they may fail, too, and are held back then."""
-    fallback = making.progress.fallback
-    known = making.progress.of(fallback.id) if fallback else None
-    if known is None or making.now >= known.next_attempt_at:
-        return True
-    making.wake(known.next_attempt_at)
-    return False
 
 
 def _stop(making: _Making, chosen: Sequence[Member]) -> None:
@@ -443,7 +430,7 @@ def _leaving(making: _Making) -> Counter[str]:
 
 def _new(
     making: _Making, deployment: Deployment, definition: TaskDefinition, instance: str, alone: bool
-) -> Start:
+) -> Placing:
     service = making.service
     tags = {"SERVICE": service.tags, "TASK_DEFINITION": definition.tags}.get(service.propagate_tags, ())
     task = task_of(
@@ -462,7 +449,7 @@ def _new(
     assert registered is not None
     replaced = replaced_volumes(making.state, making.cluster, service, registered.record)
     task = replace(task, image_digests=deployment.image_digests, replaced_volumes=replaced)
-    return Start(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
+    return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
 
 
 def _unable(making: _Making, why: str) -> None:
@@ -514,7 +501,7 @@ def _daemon(making: _Making) -> None:
     waits = _waits_for_volumes(making, not any(keeps(member, goal) for member in members))
     held = waits or _held(making)
     new, again = daemon_starts(members, goal, connected, tries=0 if progress.stalled else 1)
-    if progress.fallback is not None and again and _may_start_again(making):
+    if progress.fallback is not None and again and not _backs_off(making, progress.fallback):
         _start_on(making, progress.fallback, again)
     if not held:
         _start_on(making, progress.primary, new)

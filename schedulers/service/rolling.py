@@ -149,10 +149,8 @@ def lacking(members: Sequence[Member], goal: Goal) -> int:
     return max(0, (goal.desired if goal.is_failing else least_of(members, goal)) - there)
 
 
-def stops(
-    members: Sequence[Member], goal: Goal, short: int, limit: int = STOPS_MAX, *, starting: bool = False
-) -> list[Member]:
-    """Return which members to stop, in order, ``limit`` at most.
+def stops(members: Sequence[Member], goal: Goal, short: int, *, starting: bool = False) -> list[Member]:
+    """Return which members to stop, in order, ``STOPS_MAX`` at most.
 
     ``short``: tasks that are wanted and have no room. Those that are stopping already will make some.
     ``starting``: others are started at the same time.
@@ -162,7 +160,7 @@ def stops(
     short = max(0, short - (len(members) - len(active)))
     needed = _stand_in(members, goal)
     leavers = [member for member in active if not keeps(member, goal) and member.id not in needed]
-    chosen = _leave(members, leavers, goal, short, limit, starting=starting)
+    chosen = _leave(members, leavers, goal, short, starting=starting)
     healthy = sum(member.healthy for member in active)
     budget = max(0, healthy - sum(member.healthy for member in chosen) - least_of(members, goal))
     excess = len(kept) - goal.desired
@@ -173,21 +171,15 @@ def stops(
         if excess <= 0:
             break
         able = [m for m in kept if m.phase is phase and not (m.protected and phase is not Phase.PENDING)]
-        most = min(excess, budget if phase is Phase.HEALTHY else len(able), limit)
+        most = min(excess, budget if phase is Phase.HEALTHY else len(able), STOPS_MAX)
         fewer = _crowded_first(able, kept, most)
         chosen += fewer
         excess -= len(fewer)
-    return chosen[:limit]
+    return chosen[:STOPS_MAX]
 
 
 def _leave(
-    members: Sequence[Member],
-    leavers: Sequence[Member],
-    goal: Goal,
-    short: int,
-    limit: int,
-    *,
-    starting: bool,
+    members: Sequence[Member], leavers: Sequence[Member], goal: Goal, short: int, *, starting: bool
 ) -> list[Member]:
     """Choose of those that are not to stay who goes now: what serves nobody, what has been replaced, and
     what gives its room to ``short`` others.
@@ -219,7 +211,7 @@ def _leave(
         chosen += room
     left = [member for member in leavers if member.healthy and not member.protected]
     wanted = min(len(left), healthy - least, max(healthy - goal.desired, short - len(chosen)))
-    return chosen + _crowded_first(left, [m for m in members if m.active], max(0, min(wanted, limit)))
+    return chosen + _crowded_first(left, [m for m in members if m.active], max(0, min(wanted, STOPS_MAX)))
 
 
 def _room(able: Sequence[Member], there: Counter[Phase], goal: Goal, short: int, spare: int) -> list[Member]:
@@ -309,4 +301,4 @@ def daemon_stops(
         elif member.id not in needed:
             leavers.append(member)
     short = 0 if held else len(leavers)
-    return _leave(members, leavers, goal, short, STOPS_MAX, starting=starting)[:STOPS_MAX]
+    return _leave(members, leavers, goal, short, starting=starting)[:STOPS_MAX]

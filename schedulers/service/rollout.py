@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
 from cluster.records import (
@@ -171,7 +172,7 @@ class Progress:
             if not known.was_healthy:
                 was_healthy = (name, Phase.HEALTHY) in phases
                 was_running = was_healthy or (name, Phase.UNHEALTHY) not in phases
-                self._deployments[name] = replace(known, was_running=was_running, was_healthy=was_healthy)
+                self._update(name, was_running=was_running, was_healthy=was_healthy)
 
     def pin(self, deployment: str, digests: Mapping[str, str]) -> None:
         """Record image digests that a deployment did not have yet."""
@@ -187,7 +188,7 @@ class Progress:
         """A task of it ended by itself: others are not healthy before they have run for longer."""
         known = self._deployments.get(deployment)
         if known is not None and outlive_s(ran_s) > known.outlive_s:
-            self._deployments[deployment] = replace(known, outlive_s=outlive_s(ran_s))
+            self._update(deployment, outlive_s=outlive_s(ran_s))
 
     def failed_tasks(self, deployment: str, count: int, reason: str) -> None:
         """Take note of ``count`` tasks of a deployment that failed."""
@@ -196,8 +197,8 @@ class Progress:
             return
         failures = known.failed_tasks + count
         wait_s = backoff_s(failures, self.service.desired_count)
-        self._deployments[deployment] = replace(
-            known, failed_tasks=failures, next_attempt_at=self._now + wait_s, updated_at=self._now
+        self._update(
+            deployment, failed_tasks=failures, next_attempt_at=self._now + wait_s, updated_at=self._now
         )
         if deployment == self.primary.id:
             self.tell_again(events.inconsistent(self.service.service_name, reason), "unable to consistently")
@@ -206,7 +207,7 @@ class Progress:
         """A task of it ran long enough: what fails next is not in a row with what failed before."""
         known = self._deployments.get(deployment)
         if known is not None and known.failed_tasks:
-            self._deployments[deployment] = replace(known, failed_tasks=0, next_attempt_at=0.0)
+            self._update(deployment, failed_tasks=0, next_attempt_at=0.0)
 
     def runs(self, deployment: str, since: float) -> float | None:
         """A healthy task of it runs ``since``. Return when that shows that the deployment is well again.
@@ -252,22 +253,18 @@ class Progress:
         )
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED
-        self._deployments[back.id] = replace(
-            known, failed_tasks=0, next_attempt_at=0.0, was_healthy=was_healthy
-        )
+        self._update(back.id, failed_tasks=0, next_attempt_at=0.0, was_healthy=was_healthy)
         self._set(back.id, RolloutState.IN_PROGRESS, BACK.format(id=back.id))
         self.tell(events.rolling_back(self.service.service_name, back.id))
 
     def _older(self) -> list[tuple[Deployment, DeploymentRollout]]:
         return [(one, self._deployments[one.id]) for one in self.service.deployments[1:]]
 
+    def _update(self, deployment: str, **changes: Any) -> None:
+        self._deployments[deployment] = replace(self._deployments[deployment], **changes)
+
     def _set(self, deployment: str, state: RolloutState, reason: str) -> None:
-        self._deployments[deployment] = replace(
-            self._deployments[deployment],
-            rollout_state=state,
-            rollout_state_reason=reason,
-            updated_at=self._now,
-        )
+        self._update(deployment, rollout_state=state, rollout_state_reason=reason, updated_at=self._now)
 
     # -- the end of a rollout ---------------------------------------------------------
 
@@ -289,9 +286,7 @@ class Progress:
             self.service = replace(self.service, deployments=self.service.deployments[:1])
         if current.rollout_state is RolloutState.IN_PROGRESS:
             self._set(current.id, RolloutState.COMPLETED, DONE.format(id=current.id))
-            self._deployments[current.id] = replace(
-                self._deployments[current.id], failed_tasks=0, next_attempt_at=0.0
-            )
+            self._update(current.id, failed_tasks=0, next_attempt_at=0.0)
             self.tell(events.completed(name, current.id))
         elif current.failed_tasks:
             steady_at = current.updated_at + SHORT_RUN_S
@@ -300,7 +295,7 @@ class Progress:
             self.ran_well(current.id)
         if not self.steady:
             self.steady = True
-            self._deployments[current.id] = replace(self._deployments[current.id], outlive_s=0.0)
+            self._update(current.id, outlive_s=0.0)
             self.tell(events.steady(name))
         return None
 

@@ -18,12 +18,12 @@ from cluster.records import (
     Service,
     StopCode,
     TargetState,
-    TaskDefinition,
 )
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of, health_of, judged_groups
 from cluster.volumes import volumes_of_task
 from journal.clocks import is_future
+from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.service.bounds import (
     HEALTHY_AFTER_S_DEFAULT,
     SHORT_RUN_S,
@@ -34,7 +34,6 @@ from schedulers.service.bounds import (
 from schedulers.service.images import runs_other_image
 from schedulers.service.rolling import Goal, Member, Phase
 
-ZONE = "ecs.availability-zone"
 FAILURES = (StopCode.TASK_FAILED_TO_START, StopCode.ESSENTIAL_CONTAINER_EXITED)
 """How a task ends that nobody asked to end."""
 
@@ -100,7 +99,7 @@ def tasks_of(
                 instance=view.instance,
                 phase=phase,
                 deployment=view.task.started_by,
-                zone=instance.attributes.get(ZONE, "") if instance else "",
+                zone=instance.attributes.get(ZONE_ATTRIBUTE, "") if instance else "",
                 created_at=view.task.created_at,
                 leaving=leaving or runs_other_image(view, pinned.get(view.task.started_by, {})),
                 protected=(view.task.protected_until or 0.0) > now,
@@ -158,14 +157,9 @@ def running_since(view: TaskView) -> float:
 def is_checked(state: ClusterState, view: TaskView) -> bool:
     """Say whether a task tells by itself whether it is healthy."""
     definition = state.definition(view.task.task_definition)
-    return definition is not None and has_health_check(definition.record)
-
-
-def has_health_check(definition: TaskDefinition) -> bool:
-    """Say whether an essential container says by itself whether it is healthy."""
-    return any(
+    return definition is not None and any(
         c.essential and c.health_check is not None and c.health_check.command[0] != "NONE"
-        for c in definition.container_definitions
+        for c in definition.record.container_definitions
     )
 
 
