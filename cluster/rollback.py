@@ -46,6 +46,12 @@ async def digests_of(journal: Journal, view: ServiceView, definition: str) -> Ma
         return {}
 
 
+async def last_completed(journal: Journal, view: ServiceView) -> str:
+    """Return the task definition to fall back on, other than the present one. Raises the same."""
+    present = view.service.task_definition
+    return (await _best_earlier(journal, view, lambda one: one.task_definition != present)).task_definition
+
+
 async def _best_earlier(
     journal: Journal, view: ServiceView, fits: Callable[[Deployment], bool]
 ) -> Deployment:
