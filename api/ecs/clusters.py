@@ -123,8 +123,9 @@ def _record(call: Call, before: Cluster) -> Cluster:
         if setting.get("name") != INSIGHTS:
             raise invalid("settings: a setting needs the name containerInsights.")
         check_setting(INSIGHTS, setting.get("value") or "")
+    given = call.given(*_SETTINGS.split(), "configuration", "serviceConnectDefaults")
     with translate(RecordInvalid, invalid):
-        record = Cluster.from_map(before.to_map() | call.given(*_SETTINGS.split(), "serviceConnectDefaults"))
+        record = Cluster.from_map(before.to_map() | given)
     return replace(record, tags=tags_of(call, record.tags))
 
 

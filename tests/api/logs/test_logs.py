@@ -342,6 +342,7 @@ def test_a_stream_outlives_its_task(served, ecs, logs, tmp_path):
         until(lambda: ecs.list_container_instances(filter=there)["containerInstanceArns"])
         [task] = ecs.run_task(taskDefinition="nightly", placementConstraints=only)["tasks"]
         until(lambda: ecs.describe_tasks(tasks=[task["taskArn"]])["failures"])
+        until(lambda: not any((tmp_path / "tasks").iterdir()), "the agent removes the task's directory")
         name = f"night/main/{task['taskArn'].rpartition('/')[2]}"
         assert [group["logGroupName"] for group in logs.describe_log_groups()["logGroups"]].count("kept") == 1
         [stream] = logs.describe_log_streams(logGroupName="kept")["logStreams"]
