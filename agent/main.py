@@ -145,10 +145,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
     is_docker = options.runtime is RuntimeKind.DOCKER
     folder.update(engine=str(options.docker_socket.resolve()) if is_docker else "")
     async with AsyncExitStack() as stack:
-        engine: DockerApi | None = None
-        if is_docker:
-            engine = DockerApi(options.docker_socket)
-            stack.push_async_callback(engine.aclose)
+        engine = await stack.enter_async_context(DockerApi(options.docker_socket)) if is_docker else None
         reached_at = await gateway(engine) if engine is not None else "127.0.0.1"
         for_tasks, told = await listen_for_tasks(folder.path, reached_at, log)
         network: TaskNetwork | None = None

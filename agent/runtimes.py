@@ -69,8 +69,7 @@ async def open_runtime(
             measure(own_group=cgroups is None or cgroups.is_delegated),
             {**machine_attributes(), **dict.fromkeys(able, "")},
         )
-    api = DockerApi(options.docker_socket)
-    stack.push_async_callback(api.aclose)
+    api = await stack.enter_async_context(DockerApi(options.docker_socket))
     try:
         engine, info = await api.version(), await api.info()
     except DockerError as error:

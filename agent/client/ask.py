@@ -25,9 +25,8 @@ class Agents:
         if access is not None:
             from journal.security.credentials import Credentials
 
-            context = Credentials(
-                access.credentials.folder
-            ).client_context()  # httpx says in it what it speaks
+            # A context of its own, because httpx sets its protocols in it.
+            context = Credentials(access.credentials.folder).client_context()
         self._http = httpx.AsyncClient(timeout=timeout_s, trust_env=False, verify=context)
 
     async def aclose(self) -> None:

@@ -14,9 +14,8 @@ import trio
 
 from agent.client.places import Place
 from agent.client.terminal import sit_at, wanted_here
-from agent.process.runtime import beside_command
 from agent.serve.listener import AUDIT
-from agent.sessions.command import CannotRun
+from agent.sessions.beside import words_beside
 from journal.security.audit import Audit
 from journal.security.identity import Identity
 from journal.security.policy import Caller
@@ -69,22 +68,17 @@ async def _run_in(place: Place, container: str, command: Sequence[str], use_tty:
     from agent.docker.api import DockerApi
     from agent.sessions.in_docker import in_containers
 
-    api = DockerApi(place.socket)
-    try:
+    async with DockerApi(place.socket) as api:
         wanted = wanted_here(place.task, container, tuple(command), has_terminal=use_tty)
         return await sit_at(in_containers(api), wanted)
-    finally:
-        await api.aclose()
 
 
 async def _beside_process(place: Place, container: str, command: Sequence[str]) -> int:
     """It inherits this process's own terminal, and is in its foreground: Ctrl-C is the command's."""
-    folder = place.process_folder(container)
-    if not (folder / "process.json").exists() or (folder / "exit.json").exists():
-        raise CannotRun(f"container {container} of task {place.task} does not run")
+    words = words_beside(place.folder, place.task, container, command)
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the command has its default again
     try:
-        code = await trio.to_thread.run_sync(subprocess.call, beside_command(folder, command))
+        code = await trio.to_thread.run_sync(subprocess.call, words)
     finally:
         signal.signal(signal.SIGINT, before)
     return code if code >= 0 else 128 - code

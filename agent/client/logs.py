@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Self
+from contextlib import suppress
 
 import httpx
 import trio
@@ -35,17 +35,11 @@ class LogsRemoved(LogsAway):
         super().__init__(why, is_gone=True)
 
 
-class LogReader:
+class LogReader(trio.abc.AsyncResource):
     """Asks agents. Close it, or use it as a context. ``access``: as whom to ask; None: plain."""
 
     def __init__(self, timeout_s: float = TIMEOUT_S, access: Access | None = None) -> None:
         self._agents = Agents(timeout_s, access)
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_exception: object) -> None:
-        await self.aclose()
 
     async def aclose(self) -> None:
         await self._agents.aclose()
@@ -85,13 +79,11 @@ class LogReader:
         query = {"group": group, "prefix": prefix}
 
         async def ask(instance: InstanceView) -> None:
-            try:
+            with suppress(AgentAway, ValueError, TypeError, KeyError):
                 async with limit:
                     response = await self._agents.get(instance, STREAMS_PATH, query)
                 if response.status_code == httpx.codes.OK:
                     found.extend((instance, Kept.from_map(each)) for each in response.json()["streams"])
-            except (AgentAway, ValueError, TypeError, KeyError):
-                pass
 
         async with trio.open_nursery() as nursery:
             for cluster in state.cluster_names():

@@ -7,7 +7,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.host.folder import FolderError, Identity, container_folder, log_files, read_identity
+from agent.host.folder import FolderError, Identity, read_identity
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
 from cluster.state import ClusterState, TaskView
@@ -36,16 +36,6 @@ class Place:
     def socket(self) -> Path:
         """Docker's."""
         return Path(self.identity.engine)
-
-    def log_files(self) -> list[Path]:
-        """Return the log files of its processes, oldest first; what has written nothing has none."""
-        return [path for name in self.containers for path in log_files(self.folder, self.task, name)]
-
-    def process_folder(self, container: str) -> Path:
-        """Return the folder of the latest start of a process."""
-        from agent.process.files import attempt_folder
-
-        return attempt_folder(container_folder(self.folder, self.task, container))[0]
 
 
 def names_of(state: ClusterState, view: TaskView, container: str | None) -> tuple[str, ...]:

@@ -87,18 +87,6 @@ async def upgraded(
     stream: trio.abc.Stream, body: bytes, peer: str, path: str, headers: Mapping[str, str]
 ) -> bytes:
     """Ask an agent to switch to frames; return what it has sent of these. Raises ``CannotRun``."""
-    try:
-        with trio.fail_after(ANSWER_S_MAX):
-            return await _upgrade(stream, body, peer, path, headers)
-    except trio.TooSlowError:
-        raise AgentAway(f"{peer} does not answer") from None
-    except trio.BrokenResourceError as error:
-        raise AgentAway(f"{peer}: {why_broken(error)}") from None
-
-
-async def _upgrade(
-    stream: trio.abc.Stream, body: bytes, peer: str, path: str, headers: Mapping[str, str]
-) -> bytes:
     talk = h11.Connection(h11.CLIENT)
     headers = {
         **headers,
@@ -108,7 +96,17 @@ async def _upgrade(
     }
     asked = h11.Request(method="POST", target=path, headers=list(headers.items()))
     parts = (asked, h11.Data(data=body), h11.EndOfMessage())
-    await stream.send_all(b"".join(talk.send(part) or b"" for part in parts))
+    try:
+        with trio.fail_after(ANSWER_S_MAX):
+            await stream.send_all(b"".join(talk.send(part) or b"" for part in parts))
+            return await _switched(stream, talk, peer)
+    except trio.TooSlowError:
+        raise AgentAway(f"{peer} does not answer") from None
+    except trio.BrokenResourceError as error:
+        raise AgentAway(f"{peer}: {why_broken(error)}") from None
+
+
+async def _switched(stream: trio.abc.Stream, talk: h11.Connection, peer: str) -> bytes:
     status, why = 0, b""
     while True:
         try:
@@ -183,7 +181,5 @@ class _Elsewhere:
 
     async def _send(self, frame: Frame) -> None:
         async with self._turn:
-            try:
+            with suppress(trio.BrokenResourceError):  # who reads notices it, and says what it was
                 await self._stream.send_all(frame.pack())
-            except trio.BrokenResourceError:
-                pass  # who reads notices it, and says what it was

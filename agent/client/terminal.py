@@ -9,6 +9,7 @@ import termios
 import tty
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 
 import trio
 
@@ -26,18 +27,11 @@ def is_terminal() -> bool:
 
 def wanted_here(task: str, container: str, command: tuple[str, ...], *, has_terminal: bool) -> Wanted:
     """Return what asks for a command with a terminal like this one."""
+    wanted = Wanted(task=task, container=container, command=command)
     if not has_terminal:
-        return Wanted(task=task, container=container, command=command)
+        return wanted
     rows, columns = _size()
-    return Wanted(
-        task=task,
-        container=container,
-        command=command,
-        has_terminal=True,
-        term=os.environ.get("TERM", ""),
-        rows=rows,
-        columns=columns,
-    )
+    return replace(wanted, has_terminal=True, term=os.environ.get("TERM", ""), rows=rows, columns=columns)
 
 
 async def sit_at(start: Start, wanted: Wanted) -> int:

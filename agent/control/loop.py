@@ -381,10 +381,8 @@ class Agent:
         except OfferRejected as rejected:
             # The tail brings what was newer, and then there is something else to report, or nothing.
             self._log.info("report.rejected", task=action.task, reason=str(rejected))
-            if (
-                rejected.receipt.reason is not Reason.EXPECT
-            ):  # the capacity record is invalid: wait for a repair
-                await trio.sleep(LOOK_AGAIN_S)
+            if rejected.receipt.reason is not Reason.EXPECT:
+                await trio.sleep(LOOK_AGAIN_S)  # the capacity record is invalid: wait for a repair
             await self._pause()
         except JournalError as error:
             delayed(self._log, self._journal, "report.delayed", error, task=action.task)
@@ -443,9 +441,7 @@ class Agent:
             await self._pause()
             return
         self._confirmed_at[task] = trio.current_time()
-        if record is None and await self._takes_in(task):
-            return
-        if record is None:
+        if record is None and not await self._takes_in(task):
             if self._is_left(task):  # else it has ended, and most likely this agent deleted its records
                 self._log.warning("task.orphaned", task=task, why="the journal does not have it any more")
             self._records.gone.add(task)

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -25,9 +24,8 @@ ADOPTED_AT_ONCE_MAX = 16
 """Containers that are looked at at once after the agent's start."""
 
 
-class UnderWay(Protocol):
-    def __call__(self, kind: str, what: str, act: Callable[[], Awaitable[None]]) -> None:
-        """Run ``act`` in the background, unless that is under way; wake the decision after it."""
+UnderWay = Callable[[str, str, Callable[[], Awaitable[None]]], None]
+"""Runs (kind, what, act) in the background, unless that is under way; wakes the decision after it."""
 
 
 class Machine:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 
 import trio
@@ -182,8 +183,11 @@ class Presence:
             task_subnet=self._wanted.task_subnet,
             address=self._wanted.address,
         )
+        if wanted == present:
+            return record.mod
+        offer = offers.change_instance(self._cluster, self._instance, present, wanted, record.mod)
         try:
-            return await self._change(present, wanted, record.mod)
+            return await self._offer(offer)
         except OfferRejected as rejected:
             if rejected.receipt.reason not in (Reason.BOUNDS, Reason.SET):
                 raise
@@ -195,11 +199,6 @@ class Presence:
                 f" {wanted.memory} MiB that it has now (or another resource, or a port that is now reserved):"
                 " stop tasks first, or start the agent with its previous resources"
             ) from rejected
-
-    async def _change(self, old: ContainerInstance, new: ContainerInstance, at: Revision) -> Revision:
-        if new == old:
-            return at
-        return await self._offer(offers.change_instance(self._cluster, self._instance, old, new, at))
 
     async def _offer(self, offer: Offer) -> Revision:
         """Register. Where that takes a subnet, nobody else may have, or take meanwhile, addresses of it."""
@@ -237,10 +236,8 @@ class Presence:
                 f"the journal does not know container instance {self._instance} any more; its directory"
                 f" {self._folder.path} cannot be used again: start the agent on a new one"
             )
-        try:
+        with suppress(OfferRejected):  # it exists
             await self._journal.offer(offers.create_cluster(self._cluster))
-        except OfferRejected:
-            pass  # it exists
         record = replace(self._wanted, registered_at=self._wall())
         revision = await self._offer(offers.register_instance(self._cluster, self._instance, record))
         self._folder.update(registered=True)

@@ -144,9 +144,7 @@ def adoptable(followed: str, found: object) -> str:
 async def take_in(journal: Journal, folder: AgentFolder, local: LocalTask, now: float) -> None:
     """Enter a task that runs here into a journal that does not know it. Raises ``JournalError``."""
     identity = folder.identity
-    try:
+    with suppress(OfferRejected):  # there is one of that name
         await journal.offer(offers.take_in_definition(local.definition, now))
-    except OfferRejected:
-        pass  # there is one of that name
     await journal.offer(offers.take_in(identity.cluster, identity.instance, local.id, local.task))
     folder.update(kept=tuple(task for task in folder.identity.kept if task != local.id))

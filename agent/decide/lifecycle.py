@@ -27,13 +27,12 @@ from cluster.records import (
 States = Mapping[str, ContainerState]
 """By the container's name; every container of the task is there."""
 
-_TIMED = (DependencyCondition.COMPLETE, DependencyCondition.SUCCESS, DependencyCondition.HEALTHY)
-"""The conditions for which the other container's ``startTimeout`` runs."""
 _AWAITED = {
     DependencyCondition.COMPLETE: "it must exit",
     DependencyCondition.SUCCESS: "it must exit with code 0",
     DependencyCondition.HEALTHY: "it must be HEALTHY",
 }
+"""The conditions for which the other container's ``startTimeout`` runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,21 +129,17 @@ def _holds(
         case DependencyCondition.START:
             if state.phase in (Phase.RUNNING, Phase.STOPPED, Phase.REVIVED) or state.attempt:
                 return None
-        case DependencyCondition.COMPLETE:
-            if is_over:
-                return None if state.exit_code is not None else "whose exit code is unknown"
-        case DependencyCondition.SUCCESS:
-            if is_over:
-                known = "whose exit code is unknown" if state.exit_code is None else None
-                return known or (
-                    None if state.exit_code == 0 else f"which exited with code {state.exit_code}"
-                )
+        case DependencyCondition.COMPLETE | DependencyCondition.SUCCESS if is_over:
+            if state.exit_code is None:
+                return "whose exit code is unknown"
+            has_failed = dependency.condition is DependencyCondition.SUCCESS and state.exit_code != 0
+            return f"which exited with code {state.exit_code}" if has_failed else None
         case DependencyCondition.HEALTHY:
             if state.phase is Phase.RUNNING and state.health is HealthStatus.HEALTHY:
                 return None
             if is_over:
                 return "which has stopped"
-    if state.phase is not Phase.RUNNING or dependency.condition not in _TIMED:
+    if state.phase is not Phase.RUNNING or dependency.condition not in _AWAITED:
         return Wait()
     reason = f"waits for container {other.name}: {_AWAITED[dependency.condition]}"
     if dependency.condition is DependencyCondition.HEALTHY:

@@ -32,6 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field, replace
+from typing import get_args
 
 from agent.decide.admission import Host, Room, is_untouched
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
@@ -180,19 +181,6 @@ class ForgetFolder:
     task: str
 
 
-_ORDER = (
-    Terminate,
-    Kill,
-    Report,
-    WriteDown,
-    FetchDefinition,
-    FetchSecrets,
-    Confirm,
-    Start,
-    ForgetRecords,
-    ForgetFolder,
-)
-
 Action = (
     Terminate
     | Kill
@@ -205,6 +193,8 @@ Action = (
     | ForgetRecords
     | ForgetFolder
 )
+_ORDER = get_args(Action)
+"""Actions are done in the order in which they are listed above."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,10 +309,7 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
     """A task that is desired, and of which there is nothing here."""
     task, before = desired.record, view.reported.get(task_id)
     if before is not None and before.record.last_status is LastStatus.STOPPED:
-        if _is_old(view, before.record.told_at or before.record.stopped_at):
-            plan.actions.append(ForgetRecords(task_id, desired, before))
-        else:
-            plan.settled.append(task_id)
+        _forget(view, plan, task_id, desired, before)
         return
     definition = view.definitions.get(task.task_definition)
     status: TaskStatus
@@ -391,20 +378,17 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
             plan.actions.append(Confirm(local.id))
         elif here.is_gone and not here.left and _is_old(view, stopped_last(here.states) or 0.0):
             plan.actions.append(ForgetFolder(local.id))
-    elif here.was_stopped:
-        _forget(view, plan, here, desired)
-    else:
+    elif not here.was_stopped:
         _report(view, plan, here, desired, waits_for)
+    elif here.before is not None and not here.left:
+        _forget(view, plan, local.id, desired, here.before)
 
 
-def _forget(view: View, plan: _Plan, here: _Here, desired: At[Task]) -> None:
-    assert here.before is not None
-    if here.left:
-        return
-    if _is_old(view, here.before.record.told_at or here.before.record.stopped_at):
-        plan.actions.append(ForgetRecords(here.local.id, desired, here.before))
+def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: At[TaskStatus]) -> None:
+    if _is_old(view, stopped.record.told_at or stopped.record.stopped_at):
+        plan.actions.append(ForgetRecords(task_id, desired, stopped))
     else:
-        plan.settled.append(here.local.id)
+        plan.settled.append(task_id)
 
 
 def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: Mapping[str, str]) -> None:

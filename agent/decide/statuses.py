@@ -94,10 +94,8 @@ def differs(before: TaskStatus, status: TaskStatus) -> bool:
 def task_health(containers: Sequence[ContainerDefinition], states: States) -> HealthStatus | None:
     """Return the health of a task: that of its essential containers with a health check; None without."""
     found = {states[c.name].health or HealthStatus.UNKNOWN for c in containers if c.essential and checks(c)}
-    for health in (HealthStatus.UNHEALTHY, HealthStatus.UNKNOWN, HealthStatus.HEALTHY):
-        if health in found:
-            return health
-    return None
+    worst_first = (HealthStatus.UNHEALTHY, HealthStatus.UNKNOWN, HealthStatus.HEALTHY)
+    return next((health for health in worst_first if health in found), None)
 
 
 def checks(container: ContainerDefinition) -> bool:

@@ -58,25 +58,15 @@ def instances_of(records: Iterable[tuple[bytes, Record]]) -> dict[str, Container
     return found
 
 
-def registered(instances: Mapping[str, ContainerInstance], own: str) -> dict[str, ContainerInstance]:
-    """Return the instances other than ``own`` that have a subnet, and that were not deregistered."""
-    return {
-        name: record
-        for name, record in instances.items()
-        if name != own and record.status is not InstanceStatus.INACTIVE and _subnet(record) is not None
-    }
-
-
 def overlap(subnet: str, instances: Mapping[str, ContainerInstance], own: str) -> str | None:
     """Return which other instance has addresses of a subnet, None where none has."""
     wanted = parse_subnet(subnet)
-    for name, record in sorted(registered(instances, own).items()):
+    for name, record in _others(instances, own):
         other = _subnet(record)
         if other is not None and other.overlaps(wanted):
             return f"task subnet {subnet} overlaps {other} of container instance {name} ({record.host})"
-    for name, record in sorted(instances.items()):  # routes to the subnet would cut that machine off
-        is_there = name != own and record.status is not InstanceStatus.INACTIVE
-        if is_there and is_ipv4(record.address) and IPv4Address(record.address) in wanted:
+    for name, record in _others(instances, own):  # routes to the subnet would cut that machine off
+        if is_ipv4(record.address) and IPv4Address(record.address) in wanted:
             return f"task subnet {subnet} holds {record.address}, the address of container instance {name}"
     return None
 
@@ -84,11 +74,17 @@ def overlap(subnet: str, instances: Mapping[str, ContainerInstance], own: str) -
 def ways(instances: Mapping[str, ContainerInstance], own: str) -> dict[IPv4Network, IPv4Address]:
     """Return the subnets of other machines, and the addresses of these."""
     found: dict[IPv4Network, IPv4Address] = {}
-    for _, record in sorted(registered(instances, own).items()):
+    for _, record in _others(instances, own):
         subnet = _subnet(record)
         if subnet is not None and is_ipv4(record.address):
             found[subnet] = IPv4Address(record.address)
     return found
+
+
+def _others(instances: Mapping[str, ContainerInstance], own: str) -> list[tuple[str, ContainerInstance]]:
+    """Return the instances other than ``own`` that were not deregistered, by name."""
+    inactive = InstanceStatus.INACTIVE
+    return [(name, it) for name, it in sorted(instances.items()) if name != own and it.status is not inactive]
 
 
 def _subnet(record: ContainerInstance) -> IPv4Network | None:

@@ -13,15 +13,13 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
 import httpx
 import trio
-
-from agent.docker.progress import Progress
 
 SOCKET_DEFAULT = Path("/var/run/docker.sock")
 VERSION_MAX = (1, 47)
@@ -36,6 +34,12 @@ OTHER_VERSION = b"client version"
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 """One line of a stream of JSON."""
 CONNECTIONS_MAX = 100
+IDLE_S_MAX = 60.0
+"""While a pull waits for the registry, the engine tells of progress more often than this."""
+UNPACK_S_MAX = 3600.0
+"""While it unpacks, an engine may say nothing: a large layer takes a slow disk minutes."""
+_UNPACKS = "Extracting"
+_IS_HERE = ("Download complete", "Verifying Checksum", "Pull complete", "Already exists", _UNPACKS)
 
 
 class DockerError(Exception):
@@ -78,8 +82,8 @@ class Output:
     data: bytes
 
 
-class DockerApi:
-    """A client of one engine. Close it with ``aclose``."""
+class DockerApi(trio.abc.AsyncResource):
+    """A client of one engine. Close it, or use it as a context."""
 
     def __init__(self, socket: Path = SOCKET_DEFAULT) -> None:
         self.socket = socket
@@ -188,39 +192,6 @@ class DockerApi:
         """Remove a container and its anonymous volumes; one that is not there is fine."""
         params = {"v": "true", "force": "true" if force else "false"}
         await self._send("DELETE", f"/containers/{container}", params=params, absent_ok=True)
-
-    async def logs(
-        self,
-        container: str,
-        hear: Callable[[Output], None],
-        *,
-        follow: bool,
-        tail: int | None = None,
-        times: bool = False,
-        since_ns: int = 0,
-    ) -> None:
-        """Hear what a container has written, and with ``follow`` also what it writes until it stops.
-
-        ``times``: each message begins with when it came. ``since_ns``: nothing that came before then.
-        """
-        found = await self.inspect(container)
-        if found is None:
-            raise DockerRefused(404, f"No such container: {container}")
-        is_raw = bool(found["Config"].get("Tty"))
-        params = {
-            "stdout": "true",
-            "stderr": "true",
-            "follow": "true" if follow else "false",
-            "tail": "all" if tail is None else str(tail),
-            "timestamps": "true" if times else "false",
-            "since": f"{since_ns // SECOND_NS}.{since_ns % SECOND_NS:09d}",
-        }
-        path = f"/containers/{container}/logs"
-        frames = Frames()
-        async with self._stream("GET", path, params=params) as response:
-            async for data in response.aiter_raw():
-                for output in [Output(False, data)] if is_raw else frames.feed(data):
-                    hear(output)
 
     async def stats(self, container: str) -> dict[str, Any]:
         """Return what a container uses at present."""
@@ -349,6 +320,25 @@ class DockerApi:
         return other if other != prefix else None
 
 
+class Progress:
+    """What the engine has said of the layers of one pull, and so how long it may be silent."""
+
+    def __init__(self) -> None:
+        self._layers: dict[str, str] = {}
+
+    def hear(self, line: Mapping[str, Any]) -> None:
+        layer, status = line.get("id"), str(line.get("status") or "")
+        if layer and not status.startswith("Pulling from"):
+            self._layers[str(layer)] = status
+
+    @property
+    def idle_s_max(self) -> float:
+        """Return how long nothing may be heard from here on."""
+        statuses = self._layers.values()
+        unpacks = _UNPACKS in statuses or (bool(statuses) and all(status in _IS_HERE for status in statuses))
+        return UNPACK_S_MAX if unpacks else IDLE_S_MAX
+
+
 class Frames:
     """Takes the engine's multiplexed stream apart: 8 bytes of header (stream, length), then the data."""
 
@@ -390,10 +380,8 @@ async def _json_lines(response: httpx.Response, hear: Callable[[Mapping[str, Any
 
 
 def _hear_line(line: bytearray, hear: Callable[[Mapping[str, Any]], None]) -> None:
-    try:
+    with suppress(ValueError):  # blank, or the rest of a line that was too long
         hear(json.loads(line))
-    except ValueError:
-        pass  # blank, or the rest of a line that was too long
 
 
 def _message(body: bytes) -> str:

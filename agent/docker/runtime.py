@@ -417,7 +417,7 @@ class DockerRuntime:
     ) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``_Failed``."""
-        spec.check_fit(local, container)
+        spec.check_fit(container)
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
         image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
         pulls, behaviour = self._pulls.setdefault(str(image), _Pulls()), self._pull_behaviour
@@ -563,8 +563,7 @@ def stop_all(socket: Path, instance: str, patience_s: float) -> int:
     """
 
     async def stop() -> int:
-        api = DockerApi(socket)
-        try:
+        async with DockerApi(socket) as api:
             found = await api.containers([f"{spec.INSTANCE}={instance}"])
             running = [each for each in found if each["State"] == "running"]
             pauses = [each["Id"] for each in running if spec.PAUSE in each["Labels"]]
@@ -575,9 +574,8 @@ def stop_all(socket: Path, instance: str, patience_s: float) -> int:
             for pause in pauses:  # what is in its namespace would be killed with it
                 await api.stop(pause, 0)
             return len(running) - len(pauses)
-        except DockerAway:
-            return 0
-        finally:
-            await api.aclose()
 
-    return trio.run(stop)
+    try:
+        return trio.run(stop)
+    except DockerAway:
+        return 0

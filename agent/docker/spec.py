@@ -13,8 +13,7 @@ from agent.docker.api import SECOND_NS
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.docker.network import joining, of_pause
 from agent.host.size import CPU_UNITS_A_CORE
-from agent.host.task_inputs import variables_of
-from agent.net.metadata_address import own_address
+from agent.host.task_inputs import own_address, variables_of
 from cluster.records import (
     ContainerDefinition,
     HealthCheck,
@@ -116,7 +115,7 @@ def create_config(
     ``file_systems``: their folders, by id. ``host_ranges``: of each ``containerPortRange`` with its protocol
     (``8000-8010/tcp``) the first of the host's ports.
     """
-    check_fit(local, container)
+    check_fit(container)
     own = {**(environment or {}), "SYNOD_TASK": local.id, "SYNOD_CONTAINER": container.name}
     own.update(own_address(own, local.id, container.name))
     variables = {**own, **variables_of(local, container.name)}
@@ -155,7 +154,7 @@ def create_config(
     return config
 
 
-def check_fit(local: LocalTask, container: ContainerDefinition) -> None:
+def check_fit(container: ContainerDefinition) -> None:
     """Raise ``Unfit`` where a definition asks for what this runtime does not have."""
     if not container.image:
         raise Unfit("the definition has no image")

@@ -157,10 +157,8 @@ class Cgroups:
     def close(self) -> None:
         """Remove the agent's own group, if no task has one."""
         for root in (*sorted(set(self._roots.values())), *self._others):
-            try:
+            with suppress(OSError):  # tasks go on, or it is not there
                 (root / self.base).rmdir()
-            except OSError:
-                pass  # tasks go on, or it is not there
 
     def _make(self, group: str, *, is_leaf: bool = False) -> None:
         for root in sorted(set(self._roots.values())):
@@ -221,14 +219,10 @@ def remove_group(folder: Path) -> None:
     deadline = time.monotonic() + EMPTY_S_MAX
     while True:
         for pid in read_or_empty(folder / "cgroup.procs").split():
-            try:
+            with suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
-            except ProcessLookupError:
-                pass
         try:
             folder.rmdir()
-        except FileNotFoundError:
-            return
         except OSError as error:
             if error.errno != errno.EBUSY or time.monotonic() > deadline or _groups(folder):
                 return

@@ -33,6 +33,7 @@ from journal.errors import PermissionDenied, VaultClosed
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 REGION: Final = "us-east-1"
+METADATA_URI: Final = "ECS_CONTAINER_METADATA_URI_V4"
 _BUCKET: Final = "arn:aws:s3:::"
 
 
@@ -136,6 +137,12 @@ def variables_of(local: LocalTask, name: str) -> dict[str, str]:
     found.update((variable.name, variable.value) for variable in container.environment)
     found.update((secret.name, texts[secret.value_from]) for secret in container.secrets)
     return found
+
+
+def own_address(environment: Mapping[str, str], task: str, container: str) -> dict[str, str]:
+    """Return the variable that names a container's own metadata URL, out of what all of them have."""
+    root = environment.get(METADATA_URI)
+    return {METADATA_URI: f"{root}/{task}/{container}"} if root else {}
 
 
 def login_of(local: LocalTask, container: ContainerDefinition) -> dict[str, str] | None:

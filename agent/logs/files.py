@@ -47,25 +47,19 @@ class _Piece:
     """When the output came that begins at each of these places."""
 
 
-class Output:
+class Output(ExitStack):
     """All that is kept of what a container wrote, as one text whose places begin at 0."""
 
     def __init__(self, agent_folder: Path, task: str, container: str) -> None:
-        self._files = ExitStack()
+        super().__init__()
         folder = attempt_folder(container_folder(agent_folder, task, container))[0]
         self.ended = (folder / "exit.json").exists()  # looked at first: what comes later is seen
         self._pieces: list[_Piece] = []
         try:
             self._open(agent_folder, task, container)
         except BaseException:
-            self._files.close()
+            self.close()
             raise
-
-    def __enter__(self) -> Output:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self._files.close()
 
     @property
     def start(self) -> int:
@@ -82,11 +76,11 @@ class Output:
         not fit together, and are opened again. Pieces that never fit have lost their times.
         """
         for tries_left in reversed(range(TRIES)):
-            self._files.close()
+            self.close()
             self._pieces = []
             paths = log_files(agent_folder, task, container)
             try:
-                files = [self._files.enter_context(path.open("rb")) for path in paths]
+                files = [self.enter_context(path.open("rb")) for path in paths]
                 fit = [self._add(path, file) for path, file in zip(paths, files, strict=True)]
                 is_same = all(
                     os.path.samestat(path.stat(), os.fstat(file.fileno()))

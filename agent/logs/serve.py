@@ -12,13 +12,11 @@ import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from pathlib import Path
 from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.logs.files import read
 from agent.logs.lines import Lines, Wanted
 from cluster.keys import NameInvalid, check_name
 from journal.endpoints import endpoint_of, host_port
@@ -33,15 +31,6 @@ Read = Callable[[str, str, Wanted], Awaitable[Lines]]
 """Reads the lines of (task, container). Raises ``OSError`` where they cannot be read at present."""
 KeptStreams = Callable[[str, str], Sequence[Mapping[str, Any]]]
 """Returns the stored streams: of a group ("": of all), with names that begin so."""
-
-
-def of_files(agent_folder: Path) -> Read:
-    """Return what reads the logs of processes."""
-
-    async def look(task: str, container: str, wanted: Wanted) -> Lines:
-        return await trio.to_thread.run_sync(read, agent_folder, task, container, wanted)
-
-    return look
 
 
 def answering(

@@ -21,8 +21,7 @@ from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
 from agent.host.cgroups import Group
 from agent.host.folder import volume_directory
-from agent.host.task_inputs import variables_of
-from agent.net.metadata_address import own_address
+from agent.host.task_inputs import own_address, variables_of
 from agent.net.ports import pick_port, pick_range
 from agent.process.accounts import volume_group
 from agent.process.files import attempt_folder, is_alive, read_json

@@ -10,7 +10,6 @@ from pathlib import Path
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.callers import why_not
 from agent.repeat import repeat
 from agent.sessions.command import Start
 from agent.sessions.serve import PATH, Sessions
@@ -21,6 +20,7 @@ from journal.errors import JournalError
 from journal.http import Door, HttpServer, Limits, Reply, Request, Respond, text
 from journal.security.access import Access
 from journal.security.audit import Audit
+from journal.security.identity import Role
 from journal.security.policy import Caller
 from journal.security.records import REVOKED, is_revoked
 from journal.versions import Record
@@ -29,6 +29,7 @@ AUDIT = "audit.log"
 """In the agent's folder."""
 LIMITS = Limits(connections_max=256, body_bytes_max=128 * 1024)
 AGAIN_S = 5.0
+MAY = (Role.OPERATOR, Role.API)
 
 
 class Port:
@@ -101,3 +102,16 @@ class Port:
                     await replica.changed(replica.revision)
             finally:
                 stop()
+
+
+def why_not(caller: Caller, *, plain_too: bool) -> str:
+    """Return why a caller is not served; empty: it is.
+
+    ``plain_too``: also who came plain, of whom nothing is known. Whether plain is heard is up to the port.
+    """
+    if caller.identity is not None and caller.identity.role in MAY:
+        return ""
+    if plain_too and not caller.is_secret:
+        return ""
+    who = str(caller) if caller.identity is not None else "an unauthenticated caller"
+    return f"{who} may not do this: it requires the role {' or '.join(MAY)}"

@@ -25,7 +25,7 @@ from agent.decide.lifecycle import states_of
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker.api import DockerApi, DockerError
 from agent.host.size import CPU_UNITS_A_CORE
-from agent.net.metadata_address import VARIABLE
+from agent.host.task_inputs import METADATA_URI
 from agent.serve.introspection import JSON, Names, status_now
 from agent.supervisor import write_json
 from cluster.keys import uuid_of
@@ -65,7 +65,7 @@ async def listen_for_tasks(
             continue
         port = sockets[0].socket.getsockname()[1]
         write_json(str(file), {"port": port})
-        return sockets, {VARIABLE: f"http://{host}:{port}/{ROOT}"}
+        return sockets, {METADATA_URI: f"http://{host}:{port}/{ROOT}"}
     return [], {}
 
 

@@ -7,8 +7,8 @@ import signal
 import subprocess
 import sys
 import termios
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -29,15 +29,20 @@ LEFT_BYTES_MAX = 1 << 20
 """So much may still come then: more than a pipe holds."""
 
 
+def words_beside(agent_folder: Path, task: str, container: str, command: Sequence[str]) -> list[str]:
+    """Return what runs a command beside a process. Raises ``CannotRun`` unless that is running."""
+    folder = attempt_folder(container_folder(agent_folder, task, container))[0]
+    if not (folder / "process.json").exists() or (folder / "exit.json").exists():
+        raise CannotRun(f"container {container} of task {task} does not run")
+    return beside_command(folder, command)
+
+
 def beside_processes(agent_folder: Path) -> Start:
     """Return what runs commands beside the processes of an agent."""
 
     @asynccontextmanager
     async def start(wanted: Wanted) -> AsyncIterator[Command]:
-        folder = attempt_folder(container_folder(agent_folder, wanted.task, wanted.container))[0]
-        if not (folder / "process.json").exists() or (folder / "exit.json").exists():
-            raise CannotRun(f"container {wanted.container} of task {wanted.task} does not run")
-        words = beside_command(folder, wanted.command)
+        words = words_beside(agent_folder, wanted.task, wanted.container, wanted.command)
         environment = {name: value for name, value in os.environ.items() if name != "TERM"}
         async with AsyncExitStack() as stack:
             if wanted.has_terminal:
@@ -123,11 +128,9 @@ class _Beside:
         while left > 0:
             data = b""
             deadline = trio.current_time() + LINGER_S if self.has_ended else float("inf")
-            with trio.CancelScope(deadline=deadline) as self._waits[kind]:
-                try:
-                    data = bytes(await self._outputs[kind].receive_some(DATA_MAX))
-                except trio.BrokenResourceError:
-                    pass  # a terminal that nobody has open any more
+            # A terminal that nobody has open any more is broken.
+            with trio.CancelScope(deadline=deadline) as self._waits[kind], suppress(trio.BrokenResourceError):
+                data = bytes(await self._outputs[kind].receive_some(DATA_MAX))
             if not data:
                 return
             if self.has_ended:
@@ -135,15 +138,13 @@ class _Beside:
             await say(kind, data)
 
     async def hear(self, data: bytes) -> None:
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it reads no more
             if data:
                 await self._given.send_all(data)
             elif self._terminal is None:
                 await self._given.aclose()
             else:
                 await self._given.send_all(END_OF_INPUT)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # it reads no more
 
     async def resize(self, rows: int, columns: int) -> None:
         if self._terminal is not None:

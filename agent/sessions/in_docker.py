@@ -5,7 +5,8 @@ from __future__ import annotations
 import signal
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import httpcore
@@ -34,10 +35,7 @@ def in_containers(api: DockerApi) -> Start:
             "Env": [f"TERM={wanted.term}"] if wanted.has_terminal and wanted.term else [],
         }
         if wanted.has_terminal and wanted.rows and wanted.columns:
-            config["ConsoleSize"] = [
-                wanted.rows,
-                wanted.columns,
-            ]  # engines before 23 are told after the start
+            config["ConsoleSize"] = [wanted.rows, wanted.columns]  # engines before 23 are told afterwards
         try:
             exec_id = await api.exec_create(container_name(wanted.task, wanted.container), config)
             async with api.exec_attach(exec_id, tty=wanted.has_terminal) as stream:
@@ -56,56 +54,52 @@ def in_containers(api: DockerApi) -> Start:
     return start
 
 
+@dataclass
 class _InContainer:
     """See ``Command``."""
 
-    def __init__(self, api: DockerApi, exec_id: str, stream: NetworkStream, has_terminal: bool) -> None:
-        self._api = api
-        self._id = exec_id
-        self._stream = stream
-        self._has_terminal = has_terminal
-        self._container = ""
-        self.has_ended = False
+    api: DockerApi
+    id: str
+    stream: NetworkStream
+    has_terminal: bool
+    container: str = ""
+    has_ended: bool = False
 
     async def run(self, say: Say) -> int:
         frames = Frames()
         while data := await self._read():
-            if self._has_terminal:
+            if self.has_terminal:
                 await say(Kind.OUTPUT, data)
                 continue
             for output in frames.feed(data):
                 for start in range(0, len(output.data), DATA_MAX):
                     piece = output.data[start : start + DATA_MAX]
                     await say(Kind.ERRORS if output.is_error else Kind.OUTPUT, piece)
-        found = await self._api.exec_inspect(self._id)
+        found = await self.api.exec_inspect(self.id)
         self.has_ended = not found["Running"]
         return int(found["ExitCode"] or 0)
 
     async def _read(self) -> bytes:
         try:
-            return await self._stream.read(DATA_MAX)
+            return await self.stream.read(DATA_MAX)
         except httpcore.NetworkError as error:
             raise CannotRun(f"the Docker engine closed the connection: {error}") from error
 
     async def hear(self, data: bytes) -> None:
-        try:
+        with suppress(httpcore.NetworkError, OSError):  # it reads no more
             if data:
-                await self._stream.write(data)
+                await self.stream.write(data)
             else:
-                self._stream.get_extra_info("socket").shutdown(socket.SHUT_WR)
-        except (httpcore.NetworkError, OSError):
-            pass  # it reads no more
+                self.stream.get_extra_info("socket").shutdown(socket.SHUT_WR)
 
     async def resize(self, rows: int, columns: int) -> None:
-        if self._has_terminal and rows and columns:
-            try:
-                await self._api.exec_resize(self._id, rows, columns)
-            except DockerError:
-                pass  # it has ended, or the engine; a size is nothing to fail for
+        if self.has_terminal and rows and columns:
+            with suppress(DockerError):  # it has ended, or the engine; a size is nothing to fail for
+                await self.api.exec_resize(self.id, rows, columns)
 
     async def interrupt(self) -> None:
         try:
-            session = 0 if self._has_terminal else await self._session()
+            session = 0 if self.has_terminal else await self._session()
         except DockerError:
             return  # the user will try again, or go
         if session:
@@ -121,17 +115,17 @@ class _InContainer:
     async def _session(self) -> int:
         """Return its first process, whose number its session has; 0 where it has ended, or is not here."""
         while True:
-            found = await self._api.exec_inspect(self._id)
+            found = await self.api.exec_inspect(self.id)
             if found["Pid"] or found["ExitCode"] is not None:
                 break
             await trio.sleep(POLL_S)  # it is being started, and counts as running already
-        self._container = found["ContainerID"]
+        self.container = found["ContainerID"]
         pid = int(found["Pid"] or 0)
         return pid if found["Running"] and self._is_there(pid) else 0
 
     def _is_there(self, pid: int) -> bool:
         """Whether a process of this machine is in the container, and not one of that number elsewhere."""
         try:
-            return self._container in Path(f"/proc/{pid}/cgroup").read_text("utf-8", "replace")
+            return self.container in Path(f"/proc/{pid}/cgroup").read_text("utf-8", "replace")
         except OSError:
             return False

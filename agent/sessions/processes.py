@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -53,7 +54,5 @@ async def end_session(session: int, is_meant: Callable[[int], bool] = lambda _pi
 
 
 def signal_process(pid: int, number: int) -> None:
-    try:
+    with suppress(OSError):  # it has ended
         os.kill(pid, number)
-    except OSError:
-        pass  # it has ended

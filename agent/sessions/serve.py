@@ -9,6 +9,8 @@ from __future__ import annotations
 import shlex
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
 from http import HTTPStatus
 
 import trio
@@ -37,30 +39,23 @@ SEND_S_MAX = 5.0
 """How long the last word may take to be read."""
 
 
+@dataclass
 class Sessions:
     """All of one agent. ``knows`` says whether a (task, container) is here, ``is_out`` whether somebody who
     was let in may not stay."""
 
-    def __init__(
-        self,
-        start: Start,
-        knows: Callable[[str, str], bool],
-        is_out: Callable[[Caller], bool],
-        audit: Audit,
-        log: FilteringBoundLogger,
-    ) -> None:
-        self._start = start
-        self._knows = knows
-        self._is_out = is_out
-        self._audit = audit
-        self._log = log
-        self._open: dict[str, tuple[Caller, trio.CancelScope]] = {}
-        """By id."""
+    start: Start
+    knows: Callable[[str, str], bool]
+    is_out: Callable[[Caller], bool]
+    audit: Audit
+    log: FilteringBoundLogger
+    _open: dict[str, tuple[Caller, trio.CancelScope]] = field(default_factory=dict, init=False)
+    """By id."""
 
     def look_again(self) -> None:
         """End the sessions of those who are out by now."""
         for caller, scope in self._open.values():
-            if self._is_out(caller):
+            if self.is_out(caller):
                 scope.cancel()
 
     async def respond(self, request: Request) -> Reply:
@@ -71,7 +66,7 @@ class Sessions:
             wanted = Wanted.unpack(request.body)
         except ValueError as error:
             return text(str(error), HTTPStatus.BAD_REQUEST)
-        if not self._knows(wanted.task, wanted.container):
+        if not self.knows(wanted.task, wanted.container):
             what = f"task {wanted.task} has no container {wanted.container} here"
             return text(what, HTTPStatus.NOT_FOUND)
         if len(self._open) >= SESSIONS_MAX:
@@ -87,20 +82,20 @@ class Sessions:
         session = uuid.uuid4().hex
         about = {"session": session, "task": wanted.task, "container": wanted.container}
         command = shlex.join(wanted.command)
-        self._audit.write("exec.begun", caller, **about, command=command, terminal=wanted.has_terminal)
+        self.audit.write("exec.begun", caller, **about, command=command, terminal=wanted.has_terminal)
         ended = "the agent ended it"
         notice_loss(stream)
         try:
             with trio.CancelScope() as scope:
                 self._open[session] = caller, scope
                 self.look_again()
-                ended = await converse(stream, self._start, wanted)
+                ended = await converse(stream, self.start, wanted)
         except Exception as error:
             ended = "an internal error of the agent"
-            self._log.error("exec.bug", session=session, exc_info=error)
+            self.log.error("exec.bug", session=session, exc_info=error)
         finally:
             del self._open[session]
-            self._audit.write("exec.ended", caller, **about, how=ended)
+            self.audit.write("exec.ended", caller, **about, how=ended)
 
 
 async def converse(stream: trio.abc.Stream, start: Start, wanted: Wanted) -> str:
@@ -219,7 +214,5 @@ class _Conversation:
 
 async def _say_last(stream: trio.abc.Stream, frame: Frame) -> None:
     with trio.move_on_after(SEND_S_MAX):
-        try:
+        with suppress(trio.BrokenResourceError):
             await stream.send_all(frame.pack())
-        except trio.BrokenResourceError:
-            pass

@@ -133,8 +133,7 @@ class EngineStore:
         try:
             yield await self._api.create(_helper(name), config)
         finally:
-            with trio.move_on_after(CALL_S_MAX) as scope, suppress(DockerError):
-                scope.shield = True
+            with trio.move_on_after(CALL_S_MAX, shield=True), suppress(DockerError):
                 await self._api.remove(_helper(name), force=True)
 
 

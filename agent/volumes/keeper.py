@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -49,34 +49,24 @@ SEEDING = "seeding"
 """In the agent's directory: a file for each volume that is being filled, and is not known to be whole yet."""
 
 
+@dataclass
 class VolumeKeeper:
     """Of one agent. ``tasks``: those on this machine. ``has_stopped`` says whether one of them has, and
     ``release`` removes such a one from the machine. ``strays``: see ``Agent.strays``."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        store: Store,
-        folder: Path,
-        cluster: str,
-        instance: str,
-        *,
-        tasks: Mapping[str, LocalTask],
-        has_stopped: Callable[[str], bool],
-        release: Callable[[str], Awaitable[bool]],
-        strays: Callable[[str], Sequence[LocalTask]],
-        log: FilteringBoundLogger,
-    ) -> None:
-        self.store = store
-        self.instance = instance
-        self._journal = journal
-        self._cluster = cluster
-        self._seeding = folder / SEEDING
-        self._tasks = tasks
-        self._has_stopped = has_stopped
-        self._release = release
-        self._strays = strays
-        self._log = log
+    journal: Journal
+    store: Store
+    folder: Path
+    cluster: str
+    instance: str
+    tasks: Mapping[str, LocalTask]
+    has_stopped: Callable[[str], bool]
+    release: Callable[[str], Awaitable[bool]]
+    strays: Callable[[str], Sequence[LocalTask]]
+    log: FilteringBoundLogger
+
+    def __post_init__(self) -> None:
+        self._seeding = self.folder / SEEDING
         self._reporting = trio.Lock()
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
 
@@ -95,7 +85,7 @@ class VolumeKeeper:
                 known, due_at = now, trio.current_time() + REPORT_S
 
         await repeat(
-            step, SURVEY_S, (VolumeError, JournalError), partial(self._log.warning, "volumes.not_reported")
+            step, SURVEY_S, (VolumeError, JournalError), partial(self.log.warning, "volumes.not_reported")
         )
 
     def lock(self, name: str) -> trio.Lock:
@@ -105,15 +95,15 @@ class VolumeKeeper:
     async def report(self) -> VolumeInventory:
         """Bring the inventory up to date and return it. Raises ``VolumeError`` and ``JournalError``."""
         async with self._reporting:
-            before, after = await transact(self._journal, self._report, f"volumes of {self.instance}")
+            before, after = await transact(self.journal, self._report, f"volumes of {self.instance}")
         for name, copy in before.volumes.items():
             if name in after.volumes and after.volumes[name].missing > copy.missing:
-                self._log.error("volume.vanished", volume=name)
+                self.log.error("volume.vanished", volume=name)
         return after
 
     async def _report(self, transaction: Transaction) -> tuple[VolumeInventory, VolumeInventory]:
         """Return the inventory as it was, and as it is now."""
-        key = keys.inventory(self._cluster, self.instance)
+        key = keys.inventory(self.cluster, self.instance)
         at = await _read(VolumeInventory, key, transaction.record)
         before = at.record if at else VolumeInventory()
         store, ids = await self._survey()
@@ -121,7 +111,7 @@ class VolumeKeeper:
         homes = {
             name: home.record
             for name in changed
-            if (home := await _read(VolumeHome, keys.volume(self._cluster, name), transaction.record))
+            if (home := await _read(VolumeHome, keys.volume(self.cluster, name), transaction.record))
         }
         after = replace(surveyed(before, store, ids, self.instance, homes), partial=self._partial())
         if at is None or after != before:
@@ -146,7 +136,7 @@ class VolumeKeeper:
 
     async def _claim_used(self) -> None:
         """Claim the volumes of tasks that an agent of an earlier release started."""
-        used = (each for local in self._tasks.values() for each in pinned_volumes(local.definition))
+        used = (each for local in self.tasks.values() for each in pinned_volumes(local.definition))
         names = {each.name for each in used if each.autoprovision}
         if names:
             await self.store.claim(names)
@@ -159,15 +149,15 @@ class VolumeKeeper:
         return found
 
     async def home(self, name: str) -> At[VolumeHome] | None:
-        return await _read(VolumeHome, keys.volume(self._cluster, name), self._journal.get)
+        return await _read(VolumeHome, keys.volume(self.cluster, name), self.journal.get)
 
     async def remove(self, name: str) -> None:
         """Delete a volume, and the stopped tasks that hold on to it. Raises ``VolumeError``."""
         if await self.find(name) is not None:
             await self.require_idle(name)
-            for local in list(self._tasks.values()):
+            for local in list(self.tasks.values()):
                 mounts = any(volume.name == name for volume in shared_volumes(local.definition))
-                if mounts and not await self._release(local.id):
+                if mounts and not await self.release(local.id):
                     raise VolumeError(f"task {local.id} still holds it")
         await self.store.remove(name)
         if await self.find(name) is not None:
@@ -202,7 +192,7 @@ class VolumeKeeper:
         """Have a task's pinned volumes here; return why it must not start, or "". Raises ``JournalError``."""
         # A scheduler can place a task before it learns of those that run on from before a restore.
         for name in sorted(guarded_writes(local.definition)):
-            if ids := [each.id for each in self._strays(local.id) if name in guarded_writes(each.definition)]:
+            if ids := [each.id for each in self.strays(local.id) if name in guarded_writes(each.definition)]:
                 return f"CannotCreateVolumeError: volume {name}: it {in_use(ids)}"
         pinned = {volume.name: volume for volume in pinned_volumes(local.definition)}
         for volume in shared_volumes(local.definition):
@@ -242,7 +232,7 @@ class VolumeKeeper:
             raise VolumeError("it does not exist, and autoprovision is not set")
         await self._create(volume, configuration, await self._seed(volume, home.record if home else None))
         await self.report()
-        self._log.info("volume.created", volume=name)
+        self.log.info("volume.created", volume=name)
 
     async def _create(self, volume: Pinned, configuration: DockerVolume, seed: Export | None) -> None:
         if seed is not None:
@@ -265,7 +255,7 @@ class VolumeKeeper:
         if found is None:
             return None
         task, export = found
-        if not self._has_stopped(task):
+        if not self.has_stopped(task):
             raise VolumeError(f"it is to start with the data of task {task[:SHOWN]}, which has not stopped")
         return export
 
@@ -274,7 +264,7 @@ class VolumeKeeper:
         and its data."""
         earlier = [
             local
-            for local in self._tasks.values()
+            for local in self.tasks.values()
             if local.definition.family == volume.family and has_own_volume(local.definition, volume.replaces)
         ]
         earlier.sort(key=lambda each: (bool(each.task.service), each.task.created_at), reverse=True)
@@ -303,7 +293,7 @@ class VolumeKeeper:
         """Return the records of the volumes on this instance that take the place of a task's own."""
         homes = []
         for _, record in (
-            await self._journal.scan(*prefix_range(keys.within(self._cluster, Kind.VOLUME)))
+            await self.journal.scan(*prefix_range(keys.within(self.cluster, Kind.VOLUME)))
         ).items:
             with suppress(RecordInvalid):  # no task can mount that one
                 homes.append(VolumeHome.unpack(record.value))

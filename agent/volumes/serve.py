@@ -98,23 +98,21 @@ class Channel:
         return self._ready.popleft()
 
 
+@dataclass
 class VolumeServer:
     """Of one agent. ``secure``: it has an identity, and serves only operators."""
 
-    def __init__(
-        self, keeper: VolumeKeeper, audit: Audit, log: FilteringBoundLogger, *, secure: bool
-    ) -> None:
-        self._keeper = keeper
-        self._audit = audit
-        self._log = log
-        self._secure = secure
+    keeper: VolumeKeeper
+    audit: Audit
+    log: FilteringBoundLogger
+    secure: bool
 
     async def respond(self, request: Request) -> Reply:
         await trio.lowlevel.checkpoint()
         who = request.caller.identity
-        if self._secure and (who is None or who.role is not Role.OPERATOR):
+        if self.secure and (who is None or who.role is not Role.OPERATOR):
             why = "volumes are managed by the role operator, over TLS"
-            self._audit.write("refused", request.caller, what=f"{request.method} {PATH}", why=why)
+            self.audit.write("refused", request.caller, what=f"{request.method} {PATH}", why=why)
             return text(why, HTTPStatus.FORBIDDEN)
         if request.method != "POST" or request.headers.get("upgrade") != PROTOCOL:
             return text(f"expected POST with Upgrade: {PROTOCOL}", HTTPStatus.BAD_REQUEST)
@@ -122,8 +120,8 @@ class VolumeServer:
             asked = VolumeRequest.unpack(request.body)
         except RecordInvalid as error:
             return text(str(error), HTTPStatus.BAD_REQUEST)
-        if asked.instance != self._keeper.instance:
-            return text(f"this is the agent of instance {self._keeper.instance}", HTTPStatus.NOT_FOUND)
+        if asked.instance != self.keeper.instance:
+            return text(f"this is the agent of instance {self.keeper.instance}", HTTPStatus.NOT_FOUND)
         use = partial(self._serve, asked, request.caller)
         return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
 
@@ -131,21 +129,21 @@ class VolumeServer:
         notice_loss(stream)
         channel = Channel(stream, TO_AGENT)
         if asked.operation is not Operation.INSPECT:
-            self._audit.write(f"volume.{asked.operation}", caller, volume=asked.name)
+            self.audit.write(f"volume.{asked.operation}", caller, volume=asked.name)
         try:
             result = await self._do(asked, channel)
             if result is not None:
                 await channel.send(Kind.OUTPUT, json.dumps(result).encode())
             await channel.send_frames(numbered(Kind.EXIT, 0))
         except (VolumeError, JournalError) as error:
-            self._log.warning("volume.failed", volume=asked.name, did=str(asked.operation), reason=str(error))
+            self.log.warning("volume.failed", volume=asked.name, did=str(asked.operation), reason=str(error))
             with suppress(VolumeError), trio.move_on_after(LINGER_S):
                 await channel.send_frames(Frame(Kind.FAILED, str(error).encode(errors="replace")[:DATA_MAX]))
                 while True:  # closing with unread input would reset the connection, and lose the reason
                     await channel.receive()
 
     async def _do(self, asked: VolumeRequest, channel: Channel) -> Any:
-        keeper, name = self._keeper, asked.name
+        keeper, name = self.keeper, asked.name
         if asked.operation is Operation.INSPECT:
             return await self._inspect(name)
         async with keeper.lock(name):
@@ -168,7 +166,7 @@ class VolumeServer:
             return None
 
     async def _change(self, asked: VolumeRequest, channel: Channel) -> None:
-        keeper, name = self._keeper, asked.name
+        keeper, name = self.keeper, asked.name
         if asked.operation is Operation.ACCEPT:
             await keeper.unmark(name)
             return
@@ -180,19 +178,19 @@ class VolumeServer:
             await self._fill(name, channel)
 
     async def _inspect(self, name: str) -> dict[str, Any]:
-        inventory, found = await self._keeper.report(), await self._keeper.find(name)
-        if self._keeper.is_partial(name):
+        inventory, found = await self.keeper.report(), await self.keeper.find(name)
+        if self.keeper.is_partial(name):
             found = None
         copy = inventory.volumes.get(name)
         about = {
             "store": inventory.store,
             "exists": found is not None,
             "missing": bool(copy and copy.missing),
-            "partial": self._keeper.is_partial(name),
+            "partial": self.keeper.is_partial(name),
         }
         if found is None:
             return about
-        users = await self._keeper.store.users(name)
+        users = await self.keeper.store.users(name)
         return {**about, "id": found.id, "labels": found.labels, "portable": found.portable, "users": users}
 
     async def _fill(self, name: str, channel: Channel) -> None:
@@ -206,4 +204,4 @@ class VolumeServer:
                     return
                 await send(frame.data)
 
-        await piped(from_caller, partial(self._keeper.store.fill, name))
+        await piped(from_caller, partial(self.keeper.store.fill, name))

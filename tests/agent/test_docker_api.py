@@ -14,6 +14,7 @@ import trio
 
 from agent.docker.api import DockerApi, DockerAway, DockerRefused, DockerTimeout, Frames, Output
 from tests.dockerd import IMAGE, Dockerd
+from tests.support.agent.docker import messages_of
 
 DEADLINE_S = 30.0
 _names = (f"api-{number}" for number in itertools.count())
@@ -56,9 +57,7 @@ async def test_a_container_is_seen_and_heard_from_its_start_to_its_removal(docke
         assert seen == ["listening", "create", "start", "die"]
         found = await api.inspect(container)
         assert found is not None and found["State"]["ExitCode"] == 3
-        outputs: list[Output] = []
-        await api.logs(container, outputs.append, follow=True)
-        assert sorted((o.is_error, o.data) for o in outputs) == [(False, b"out\n"), (True, b"err\n")]
+        assert sorted(await messages_of(api, container)) == [(False, b"out\n"), (True, b"err\n")]
         assert [c["Id"] for c in await api.containers(["test=api"])] == [container]
         await api.remove(container)
         await api.remove(container)
@@ -91,7 +90,7 @@ async def test_refusals_carry_the_engines_words(docker: Dockerd) -> None:
         with pytest.raises(DockerRefused, match="connection refused"):
             await api.pull("127.0.0.1:1/x", "1")
         with pytest.raises(DockerRefused, match="No such container"):
-            await api.logs("no-such-container", list[Output]().append, follow=False)
+            await api.stats("no-such-container")
 
 
 async def test_an_engine_that_is_away_or_silent_is_told_apart(tmp_path: Path) -> None:

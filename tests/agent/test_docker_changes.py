@@ -13,9 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from agent.docker import progress
-from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
-from agent.docker.progress import IDLE_S_MAX, UNPACK_S_MAX, Progress
+from agent.docker.api import IDLE_S_MAX, UNPACK_S_MAX, DockerApi, DockerRefused, DockerTimeout, Progress
 
 Answer = tuple[int, Sequence[Any]]
 """A status, and what is sent: JSON, or seconds to wait."""
@@ -108,7 +106,7 @@ def test_how_long_a_pull_may_be_silent() -> None:
 
 
 async def test_a_pull_that_unpacks_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(progress, "IDLE_S_MAX", 0.2)
+    monkeypatch.setattr("agent.docker.api.IDLE_S_MAX", 0.2)
     says = ["Extracting"]
 
     def answer(path: str) -> Answer:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -13,8 +14,9 @@ import trio
 from agent.client.logs import ASKED_AT_ONCE, LogReader
 from agent.client.merge import Stream, merged
 from agent.docker.log_driver import LogDefaults, log_config
+from agent.logs.files import read
 from agent.logs.lines import LINE_BYTES_MAX, OVERFLOWED, Line, Lines, Wanted
-from agent.logs.serve import PATH, address_towards, answering, listen_for_logs, of_files
+from agent.logs.serve import PATH, address_towards, answering, listen_for_logs
 from agent.process.spec import LogLimits
 from cluster.records import LogConfiguration
 from journal.http import HttpServer
@@ -145,7 +147,7 @@ async def test_an_agent_serves_them(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     sockets, address = await listen_for_logs("", ["127.0.0.1:7401"], LOG)
     assert address.startswith("127.0.0.1:")
     async with trio.open_nursery() as nursery:
-        respond = answering(of_files(tmp_path), lambda *of: of == ("t", "main"))
+        respond = answering(partial(trio.to_thread.run_sync, read, tmp_path), lambda *of: of == ("t", "main"))
         nursery.start_soon(HttpServer(respond, LOG).serve, sockets)
         async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
             good = {"task": "t", "container": "main"}

@@ -10,10 +10,9 @@ import trio
 
 from agent.decide.model import Phase
 from agent.docker import spec
-from agent.docker.api import Output
 from cluster.records import HostEntry, NetworkMode, PortMapping, SystemControl
 from tests.dockerd import Dockerd
-from tests.support.agent.docker import Host, host, of_task
+from tests.support.agent.docker import Host, host, of_task, text_of
 from tests.support.agent.processes import local_task
 
 SERVES = "mkdir /tmp/w; echo hello > /tmp/w/index.html; exec httpd -f -p 8080 -h /tmp/w"
@@ -66,9 +65,9 @@ def _get(url: str) -> bytes:
 
 async def _output(here: Host, container: str) -> str:
     """Return what a container has written, once it has ended."""
-    pieces: list[Output] = []
-    await here.api.logs(container, pieces.append, follow=True)
-    return b"".join(piece.data for piece in pieces).decode()
+    while (await here.api.inspect(container) or {})["State"]["Running"]:  # noqa: ASYNC110
+        await trio.sleep(0.02)
+    return await text_of(here.api, container)
 
 
 def test_a_container_without_a_network_joins_none() -> None:

@@ -17,7 +17,7 @@ import structlog
 import trio
 
 from agent.client.places import TaskElsewhere, find_place
-from agent.host.folder import AgentFolder, FolderError
+from agent.host.folder import AgentFolder, FolderError, log_files
 from agent.main import AgentOptions, registration_of, run
 from agent.supervisor import start_time
 from cluster.feed import ClusterFeed, follow
@@ -158,7 +158,8 @@ async def test_what_ignores_sigterm_gets_sigkill_after_its_stop_timeout(cluster:
         task = await here.task("sh", "-c", "trap '' TERM; echo ready; while :; do sleep 0.2; done")
         view = await here.until_status(task, "RUNNING")
         with trio.fail_after(DEADLINE_S):
-            while not any("ready" in p.read_text() for p in find_place(here.feed.state, view).log_files()):  # noqa: ASYNC110
+            folder = find_place(here.feed.state, view).folder
+            while not any("ready" in p.read_text() for p in log_files(folder, view.id, "main")):  # noqa: ASYNC110
                 await trio.sleep(0.02)
         await stop_task(here.journal, view, now=time.time(), reason="enough")
         view = await here.until_status(task, "STOPPED")
@@ -174,7 +175,7 @@ async def test_logs_are_found_on_this_machine_and_told_of_on_another(
     async with console(cluster) as here:
         task = await here.task("sh", "-c", "echo one; echo two >&2")
         view = await here.until_status(task, "STOPPED")
-        paths = find_place(here.feed.state, view).log_files()
+        paths = log_files(find_place(here.feed.state, view).folder, view.id, "main")
         assert "".join(path.read_text() for path in paths) == "one\ntwo\n"
         with pytest.raises(ClusterError, match="has no container other, only main"):
             find_place(here.feed.state, view, "other")

@@ -15,7 +15,8 @@ import trio
 from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.docker import DockerRuntime, Pull
 from agent.docker import spec as docker_spec
-from agent.docker.api import DockerApi, Output
+from agent.docker.api import DockerApi
+from agent.logs.engine import EngineLog
 from cluster.records import (
     LinuxParameters,
 )
@@ -47,9 +48,7 @@ class Host:
         return self.tasks[-1]
 
     async def logs(self, local: LocalTask) -> str:
-        outputs: list[Output] = []
-        await self.api.logs(docker_spec.container_name(local.id, "main"), outputs.append, follow=False)
-        return b"".join(output.data for output in outputs).decode()
+        return await text_of(self.api, docker_spec.container_name(local.id, "main"))
 
     async def found(self, local: LocalTask) -> dict[str, Any]:
         found = await self.api.inspect(docker_spec.container_name(local.id, "main"))
@@ -91,3 +90,16 @@ async def ended(runtime: DockerRuntime, local: LocalTask) -> ContainerState:
 
 def of_task(local: LocalTask, **fields: Any) -> LocalTask:
     return replace(local, definition=replace(local.definition, **fields))
+
+
+async def messages_of(api: DockerApi, container: str) -> list[tuple[bool, bytes]]:
+    """Return (whether it is of stderr, text) of what a container has written, read as the agent does."""
+    found = await api.inspect(container)
+    assert found is not None, container
+    path = f"{await api.version_prefix()}/containers/{container}/logs"
+    log = EngineLog(api.socket, path, is_raw=found["Config"]["Tty"])
+    return [(is_error, text) for is_error, _, text in await trio.to_thread.run_sync(list, log.messages(None))]
+
+
+async def text_of(api: DockerApi, container: str) -> str:
+    return b"".join(text for _, text in await messages_of(api, container)).decode()
