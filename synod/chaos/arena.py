@@ -34,7 +34,7 @@ from synod.admin.members import ensure, promote, settled
 from synod.chaos.clients import ClientFailed, ClientProcess
 from synod.chaos.disk import SmallDisk
 from synod.chaos.fuse.disk import FuseDisk
-from synod.chaos.network import CLIENTS, Cuts, Network, inside
+from synod.chaos.network import Cuts, Network, inside
 from synod.chaos.network import endpoint as place_of
 from synod.history import Recorder
 from synod.history.client import error_json, record_end
@@ -67,7 +67,6 @@ FAILURES = NoProgress, ClientFailed, LocalClusterError, JournalError, trio.TooSl
 class ChaosCluster(LocalCluster):
     """A local cluster whose nodes are each in a network of its own, with a clock of its own."""
 
-    in_network = False
     disks: Mapping[int, Path] = {}
 
     def node_folder(self, node: int) -> Path:
@@ -84,7 +83,7 @@ class ChaosCluster(LocalCluster):
 
     def _command(self, name: str, command: Sequence[str]) -> list[str]:
         kind, _, number = name.partition("-")
-        if not self.in_network or kind != "node":
+        if kind != "node":
             return super()._command(name, command)
         clock = ["-m", "synod.chaos.clock", str(self.clock_file(int(number)))]
         return [*inside(int(number)), sys.executable, "-P", *clock, *command]
@@ -102,7 +101,6 @@ class Arena:
         disks: Mapping[int, SmallDisk] | None = None,
         fuse: Mapping[int, FuseDisk] | None = None,
         say: Callable[[str], None] = print,
-        prefix: str = "",
     ) -> None:
         self.folder = folder
         self.cluster = cluster
@@ -110,7 +108,7 @@ class Arena:
         self.disks = dict(disks or {})
         self.fuse = dict(fuse or {})
         """The disks in userspace, by node."""
-        self.recorder = Recorder(folder / f"{prefix}chaos.jsonl", foreign_any=network is None)
+        self.recorder = Recorder(folder / "chaos.jsonl", foreign_any=network is None)
         self.clients: list[ClientProcess] = []
         self.problems: list[str] = []
         """What is wrong without any history having to be checked."""
@@ -130,7 +128,7 @@ class Arena:
         """What is being done now, in words."""
         self._say = say
         self._began = time.monotonic()
-        self._samples = (folder / f"{prefix}samples.jsonl").open("a", encoding="utf-8")
+        self._samples = (folder / "samples.jsonl").open("a", encoding="utf-8")
         self._cuts: dict[int, Cuts] = {}
         self._faults = 0
         self._revisions: list[tuple[float, int]] = []
@@ -436,12 +434,11 @@ class Arena:
     def start_client(
         self, name: str, kinds: Sequence[str], seed: int, *, pause_s: float = 0.04, late: bool = False
     ) -> ClientProcess:
-        plans = zip(self.cluster.nodes, self.cluster.endpoints, strict=True)
         client = ClientProcess(
             self.folder,
             name,
             kinds,
-            endpoints=[endpoint for node, endpoint in plans if node in self.originals],
+            endpoints=[plan.endpoint for plan in self.cluster.plans() if plan.node in self.originals],
             cluster=self.cluster.cluster_id,
             seed=seed,
             pause_s=pause_s,
@@ -521,11 +518,6 @@ class Arena:
         self._samples.close()
         for disk in self.fuse.values():
             disk.unmount()
-
-
-def clients_cut(nodes: Sequence[int]) -> dict[tuple[int, int], float]:
-    """Return the cuts between these nodes and all clients."""
-    return {way: 1.0 for node in nodes for way in ((node, CLIENTS), (CLIENTS, node))}
 
 
 def _remove(folder: Path) -> None:

@@ -25,10 +25,8 @@ class ClientProcess:
         endpoints: Sequence[str],
         cluster: str,
         seed: int,
-        workers: int = 2,
         pause_s: float = 0.04,
         after: int = 0,
-        impatient: float = 0.2,
         first_op: int = 0,
     ) -> None:
         self.name = name
@@ -40,9 +38,9 @@ class ClientProcess:
         self._accepted = 0
         command = [sys.executable, "-P", "-m", "synod.history.load", "--endpoints", ",".join(endpoints)]
         command += ["--cluster", cluster, "--file", str(self.file), "--name", name]
-        command += ["--kinds", ",".join(kinds), "--clients", str(len(kinds)), "--workers", str(workers)]
+        command += ["--kinds", ",".join(kinds), "--clients", str(len(kinds)), "--workers", "2"]
         command += ["--pause-s", str(pause_s), "--seed", str(seed), "--after", str(after)]
-        command += ["--impatient", str(impatient), "--first-op", str(first_op), "--leashed"]
+        command += ["--impatient", "0.2", "--first-op", str(first_op), "--leashed"]
         source = str(Path(__file__).resolve().parents[2])
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(

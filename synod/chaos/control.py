@@ -35,18 +35,23 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import trio
+from botocore.exceptions import BotoCoreError, ClientError
+
+from cluster.state import ClusterState
+from journal.client import connect
+from journal.commits import Commit
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
+from synod.history.client import commit_json
+from synod.history.format import parse_commit
+from synod.history.placements import Placements
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
 from synod.local.processes import poll
 from synod.local.state import free_ports
-
-if TYPE_CHECKING:
-    from cluster.state import ClusterState
-    from journal.commits import Commit
 
 NODES = 3
 AGENTS = 5
@@ -146,8 +151,6 @@ class ControlChaos:
 
     def _call(self, operation: str, **parameters: Any) -> Any:
         """Call ECS, and repeat the call while faults of the control plane fail it."""
-        from botocore.exceptions import BotoCoreError, ClientError
-
         deadline = time.monotonic() + READY_S
         while True:
             try:
@@ -297,9 +300,6 @@ class ControlChaos:
 
     def _history(self) -> tuple[list[Commit], set[str]]:
         """Return every commit there ever was, and the tasks that run."""
-        import trio
-
-        from journal.client import connect
 
         async def collect() -> list[Commit]:
             commits: list[Commit] = []
@@ -352,25 +352,7 @@ def check_requests(outcomes: Sequence[Outcome]) -> None:
 
 def check_history(commits: Sequence[Commit]) -> None:
     """Check the journal's history, revision by revision. Raises ``Broken``."""
-    from synod.history.client import text
-    from synod.history.format import Change
-    from synod.history.format import Commit as Written
-    from synod.history.placements import Placements
-
-    written = [
-        Written(
-            revision=commit.revision,
-            client="",
-            sequence=0,
-            label=commit.label,
-            changes=tuple(
-                Change(text(key), None if value is None else text(value), lease)
-                for key, value, lease in commit.changes
-            ),
-        )
-        for commit in commits
-    ]
-    violations = Placements().fold(written).violations
+    violations = Placements().fold(parse_commit(commit_json(commit)) for commit in commits).violations
     if violations:
         raise Broken(violations[0])
     state = folded(commits, at_each=check_web())
@@ -410,8 +392,6 @@ def check_web() -> Callable[[ClusterState], None]:
 def folded(
     commits: Sequence[Commit], at_each: Callable[[ClusterState], None] = lambda _state: None
 ) -> ClusterState:
-    from cluster.state import ClusterState
-
     state = ClusterState()
     for commit in commits:
         state.apply(commit)

@@ -9,9 +9,9 @@ from itertools import product
 
 import trio
 
-from synod.chaos.arena import Arena, ChaosCluster, NoProgress, clients_cut
+from synod.chaos.arena import Arena, ChaosCluster, NoProgress
 from synod.chaos.clients import ClientFailed
-from synod.chaos.network import Cuts
+from synod.chaos.network import CLIENTS, Cuts
 from synod.chaos.schedule import Fault, Round
 from synod.local.cluster import LocalClusterError
 
@@ -21,21 +21,15 @@ END_TIMEOUT_S = 5.0
 END_LOOK_S = 0.05
 
 
-async def inflict(arena: Arena, fault: Fault) -> None:
-    """Do one fault of a round, from its begin to its end."""
-    await trio.sleep(fault.after_s)
-    nodes = arena.by_rank(fault.ranks)
-    if nodes:
-        await _KINDS[fault.kind](arena, fault, nodes)
-
-
 async def round_of(arena: Arena, each: Round) -> float:
     """Do a round's harm, undo it, and wait for progress; return how many seconds that took."""
     failures: list[Exception] = []
 
     async def attempt(fault: Fault) -> None:
+        await trio.sleep(fault.after_s)
         try:
-            await inflict(arena, fault)
+            if nodes := arena.by_rank(fault.ranks):
+                await _KINDS[fault.kind](arena, fault, nodes)
         except (NoProgress, ClientFailed, LocalClusterError) as error:
             failures.append(error)
 
@@ -53,7 +47,7 @@ async def round_of(arena: Arena, each: Round) -> float:
     return after_s
 
 
-def _between(some: Sequence[int], others: Sequence[int]) -> Cuts:
+def _between(some: Sequence[int], others: Sequence[int]) -> dict[tuple[int, int], float]:
     """Return the cuts of all links between two groups, both ways."""
     pairs = [*product(some, others), *product(others, some)]
     return {(one, other): 1.0 for one, other in pairs if one != other}
@@ -74,17 +68,16 @@ async def _cut_for(arena: Arena, fault: Fault, text: str, nodes: Sequence[int], 
 async def _split(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """Two sides that do not hear each other; the clients are with both, or with one."""
     others = [node for node in arena.nodes if node not in nodes]
-    cuts = dict(_between(nodes, others))
+    cuts = _between(nodes, others)
     side = fault.facts["clients"]
     if side != "both":
-        cuts |= clients_cut(nodes if side == "majority" else others)
+        cuts |= _between(nodes if side == "majority" else others, [CLIENTS])
     text = f"split: {_names(nodes)} from {_names(others)}; clients reach {side}"
     await _cut_for(arena, fault, text, nodes, cuts)
 
 
 async def _isolate(arena: Arena, fault: Fault, nodes: list[int]) -> None:
-    others = [node for node in arena.nodes if node not in nodes]
-    cuts = dict(_between(nodes, others)) | clients_cut(nodes)
+    cuts = _between(nodes, [CLIENTS, *(node for node in arena.nodes if node not in nodes)])
     await _cut_for(arena, fault, f"{_names(nodes)} isolated", nodes, cuts)
 
 
@@ -107,7 +100,7 @@ async def _broken_link(arena: Arena, fault: Fault, nodes: list[int]) -> None:
 async def _flapping(arena: Arena, fault: Fault, nodes: list[int]) -> None:
     """One node's links to all others come and go."""
     node, period_s = nodes[0], fault.facts["period_s"]
-    cuts = _between([node], [other for other in arena.nodes if other != node])
+    cuts = _between([node], arena.nodes)
     with arena.fault(fault.kind, f"node {node} flaps every {period_s} s", nodes[:1]) as number:
         with trio.move_on_after(fault.for_s):
             for turn in range(FLAPS_MAX):

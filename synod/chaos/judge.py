@@ -35,7 +35,7 @@ class Verdict:
         return not self.problems
 
 
-def judge(files: Sequence[Path], problems: Sequence[str] = (), *, invariants: bool = True) -> Verdict:
+def judge(files: Sequence[Path], problems: Sequence[str] = ()) -> Verdict:
     """Judge the history in these files. One that says too little to judge by is a problem, no pass."""
     verdict = Verdict("", list(problems))
     try:
@@ -50,12 +50,11 @@ def judge(files: Sequence[Path], problems: Sequence[str] = (), *, invariants: bo
     verdict.rules = {rule.value: violated[rule] for rule in Rule}
     if not report.ok:
         verdict.problems.append(verdict.text)
-    if invariants:
-        space = {key: record.value for key, record in history.base.items}
-        found = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
-        verdict.counts["invariants"] = found.judged
-        verdict.rules[INVARIANTS] = len(found.violations)
-        verdict.problems.extend(found.violations[:SHOWN_MAX])
-        if found.violations:
-            verdict.text += f"\ninvariants: VIOLATED: {found.violations[0]} (of {len(found.violations)})"
+    space = {key: record.value for key, record in history.base.items}
+    found = Invariants(space).fold(c for c in report.commits if c.revision > history.base.revision)
+    verdict.counts["invariants"] = found.judged
+    verdict.rules[INVARIANTS] = len(found.violations)
+    verdict.problems.extend(found.violations[:SHOWN_MAX])
+    if found.violations:
+        verdict.text += f"\ninvariants: VIOLATED: {found.violations[0]} (of {len(found.violations)})"
     return verdict

@@ -11,15 +11,19 @@ The history of an episode is deleted when it is judged to be right, and kept whe
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
+from rich.console import Console, Group, RenderableType
+from rich.live import Live as Screen
+from rich.table import Table
+from rich.text import Text
 
 from journal.offers import prefix_range
 from journal.program.process import leaves
@@ -27,11 +31,9 @@ from synod.chaos import faults
 from synod.chaos.arena import FAILURES, Arena
 from synod.chaos.judge import Verdict, judge
 from synod.chaos.schedule import MILD, Round, rounds
+from synod.cli.terminal import screen as terminal
 from synod.history.client import record_json, text
 from synod.local import LocalCluster
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
 
 EPISODE_ROUNDS = 2
 EPISODE_OPS = 1_000_000
@@ -86,17 +88,15 @@ async def _harm(cluster: LocalCluster, seed: int, tell: Callable[[str], None], i
     async with trio.open_nursery() as nursery:
         if is_tty:
             nursery.start_soon(_show, live)
-        number = 0
-        while True:
-            number += 1
-            verdict = await _episode(cluster, live, folder / f"{number:04}", number, harms, tell, is_tty)
+        for number in itertools.count(1):
+            where = folder / f"{number:04}"
+            verdict = await _episode(cluster, live, where, number, harms, tell, is_tty)
             live.episodes.append((number, verdict))
             if not is_tty:
                 tell(f"episode {number}: {_words(verdict)}")
             if not verdict.ok:
-                where = folder / f"{number:04}"
                 raise Violated(f"episode {number} (seed {seed}): {verdict.problems[0]}\n  history: {where}")
-            shutil.rmtree(folder / f"{number:04}", ignore_errors=True)
+            shutil.rmtree(where, ignore_errors=True)
 
 
 def _is_mild(each: Round, nodes: int) -> bool:
@@ -171,11 +171,6 @@ def _words(verdict: Verdict) -> str:
 
 
 async def _show(live: Live) -> None:
-    from rich.console import Console
-    from rich.live import Live as Screen
-
-    from synod.cli.terminal import screen as terminal
-
     console = Console(file=terminal(sys.stdout))
     with Screen(_screen(live), console=console, refresh_per_second=8, transient=False) as screen:
         while True:
@@ -187,10 +182,6 @@ _STYLES = {"leader": "bold green", "paused": "yellow", "down": "red", "unreachab
 
 
 def _screen(live: Live) -> RenderableType:
-    from rich.console import Group
-    from rich.table import Table
-    from rich.text import Text
-
     arena = live.arena
     elapsed = time.monotonic() - live.began
     head = Text.assemble(

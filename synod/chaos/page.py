@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from html import escape
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
 from synod.chaos import timeline as timelines
 from synod.chaos.tables import duration, facts, faults_table, kinds_table, rules_table
-from synod.chaos.timeline import OUTCOMES, Span, Timeline
+from synod.chaos.timeline import OUTCOMES, Span, Timeline, percentile
 
 WIDTH = 1200
 LEFT, RIGHT = 118, 16
@@ -89,9 +90,6 @@ def page(about: dict[str, Any], timeline: Timeline) -> str:
 def _facts(about: dict[str, Any], timeline: Timeline) -> str:
     latencies = timeline.latencies_s
     counts = about["counts"]
-    median = latencies[len(latencies) // 2] if latencies else 0.0
-    slow = latencies[int(len(latencies) * 0.99)] if latencies else 0.0
-    rss = max(timeline.rss_max.values(), default=0) / 2**20
     led = {(span.what, span.text) for spans in timeline.states.values() for span in spans}
     elections = max(0, len([1 for state, _ballot in led if state == "leader"]) - 1)
     return facts(
@@ -102,14 +100,18 @@ def _facts(about: dict[str, Any], timeline: Timeline) -> str:
             (f"{counts.get('unknown', 0):,}", "of unknown outcome"),
             (f"{counts.get('reads', 0):,}", "reads judged"),
             (f"{counts.get('keep-alives', 0):,}", "keep-alives judged"),
-            (duration(median), "median latency"),
-            (duration(slow), "99 % latency"),
+            (duration(percentile(latencies, 0.5)), "median latency"),
+            (duration(percentile(latencies, 0.99)), "99 % latency"),
             (f"{timeline.longest_gap_s:.1f} s", "longest time without an acknowledgement"),
             (f"{max(timeline.recoveries_s, default=0.0):.1f} s", "slowest recovery"),
-            (f"{rss:.0f} MiB", "most memory of a node"),
+            (f"{_most_mib(timeline):.0f} MiB", "most memory of a node"),
             (f"{elections}", "changes of the leader"),
         ]
     )
+
+
+def _most_mib(timeline: Timeline) -> float:
+    return max((rss for samples in timeline.rss.values() for _, rss in samples), default=0) / 2**20
 
 
 # -- the picture --------------------------------------------------------------------
@@ -153,6 +155,21 @@ class _Picture:
         for span in self.timeline.faults:
             self.box(span.begin, span.end, self.y, height, FAULT_COLOUR, span.text, 0.09)
 
+    def scale(self, height: float, top: float) -> None:
+        """Draw the grid of a panel whose values go from 0 to ``top``."""
+        for part in (0.0, 0.5, 1.0):
+            y = self.y + height - height * part
+            self.line(LEFT, y, WIDTH - RIGHT, y)
+            self.text(LEFT - 8, y + 4, f"{top * part:g}")
+
+    def curve(self, points: Iterable[tuple[float, float]], stroke: str, width: float, title: str) -> None:
+        """``points``: (seconds, y)."""
+        path = " ".join(f"{self.x(at):.1f},{y:.1f}" for at, y in points)
+        self.shapes.append(
+            f"<polyline points='{path}' fill='none' stroke='{stroke}' stroke-width='{width}'>"
+            f"<title>{escape(title)}</title></polyline>"
+        )
+
     def heading(self, words: str, legend: Sequence[tuple[str, str]] = ()) -> None:
         self.y += 20
         self.text(LEFT, self.y, words, anchor="start", size=14, fill="#1d2329")
@@ -192,10 +209,7 @@ def _throughput(drawn: _Picture) -> None:
     rates = [sum(bucket.outcomes.values()) / timeline.bucket_s for bucket in timeline.buckets]
     top = _nice(max(rates, default=1.0))
     bottom = drawn.y + height
-    for part in (0.0, 0.5, 1.0):
-        y = bottom - height * part
-        drawn.line(LEFT, y, WIDTH - RIGHT, y)
-        drawn.text(LEFT - 8, y + 4, f"{top * part:g}")
+    drawn.scale(height, top)
     for number, bucket in enumerate(timeline.buckets):
         begin = number * timeline.bucket_s
         base = bottom
@@ -225,11 +239,7 @@ def _latency(drawn: _Picture) -> None:
         drawn.text(LEFT - 8, y(seconds) + 4, duration(seconds))
     for part, name, colour in LATENCIES:
         for run in _runs(timeline, part):
-            points = " ".join(f"{drawn.x(at):.1f},{y(value):.1f}" for at, value in run)
-            drawn.shapes.append(
-                f"<polyline points='{points}' fill='none' stroke='{colour}' stroke-width='1.6'>"
-                f"<title>{name}</title></polyline>"
-            )
+            drawn.curve(((at, y(value)) for at, value in run), colour, 1.6, name)
             if len(run) == 1:
                 at, value = run[0]
                 drawn.shapes.append(
@@ -240,17 +250,10 @@ def _latency(drawn: _Picture) -> None:
 
 def _runs(timeline: Timeline, part: float) -> Iterator[list[tuple[float, float]]]:
     """Yield stretches without a gap: where nothing was acknowledged no line is drawn."""
-    run: list[tuple[float, float]] = []
-    for number, bucket in enumerate(timeline.buckets):
-        value = bucket.percentile(part)
-        if value is None:
-            if run:
-                yield run
-            run = []
-        else:
-            run.append(((number + 0.5) * timeline.bucket_s, value))
-    if run:
-        yield run
+    latencies = enumerate(bucket.latencies_s for bucket in timeline.buckets)
+    for has_any, run in groupby(latencies, key=lambda each: bool(each[1])):
+        if has_any:
+            yield [((number + 0.5) * timeline.bucket_s, percentile(values, part)) for number, values in run]
 
 
 def _nodes(drawn: _Picture) -> None:
@@ -274,20 +277,13 @@ def _memory(drawn: _Picture) -> None:
     colours = {name: NODE_COLOURS[number % len(NODE_COLOURS)] for number, name in enumerate(names)}
     drawn.heading("Memory, MiB", [(f"node {name}", colours[name]) for name in names])
     drawn.shade(height)
-    top = _nice(max(timeline.rss_max.values()) / 2**20)
+    top = _nice(_most_mib(timeline))
     bottom = drawn.y + height
-    for part in (0.0, 0.5, 1.0):
-        drawn.line(LEFT, bottom - height * part, WIDTH - RIGHT, bottom - height * part)
-        drawn.text(LEFT - 8, bottom - height * part + 4, f"{top * part:g}")
+    drawn.scale(height, top)
     for name in names:
         for run in _unbroken(timeline.rss[name]):
-            points = " ".join(
-                f"{drawn.x(at):.1f},{bottom - height * rss / 2**20 / top:.1f}" for at, rss in run
-            )
-            drawn.shapes.append(
-                f"<polyline points='{points}' fill='none' stroke='{colours[name]}' stroke-width='1.4'>"
-                f"<title>node {escape(name)}</title></polyline>"
-            )
+            points = ((at, bottom - height * rss / 2**20 / top) for at, rss in run)
+            drawn.curve(points, colours[name], 1.4, f"node {name}")
     drawn.y = bottom + 6
 
 

@@ -160,7 +160,6 @@ def _run_inside(options: Options) -> int:
         rejoin="voter",
         tls=options.tls,
     )
-    cluster.in_network = True
     for node in nodes:
         cluster.set_clock(node, 0.0)
     disks: dict[int, SmallDisk] = {}
@@ -180,8 +179,7 @@ def _run_inside(options: Options) -> int:
     try:
         with cluster.as_operator():
             facts = trio.run(_run, arena, options)
-        print("chaos: judging")
-        sys.stdout.flush()
+        print("chaos: judging", flush=True)
         verdict = judge(arena.files(), arena.problems)
     finally:
         cluster.kill_all()

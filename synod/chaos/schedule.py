@@ -12,6 +12,7 @@ processes take real time, so they do not give the same history.
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -77,11 +78,6 @@ class Fault:
     ranks: tuple[int, ...]
     facts: Mapping[str, Any] = field(default_factory=dict)
 
-    def __str__(self) -> str:
-        facts = "".join(f" {name}={value}" for name, value in self.facts.items())
-        who = ", ".join("leader" if rank == LEADER else f"#{rank}" for rank in self.ranks)
-        return f"{self.kind} [{who}]{facts} for {self.for_s:.1f} s"
-
 
 @dataclass(frozen=True, slots=True)
 class Round:
@@ -98,9 +94,7 @@ def rounds(seed: int, nodes: int, kinds: Collection[str]) -> Iterator[Round]:
     if not chosen:
         raise ValueError("no kind of fault is left to draw from")
     bag: list[Kind] = []
-    number = 0
-    while True:
-        number += 1
+    for number in itertools.count(1):
         if not bag:
             bag = rng.sample(chosen, len(chosen))
         main = bag.pop()
@@ -121,23 +115,22 @@ def _draw(kind: Kind, nodes: int, rng: random.Random, after_s: float = 0.0) -> F
         ranks.remove(LEADER)
         ranks.insert(0, LEADER)
     minority = (nodes - 1) // 2
-    count = nodes
+    count = 1 if kind.name in _OF_ONE else nodes
     facts: dict[str, Any] = {}
     if kind.name == "split":
         count = rng.randint(1, minority)
         facts["clients"] = rng.choice(["both", "majority", "minority"])
-    elif kind.name in _OF_ONE:
-        count = 1
-    elif kind.name in ("one-way", "broken-link", "flapping"):
+    elif kind.name == "broken-link":
         count = 2
     elif kind.name == "lossy":
         facts["part"] = round(rng.uniform(0.02, 0.25), 3)
     elif kind.name == "kill-majority":
         count = nodes - minority
-    if kind.name == "one-way":
+    elif kind.name == "one-way":
         facts["way"] = rng.choice(["in", "out"])
         count = rng.choice([1, 2])  # from or to everybody, or between two
     elif kind.name == "flapping":
+        count = 2
         facts["period_s"] = round(rng.uniform(0.2, 1.6), 2)
     elif kind.name == "clock-jump":
         facts["by_s"] = rng.choice([-86_400.0, -3_600.0, -30.0, -2.0, 2.0, 30.0, 3_600.0, 86_400.0])

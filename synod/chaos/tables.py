@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from html import escape
 from typing import Any
 
-from synod.chaos.timeline import Kind, Timeline
+from synod.chaos.timeline import Kind, Timeline, percentile
 
 WHAT = {
     "mixed": "every kind of condition and mutation on few keys",
@@ -49,7 +49,7 @@ def kinds_table(timeline: Timeline) -> str:
 
 def _kind(name: str, kind: Kind) -> str:
     latencies = kind.latencies_s
-    times = [duration(latencies[int(len(latencies) * part)]) if latencies else "" for part in (0.5, 0.99)]
+    times = [duration(percentile(latencies, part)) if latencies else "" for part in (0.5, 0.99)]
     numbers = [f"{number:,}" for number in (len(kind.clients), *kind.outcomes.values(), kind.others)]
     cells = _cells([*numbers, *times])
     return f"<tr><td>{escape(name)}</td><td>{escape(WHAT[name])}</td>{cells}</tr>"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
@@ -25,14 +25,8 @@ class Bucket:
     """One stretch of time."""
 
     outcomes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(OUTCOMES, 0))
-    reads: int = 0
     latencies_s: list[float] = field(default_factory=list)
     """Of accepted offers, sorted in the end."""
-
-    def percentile(self, part: float) -> float | None:
-        if not self.latencies_s:
-            return None
-        return self.latencies_s[min(len(self.latencies_s) - 1, int(len(self.latencies_s) * part))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +64,6 @@ class Timeline:
     faults: list[Span] = field(default_factory=list)
     problems: list[Span] = field(default_factory=list)
     recoveries_s: list[float] = field(default_factory=list)
-    rss_max: dict[str, int] = field(default_factory=dict)
     rss: dict[str, list[tuple[float, int]]] = field(default_factory=dict)
     """By node: (when, bytes of memory)."""
     kinds: dict[str, Kind] = field(default_factory=dict)
@@ -81,6 +74,11 @@ class Timeline:
     @property
     def latencies_s(self) -> list[float]:
         return sorted(latency for bucket in self.buckets for latency in bucket.latencies_s)
+
+
+def percentile(ordered: Sequence[float], part: float) -> float:
+    """Return the value below which ``part`` of them lie, a fraction below 1; 0 if there are none."""
+    return ordered[int(len(ordered) * part)] if ordered else 0.0
 
 
 def read(folder: Path, clients: Mapping[str, str]) -> Timeline:
@@ -124,8 +122,6 @@ def _operations(
             name = PARTS.sub("", event["client"])
             kind = timeline.kinds.setdefault(clients[name], Kind()) if name in clients else Kind()
             kind.clients.add(name)
-            if invoked["kind"] in ("get", "scan"):
-                bucket.reads += "revision" in event
             if invoked["kind"] != "offer":
                 kind.others += 1
                 continue
@@ -186,7 +182,6 @@ def _states(timeline: Timeline, samples: Iterable[Mapping[str, Any]], zero: int)
             timeline.states.setdefault(node, []).append(Span(begin, at, state, ballot))
         for node, facts in sample["nodes"].items():
             if rss := facts.get("rss", 0):
-                timeline.rss_max[node] = max(timeline.rss_max.get(node, 0), rss)
                 timeline.rss.setdefault(node, []).append((at, rss))
             begin, state, ballot = open_.get(node, (at, "", ""))
             if (facts["state"], facts.get("ballot", ballot)) != (state, ballot):

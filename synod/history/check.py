@@ -20,7 +20,9 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
-from itertools import zip_longest
+from functools import partial
+from itertools import accumulate, zip_longest
+from operator import itemgetter
 
 from synod.history.format import (
     Absent,
@@ -75,7 +77,8 @@ class _Check:
         self.committed: list[tuple[int, int, Operation]] = []  # (invoked, revision, operation), in time
         self.invocations: list[int] = []
         self.lowest_later: list[int] = []  # by index of an invocation: the lowest revision from there on
-        self.seen = Seen(())
+        self.observations = [each for operation in history.operations for each in observations(operation)]
+        self.seen = Seen(self.observations)
         self.base = history.base.revision
         self.model = Model(self.base, history.base.items)
 
@@ -109,9 +112,6 @@ class _Check:
                 name = type(operation.answer).__name__.lower() if operation.answer else "unknown"
                 counts["offers"] += 1
                 counts[name] += 1
-        self.seen = Seen(
-            observation for operation in self.history.operations for observation in observations(operation)
-        )
 
     # -- 1. tails -------------------------------------------------------------------
 
@@ -235,10 +235,8 @@ class _Check:
     def _real_time(self) -> None:
         self.committed.sort(key=lambda item: item[0])
         self.invocations = [invoked for invoked, _, _ in self.committed]
-        self.lowest_later = [self.last + 1]
-        for _, revision, _ in reversed(self.committed):
-            self.lowest_later.append(min(revision, self.lowest_later[-1]))
-        self.lowest_later.reverse()
+        backwards = (revision for _, revision, _ in reversed(self.committed))
+        self.lowest_later = list(accumulate(backwards, min, initial=self.last + 1))[::-1]
         for invoked, revision, operation in self.committed:
             highest, witness = self.seen.before(invoked)
             if highest >= revision:
@@ -540,21 +538,10 @@ class _Check:
 
     def _shown(self) -> Callable[[int], tuple[int, Operation]]:
         """Return a function from a revision to when it was first seen to exist, and by whom."""
-        seen = sorted(
-            (
-                (revision, time, operation)
-                for each in self.history.operations
-                for time, revision, operation in observations(each)
-            ),
-            key=lambda item: item[:2],
-        )
-        revisions = [revision for revision, _, _ in seen]
-        earliest: list[tuple[int, Operation]] = []
-        for _, time, operation in reversed(seen):
-            if not earliest or time < earliest[-1][0]:
-                earliest.append((time, operation))
-            else:
-                earliest.append(earliest[-1])
+        seen = sorted(self.observations, key=itemgetter(1, 0))
+        revisions = [revision for _, revision, _ in seen]
+        backwards = ((time, operation) for time, _, operation in reversed(seen))
+        earliest: list[tuple[int, Operation]] = list(accumulate(backwards, partial(min, key=itemgetter(0))))
         earliest.reverse()
         return lambda revision: earliest[bisect_left(revisions, revision)]
 
@@ -582,8 +569,6 @@ def _difference(one: Commit, other: Commit) -> str:
 def _value(change: Change | None) -> str:
     if change is None:
         return "nothing"
-    return (
-        "deleted"
-        if change.value is None
-        else f"{change.value!r}" + (f" lease {change.lease}" if change.lease else "")
-    )
+    if change.value is None:
+        return "deleted"
+    return repr(change.value) + (f" lease {change.lease}" if change.lease else "")

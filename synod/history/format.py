@@ -327,7 +327,7 @@ def _answer(o: Mapping[str, Any]) -> Answer:
     raise HistoryInvalid(f"a completion without a known answer: {sorted(o)}")
 
 
-def _commit(o: list[Any]) -> Commit:
+def parse_commit(o: list[Any]) -> Commit:
     revision, client, sequence, label, changes, slot = o
     return Commit(revision, client, sequence, label, tuple(Change(*change) for change in changes), slot)
 
@@ -389,7 +389,7 @@ def _take(history: History, running: dict[tuple[str, int], Operation], o: Mappin
         operation.completed, operation.answer = o["t"], _answer(o)
     elif event == "message":
         operation = running[(o["client"], o["op"])]
-        commits = tuple(_commit(commit) for commit in o["commits"])
+        commits = tuple(parse_commit(commit) for commit in o["commits"])
         operation.messages.append(Message(o["t"], o["first"], o["last"], commits))
     elif event == "note":
         history.notes.append(Note(o["t"], o["text"]))

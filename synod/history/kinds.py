@@ -282,10 +282,8 @@ class Recipes(Kind):
 
     async def step(self) -> None:
         journal = RecordedJournal(self.client)
-        try:
+        with suppress(JournalError):  # lost, late, refused or unknown: the judge decides if that was in order
             await self.rng.choice([self._guarded, self._enqueue, self._work, self._count])(journal)
-        except JournalError:
-            pass  # lost, late, refused or unknown: the judge says whether that was in order
 
     async def _guarded(self, journal: Journal) -> None:
         held = None

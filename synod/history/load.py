@@ -86,10 +86,10 @@ class Worker(Kind):
     async def _increment(self) -> None:
         """Read, add one, write: what optimistic concurrency is for."""
         key = self.rng.choice(COUNTERS)
-        found = await self.client.get([key], self._consistency())
-        if found is None:
+        found = await self._get([key], self._consistency())
+        if not found:
             return
-        self.seen, (record,) = found
+        (record,) = found
         count = int(record.value) if record is not None and record.value else 0
         put = Put(key, b"%d" % (count + 1))
         if self.rng.random() < 0.5:
@@ -155,10 +155,8 @@ class Worker(Kind):
         keys = [CAPACITY, *self.rng.sample(COUNTERS, 2), self.rng.choice(ITEMS)]
         if self.seen > 1 and self.rng.random() < 0.2:
             await self.client.get(keys, at=self.rng.randrange(max(1, self.seen - 200), self.seen))
-            return
-        found = await self.client.get(keys, self._consistency())
-        if found is not None:
-            self.seen = found[0]
+        else:
+            await self._get(keys, self._consistency())
 
     async def _scan(self) -> None:
         await self.client.scan(b"load/", b"load0", self._consistency())
@@ -269,9 +267,8 @@ async def run(
         async with trio.open_nursery() as nursery:
 
             async def listen() -> None:
-                async for _ in signals:
-                    stop.set()
-                    return
+                await anext(signals)
+                stop.set()
 
             async def hold_on() -> None:
                 async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as leash:

@@ -159,10 +159,6 @@ class State:
                 exists = after
         return exists
 
-    def bound(self, lease: int) -> list[str]:
-        """Return the live keys that are bound to ``lease``."""
-        return [key for key, record in self.scan("", "") if record.lease == lease]
-
 
 def failed_conditions(offer: OfferAsked, state: State) -> Iterator[Failure]:
     """Yield every condition of ``offer`` that does not hold in ``state``."""

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
+from functools import partial
+from itertools import accumulate
+from operator import itemgetter
 
 from synod.history.format import Accepted, GetAnswered, Operation, Rejected, ScanAnswered
 
@@ -12,14 +15,10 @@ class Seen:
     """The highest revision seen before a time, and by which operation."""
 
     def __init__(self, observations: Iterable[tuple[int, int, Operation]]) -> None:
-        ordered = sorted(observations, key=lambda observation: observation[0])
+        ordered = sorted(observations, key=itemgetter(0))
         self._times = [time for time, _, _ in ordered]
-        self._highest: list[tuple[int, Operation]] = []
-        for _, revision, operation in ordered:
-            if not self._highest or revision > self._highest[-1][0]:
-                self._highest.append((revision, operation))
-            else:
-                self._highest.append(self._highest[-1])
+        seen = ((revision, operation) for _, revision, operation in ordered)
+        self._highest: list[tuple[int, Operation]] = list(accumulate(seen, partial(max, key=itemgetter(0))))
 
     def before(self, time: int) -> tuple[int, Operation | None]:
         """Return the highest revision seen strictly before ``time`` (0, None: nothing was)."""

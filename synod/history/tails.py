@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from synod.history.format import Commit, Operation, TailAsked
@@ -74,6 +75,4 @@ def filter_fault(operation: Operation, commits: Mapping[int, Commit]) -> Fault |
 
 def _filtered(commit: Commit, asked: TailAsked) -> Commit | None:
     changes = tuple(change for change in commit.changes if asked.covers(change.key))
-    if not changes:
-        return None
-    return Commit(commit.revision, commit.client, commit.sequence, commit.label, changes, commit.slot)
+    return replace(commit, changes=changes) if changes else None

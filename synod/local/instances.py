@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -26,9 +25,9 @@ def forget_removed(cluster: LocalCluster, timeout_s: float) -> list[int]:
 
 
 async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
-    from cluster.codec import RecordInvalid
+    from agent.decide.subnets import instances_of
     from cluster.keys import DEFAULT_CLUSTER, Kind, parse, within
-    from cluster.records import ContainerInstance, InstanceStatus
+    from cluster.records import InstanceStatus
     from journal.client import ClientConfig, connect
     from journal.offers import prefix_range
 
@@ -42,10 +41,5 @@ async def _removed(cluster: LocalCluster, timeout_s: float) -> set[str]:
         reply = await journal.scan(*prefix_range(within(DEFAULT_CLUSTER, Kind.INSTANCE)))
     known = {at.instance for key, _ in reply.items if (at := parse(key))}
     removed = {instance for n in registered if (instance := cluster.instance_of(n)) and instance not in known}
-    for key, record in reply.items:
-        with suppress(RecordInvalid):
-            if (at := parse(key)) and ContainerInstance.unpack(
-                record.value
-            ).status is InstanceStatus.INACTIVE:
-                removed.add(at.instance)
-    return removed
+    records = instances_of(reply.items)
+    return removed | {name for name, record in records.items() if record.status is InstanceStatus.INACTIVE}

@@ -42,16 +42,14 @@ def python() -> str:
 class FuseDisk:
     """One mounted disk; what is in it lives as long as it does."""
 
-    def __init__(
-        self, folder: Path, *, log: Path | None = None, capacity_bytes: int = CAPACITY_BYTES
-    ) -> None:
+    def __init__(self, folder: Path, *, log: Path) -> None:
         """Mount it at ``folder``, which is made. Raises ``FuseMissing``."""
         self.folder = folder
         found = python()
         folder.mkdir(parents=True, exist_ok=True)
-        with (log or Path(os.devnull)).open("ab") as errors:
+        with log.open("ab") as errors:
             self._server = subprocess.Popen(
-                [found, "-m", "synod.chaos.fuse.server", str(folder), str(capacity_bytes)],
+                [found, "-m", "synod.chaos.fuse.server", str(folder), str(CAPACITY_BYTES)],
                 cwd=ROOT,
                 env={"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1", "PATH": os.environ["PATH"]},
                 stdin=subprocess.PIPE,

@@ -16,6 +16,7 @@ import stat
 import sys
 import time
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -147,9 +148,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
         with _errors():
             self.disk.remove(parent_inode, name, time.time_ns())
 
-    async def rmdir(self, parent_inode: int, name: bytes, ctx: Any) -> None:
-        with _errors():
-            self.disk.remove(parent_inode, name, time.time_ns())
+    rmdir = unlink
 
     async def rename(self, old: int, name: bytes, new: int, new_name: bytes, flags: int, ctx: Any) -> None:
         if flags:
@@ -195,8 +194,7 @@ class Shown(pyfuse3.Operations):  # type: ignore[misc]
             await self._meet("sync", fh)
             self.disk.sync(fh)
 
-    async def fsyncdir(self, fh: int, datasync: bool) -> None:
-        await self.fsync(fh, datasync)
+    fsyncdir = fsync
 
     async def flush(self, fh: int) -> None:
         pass
@@ -277,22 +275,16 @@ async def _listen(shown: Shown) -> None:
 async def _forget_pages(disk: Disk) -> None:
     """Have the kernel drop what it remembers of the files' bytes: the next read comes here."""
     for number in list(disk.files):
-        try:
+        with suppress(OSError):  # the kernel does not know it
             await trio.to_thread.run_sync(pyfuse3.invalidate_inode, number)
-        except OSError:
-            pass  # the kernel does not know it
 
 
 async def _serve(shown: Shown) -> None:
     async with trio.open_nursery() as nursery:
-
-        async def talk() -> None:
-            await _listen(shown)
-            nursery.cancel_scope.cancel()
-
-        nursery.start_soon(talk)
         nursery.start_soon(pyfuse3.main)
         print(json.dumps({"mounted": True}), flush=True)
+        await _listen(shown)
+        nursery.cancel_scope.cancel()
 
 
 def main() -> int:
