@@ -24,6 +24,7 @@ from cluster import keys
 from cluster.feed import follow, share
 from cluster.keys import NameInvalid
 from journal.client import Journal
+from journal.files import write_synced
 from journal.offers import Delete, Offer
 from journal.program.skeleton import ProgramOptions, Refused, open_program, run_with
 from journal.security.access import Access
@@ -89,10 +90,7 @@ def _name(folder: Path, journal: Journal) -> str:
     if own is not None and own.identity.role is Role.BALANCER:
         name = own.identity.name
     if keys.check_name(name, "balancer") != known:
-        with file.open("w") as out:
-            out.write(name)
-            out.flush()
-            os.fsync(out.fileno())
+        write_synced(file, name.encode())
     return name
 
 

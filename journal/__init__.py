@@ -20,5 +20,5 @@ Where to look, from the top down; each may use what is below it:
 
 The modules beside them are the words that all share: ``types``, ``errors``, ``limits``; what travels
 (``offers``, ``entries``, ``commits``, ``pages``, ``versions``, ``status``); the ports of a node (``ports``)
-and of a client (``connection``); and ``witness``, ``endpoints``, ``text``, ``collector``.
+and of a client (``connection``); and ``witness``, ``endpoints``, ``text``, ``files``, ``collector``.
 """

@@ -29,6 +29,7 @@ from agent.supervisor import SPOOL, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
+from journal.files import sync_path
 from journal.types import Revision
 
 VOLUMES = "volumes"
@@ -251,12 +252,3 @@ def _read_task(file: Path) -> LocalTask:
         )
     except (OSError, KeyError, TypeError, ValueError, RecordInvalid, NameInvalid) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error
-
-
-def sync_path(path: Path) -> None:
-    """Make a file's content, or a directory's entries, survive a power loss."""
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -9,7 +9,6 @@ immutable ``Stream`` and needs no lock.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import threading
 from bisect import bisect_left, bisect_right
@@ -19,10 +18,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.host.folder import sync_path
 from agent.logs import segments
 from agent.logs.lines import BYTES_MAX, DAMAGED, Line, Lines, Wanted, notice
 from agent.supervisor import write_json
+from journal.files import sync_path, write_synced
 
 STORE = "logs"
 """The store's directory in the agent's."""
@@ -249,7 +248,7 @@ class Store:
                 # A segment without lines is begun again, so that its first header is its first line's.
                 start = (ordered[0].place, ordered[0].at_ms) if lines else (end, last_ms)
                 last = Segment(last.number, *start, 0)
-                _replace(stream.path(last), frame)
+                write_synced(stream.path(last), frame, "segment.tmp")
             else:
                 with stream.path(last).open("r+b") as file:
                     file.truncate(last.length)  # what a crash or a full disk cut short
@@ -312,7 +311,7 @@ class Store:
             kept.append(segments.pack((), stream.state, stream.end, stream.last_ms))
         if kept:
             start, data = segments.frames(kept[0])[0], b"".join(kept)
-            _replace(stream.path(first), data)
+            write_synced(stream.path(first), data, "segment.tmp")
             rest = (Segment(first.number, start.place, start.first_ms, len(data)), *rest)
         else:
             stream.path(first).unlink(missing_ok=True)
@@ -323,13 +322,3 @@ class Store:
         if stream.about.group:
             self.size += stream.size - (before.size if before else 0)
         self._streams[stream.key] = stream
-
-
-def _replace(path: Path, data: bytes) -> None:
-    """Write a file whole or not at all."""
-    temporary = path.with_name("segment.tmp")
-    with temporary.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)

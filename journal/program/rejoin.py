@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
@@ -17,6 +16,7 @@ from structlog.typing import FilteringBoundLogger
 from journal.client import ClientConfig, Journal, connect
 from journal.client.members import is_made
 from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
+from journal.files import sync_path, write_synced
 from journal.node import Node
 from journal.paxos.changes import AddLearner, MemberChange, Promote
 from journal.program.process import on_signal
@@ -24,7 +24,6 @@ from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, tak
 from journal.program.secure import IDENTITY
 from journal.security.access import Access, terms
 from journal.security.audit import PLACE
-from journal.snapshots.file import sync_folder
 from journal.types import NodeId
 
 NOTE = "rejoin.json"
@@ -162,7 +161,7 @@ def finish(folder: Path) -> None:
     """The node has its new folder: forget the note. Raises ``StorageFailed``."""
     try:
         (folder / NOTE).unlink(missing_ok=True)
-        sync_folder(folder)
+        sync_path(folder)
     except OSError as error:
         raise StorageFailed(f"{folder}: {error}") from error
 
@@ -188,7 +187,7 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
         for path in sorted(folder.iterdir()):
             if path.name not in (NOTE, LOST, IDENTITY, PLACE.parts[0]):
                 path.rename(lost / path.name)
-        sync_folder(folder)
+        sync_path(folder)
     except (KeyError, TypeError, ValueError) as error:
         raise DataFolderError(f"{folder / NOTE} cannot be read: {error}") from error
     except OSError as error:
@@ -197,14 +196,9 @@ def _take_up(plan: Plan, folder: Path) -> Plan:
 
 
 def _write_note(plan: Plan, folder: Path) -> None:
-    temporary = folder / f"{NOTE}.tmp"
     try:
-        with temporary.open("w") as file:
-            json.dump(asdict(plan), file)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(folder / NOTE)
-        sync_folder(folder)
+        write_synced(folder / NOTE, json.dumps(asdict(plan)).encode(), f"{NOTE}.tmp")
+        sync_path(folder)
     except OSError as error:
         raise StorageFailed(f"{folder}: {error}") from error
 

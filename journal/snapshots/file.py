@@ -13,6 +13,7 @@ from pathlib import Path
 from types import TracebackType
 
 from journal.errors import SnapshotDamaged
+from journal.files import sync_path
 from journal.snapshots.format import KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC, Header, Reader, pack_block
 
 
@@ -64,7 +65,7 @@ class SnapshotWriter:
             self.partial.unlink(missing_ok=True)
             return
         self.partial.rename(self._path)
-        sync_folder(self._path.parent)
+        sync_path(self._path.parent)
 
 
 @contextlib.contextmanager
@@ -75,12 +76,3 @@ def reading(path: Path) -> Iterator[Reader]:
             yield Reader(file.read)
         except SnapshotDamaged as error:
             raise SnapshotDamaged(error.position, error.why, str(path)) from None
-
-
-def sync_folder(path: Path) -> None:
-    """Make the names in a folder durable."""
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 from typing import NamedTuple
+
+from journal.files import write_synced
 
 ORIGIN = "restored.json"
 
@@ -20,10 +21,7 @@ class Origin(NamedTuple):
 
 
 def write_origin(folder: Path, origin: Origin) -> None:
-    with (folder / ORIGIN).open("w") as file:
-        json.dump(origin._asdict(), file)
-        file.flush()
-        os.fsync(file.fileno())
+    write_synced(folder / ORIGIN, json.dumps(origin._asdict()).encode())
 
 
 def read_origin(folder: Path) -> Origin | None:

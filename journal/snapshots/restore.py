@@ -33,8 +33,9 @@ from pathlib import Path
 import trio
 
 from journal.errors import DataFolderError, RevisionCompacted, RevisionInFuture, SnapshotDamaged
+from journal.files import sync_path
 from journal.paxos.membership import Member, Membership
-from journal.snapshots.file import reading, sync_folder
+from journal.snapshots.file import reading
 from journal.snapshots.format import Header, read_end
 from journal.snapshots.origin import Origin, write_origin
 from journal.space import Space
@@ -126,7 +127,7 @@ async def restore(
             if path.exists():
                 path.rmdir()
             partial.rename(path)
-            sync_folder(path.parent)
+            sync_path(path.parent)
         finally:
             shutil.rmtree(partial, ignore_errors=True)
     return header

@@ -11,7 +11,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -22,6 +21,7 @@ import msgpack
 import trio
 
 from journal.errors import DataFolderError, DataLost, ProtocolViolation, RecordDamaged
+from journal.files import sync_path
 from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
@@ -187,8 +187,4 @@ def _make_folder(path: Path) -> None:
     path.mkdir(parents=True, exist_ok=True)
     with suppress(PermissionError):  # somebody else's, who has decided on its mode
         path.chmod(path.stat().st_mode & 0o7770)  # other users of the machine may be tasks
-    handle = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
+    sync_path(path.parent)

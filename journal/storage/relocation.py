@@ -7,7 +7,6 @@ that is found out from the journal.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -15,6 +14,7 @@ from typing import Final, NamedTuple
 import trio
 
 from journal.errors import DataFolderError
+from journal.files import sync_path, write_synced
 from journal.limits import Limits
 from journal.paxos.relocation import Relocation
 from journal.storage.identity import open_folder, read_identity
@@ -83,21 +83,12 @@ async def note_relocation(folder: Path, *, cluster: str, node: NodeId, now: Mapp
 
 def _write(folder: Path, relocation: Relocation | None) -> None:
     """Replace the note, durably; None: there is to be none."""
-    path, temporary = folder / NAME, folder / f"{NAME}.tmp"
     if relocation is None:
-        path.unlink(missing_ok=True)
+        (folder / NAME).unlink(missing_ok=True)
     else:
         said = {"since": relocation.since, "was": dict(relocation.was), "now": dict(relocation.now)}
-        with temporary.open("w") as file:
-            json.dump(said, file, indent=2)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
+        write_synced(folder / NAME, json.dumps(said, indent=2).encode(), f"{NAME}.tmp")
+    sync_path(folder)
 
 
 def _endpoints(said: Mapping[str, str]) -> dict[NodeId, str]:

@@ -20,11 +20,11 @@ from typing import Any
 import psutil
 import trio
 
-from agent.host.folder import sync_path
 from journal.client import Journal, connect
 from journal.client.members import is_made
 from journal.connection import Connection, Connector
 from journal.errors import InvalidRequest, JournalError
+from journal.files import sync_path
 from journal.paxos.changes import AddLearner, Remove
 from journal.program.process import leaves
 from journal.rpc.client.connector import new_connector
