@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from api.commands.session import Json, Rejected, Session
-from api.console.rows import wanted as desired
 from cluster.health import service_health
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ClusterState, Phase, ServiceView
+from schedulers.service.placing import desired_count
 
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
@@ -176,7 +176,7 @@ def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> b
     return (
         progress is not None
         and progress.rollout_state is RolloutState.COMPLETED
-        and len(tasks) == desired(state, view)
+        and len(tasks) == desired_count(state, view)
         and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
     )
 
@@ -211,13 +211,13 @@ def _row(state: ClusterState, view: ServiceView) -> Json:
                     "created_at": deployment.created_at,
                 }
             )
-    health = service_health(state, view, desired(state, view))
+    health = service_health(state, view, desired_count(state, view))
     return {
         "service": view.name,
         "status": str(record.status),
         "strategy": str(record.scheduling_strategy),
         "definition": record.task_definition,
-        "desired": desired(state, view),
+        "desired": desired_count(state, view),
         "running": sum(task.phase is Phase.RUNNING for task in tasks),
         "pending": sum(task.phase is Phase.PENDING for task in tasks),
         "deployments": deployments,

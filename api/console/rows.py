@@ -18,7 +18,7 @@ from cluster.targets import entries_of
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.queue.order import owner_of
 from schedulers.queue.reconcile import why_waiting
-from schedulers.service.placing import eligible
+from schedulers.service.placing import desired_count
 
 Json = dict[str, Any]
 Ids = dict[str, list[str]]
@@ -109,15 +109,6 @@ def rows(state: ClusterState, cluster: str, kind: str, ids: list[str]) -> Iterat
     return iter([make(state, cluster, each) for each in ids])
 
 
-def wanted(state: ClusterState, view: ServiceView) -> int:
-    """Return how many tasks a service should have."""
-    service = view.service
-    if service.is_replica or service.status is not ServiceStatus.ACTIVE:
-        return service.desired_count
-    at = state.definition(service.task_definition)
-    return len(eligible(state, view.cluster, service, at.record)) if at else 0
-
-
 def events(view: ServiceView, count: int | None = None) -> list[Json]:
     return [
         {"time": event.created_at, "text": event.message.removeprefix(f"(service {view.name}) ")}
@@ -176,7 +167,7 @@ def _service(state: ClusterState, cluster: str, name: str) -> Json | None:
     if view is None or view.service.status is ServiceStatus.INACTIVE:
         return None
     service, counts = view.service, state.counts(cluster, group=view.service.group)
-    desired = wanted(state, view)
+    desired = desired_count(state, view)
     health = service_health(state, view, desired)
     return {
         "id": name,

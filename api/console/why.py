@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from api.console.rows import Json, wanted
+from api.console.rows import Json
 from cluster.feasible import Need, Refusal, need_of
 from cluster.health import State, last_failed, service_health
 from cluster.query import QueryInvalid
@@ -14,6 +14,7 @@ from cluster.volumes import as_service_runs
 from schedulers.dry_run import dry_run
 from schedulers.placement import Request
 from schedulers.queue.reconcile import why_waiting
+from schedulers.service.placing import desired_count
 
 REASONS_MAX = 5
 
@@ -24,14 +25,14 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     if service.primary is None:
         return None
     counts = state.counts(cluster, started_by=service.primary.id)
-    health = service_health(state, view, wanted(state, view))
+    health = service_health(state, view, desired_count(state, view))
     if health.state in (State.FAILING, State.FAILED) and (last := last_failed(state, view)):
         return {
             "reasons": ["Its tasks fail. The last one:", *_ends(last)],
             "help": ["a corrected task definition, or a rollback"],
             "task": last.id,
         }
-    if counts.running + counts.pending >= wanted(state, view):
+    if counts.running + counts.pending >= desired_count(state, view):
         return None
     at = state.definition(service.task_definition)
     if at is None:

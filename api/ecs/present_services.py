@@ -9,7 +9,7 @@ from api.ecs.calls import Call
 from api.ecs.present import maps, tags
 from cluster.records import Deployment, RolloutState, Service, ServiceStatus
 from cluster.state import Phase, ServiceView
-from schedulers.service.placing import eligible
+from schedulers.service.placing import desired_count
 
 __all__ = ["counts", "desired", "maps", "service"]
 
@@ -58,12 +58,7 @@ def network(given: Mapping[str, Any] | None) -> dict[str, Any] | None:
 
 
 def desired(call: Call, view: ServiceView) -> int:
-    """Return how many tasks a service should have; a DAEMON one has one on each instance that is meant."""
-    record = view.service
-    if record.is_replica or record.status is not ServiceStatus.ACTIVE:
-        return record.desired_count
-    at = call.state.definition(record.task_definition)
-    return len(eligible(call.state, view.cluster, record, at.record)) if at else 0
+    return desired_count(call.state, view)
 
 
 def counts(call: Call, view: ServiceView) -> dict[str, tuple[int, int]]:

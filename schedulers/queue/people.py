@@ -10,7 +10,7 @@ import trio
 
 from cluster import keys, offers
 from cluster.feed import Feed
-from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun, TaskDefinition
+from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
 from cluster.state import At, ClusterState
 from cluster.update import transact
 from journal.client import Journal
@@ -53,39 +53,24 @@ async def queue_command(
     """
     also = tuple(_is(name, value) for name, value in sorted((attributes or {}).items()))
     definition = await define_command(journal, feed, command, wall=wall, **definition_options)
-    runs = await enqueue(
-        journal,
-        definition,
-        cluster=cluster,
+    run = QueuedRun(
+        task_definition=definition.name,
         count=count,
-        rng=rng,
-        now=wall(),
-        run=QueuedRun(
-            task_definition=definition.name,
-            count=count,
-            priority=priority,
-            owner=owner,
-            placement_strategy=tuple(strategy),
-            placement_constraints=(*constraints, *also),
-            started_by=started_by,
-        ),
+        priority=priority,
+        owner=owner,
+        placement_strategy=tuple(strategy),
+        placement_constraints=(*constraints, *also),
+        started_by=started_by,
     )
-    return await wait_placed(feed, cluster, runs, tell)
+    return await wait_placed(feed, cluster, await _enqueue(journal, cluster, run, rng, wall()), tell)
 
 
-async def enqueue(
-    journal: Journal,
-    definition: TaskDefinition,
-    *,
-    cluster: str,
-    count: int,
-    run: QueuedRun,
-    rng: random.Random,
-    now: float,
+async def _enqueue(
+    journal: Journal, cluster: str, run: QueuedRun, rng: random.Random, now: float
 ) -> dict[str, int]:
-    """Queue ``count`` tasks as ``run`` says, ``RUN_TASKS_MAX`` a run; return each run's name and tasks."""
+    """Queue the tasks of ``run``, ``RUN_TASKS_MAX`` a run; return each run's name and tasks."""
     named: dict[str, int] = {}
-    while (left := count - sum(named.values())) > 0:
+    while (left := run.count - sum(named.values())) > 0:
         submitted = now + len(named) * 1e-6  # in the order in which they were queued
         name = keys.run_name(run.priority, submitted, f"{rng.getrandbits(RUN_ID_BITS):08x}")
         named[name] = min(left, RUN_TASKS_MAX)

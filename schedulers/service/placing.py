@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from cluster.feasible import Judge, Need, need_of
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
-from cluster.state import ClusterState, InstanceView
+from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.volumes import SHOWN
 from journal.offers import Offer
 from schedulers.placement import ZONE_SPREAD, Request, StrategyInvalid, place
@@ -86,6 +86,15 @@ def eligible(
 ) -> Sequence[str]:
     """Return the instances that a DAEMON service is known to want a task on."""
     return eligibility(state, cluster, service, definition).eligible
+
+
+def desired_count(state: ClusterState, view: ServiceView) -> int:
+    """Return how many tasks a service should have; a DAEMON one has one on each eligible instance."""
+    service = view.service
+    if service.is_replica or service.status != "ACTIVE":
+        return service.desired_count
+    at = state.definition(service.task_definition)
+    return len(eligible(state, view.cluster, service, at.record)) if at else 0
 
 
 def refusal(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Any
 
 from journal.repair.old_copies import OLD_COPY
@@ -210,9 +211,7 @@ class _Case:
             if self.alive == group and self.nodes != group:
                 return ""  # all the others are down, which is said
             return f"node {group[0]} reaches no other node"
-        apart = [
-            f"{a} and {b}" for n, a in enumerate(group) for b in group[n + 1 :] if not self._linked(a, b)
-        ]
+        apart = [f"{a} and {b}" for a, b in combinations(group, 2) if not self._linked(a, b)]
         but = f" (but not {enumerated(apart)})" if apart else ""
         return f"{named_nodes(group)} reach each other{but}"
 
@@ -283,17 +282,16 @@ class _Case:
             if node in self.alive and node not in self.said:
                 by = [other for other in self.nodes if other != node and self.matrix[node, other].ok]
                 yield f"node {node} does not respond to this command, but it reaches {named_nodes(by)}"
-        for n, a in enumerate(self.nodes):
-            for b in self.nodes[n + 1 :]:
-                there, back = self.matrix[a, b], self.matrix[b, a]
-                if {there.ok, back.ok} == {True, False}:
-                    of, to = (a, b) if there.ok else (b, a)
-                    yield f"the link is down one way: node {of} reaches node {to}, but not the reverse"
-                if a in self.put_back or b in self.put_back:
-                    continue  # it takes no streams, as is said below
-                for of, to, reach in ((a, b, there), (b, a, back)):
-                    if of in self.said and to in self.alive and reach.why:
-                        yield f"node {of} has no connection to node {to}: {reach.why}"
+        for a, b in combinations(self.nodes, 2):
+            there, back = self.matrix[a, b], self.matrix[b, a]
+            if {there.ok, back.ok} == {True, False}:
+                of, to = (a, b) if there.ok else (b, a)
+                yield f"the link is down one way: node {of} reaches node {to}, but not the reverse"
+            if a in self.put_back or b in self.put_back:
+                continue  # it takes no streams, as is said below
+            for of, to, reach in ((a, b, there), (b, a, back)):
+                if of in self.said and to in self.alive and reach.why:
+                    yield f"node {of} has no connection to node {to}: {reach.why}"
         for node, status in sorted(self.said.items()):
             if node not in self.nodes:
                 yield f"node {node} at {status.endpoint} is not a member"

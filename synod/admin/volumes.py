@@ -50,26 +50,19 @@ class Moved:
     """None: no data had to be copied."""
 
 
+@dataclass(frozen=True, slots=True)
 class Volumes:
     """The volumes of one cluster. ``say`` is told of each step that may take long."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        feed: ClusterFeed,
-        cluster: str,
-        agents: VolumeClient,
-        say: Callable[[str], None],
-    ) -> None:
-        self._journal = journal
-        self._feed = feed
-        self._cluster = cluster
-        self._agents = agents
-        self._say = say
+    journal: Journal
+    feed: ClusterFeed
+    cluster: str
+    agents: VolumeClient
+    say: Callable[[str], None]
 
     @property
     def _state(self) -> ClusterState:
-        return self._feed.state
+        return self.feed.state
 
     # -- move -------------------------------------------------------------------------
 
@@ -85,7 +78,7 @@ class Volumes:
                 raise VolumeRefused(f"volume {at.record.name} is being removed: run `synod volume rm` again")
         for at in leaving:
             self._require_only_services(
-                tasks_using(self._state, self._cluster, at.record.name, at.record.instance)
+                tasks_using(self._state, self.cluster, at.record.name, at.record.instance)
             )
         # An earlier move may have left a copy on a third instance. Its agent knows whether that is whole.
         marks = [(replace(at.record, moving_to=target.id, moved_from=""), at.revision) for at in leaving]
@@ -109,9 +102,9 @@ class Volumes:
         if target.status is not InstanceStatus.ACTIVE:
             raise VolumeRefused(f"instance {target.id[:SHOWN]} is {target.status}: no task would run there")
         mounting = {
-            name: mounting_services(self._state, self._cluster, name, running_only=True) for name in names
+            name: mounting_services(self._state, self.cluster, name, running_only=True) for name in names
         }
-        for view in self._state.services(self._cluster):
+        for view in self._state.services(self.cluster):
             together = {volume.name for volume in volumes_of_service(self._state, view)}
             for name in names:
                 if view.name in mounting[name] and name not in together:
@@ -119,7 +112,7 @@ class Volumes:
                         f"service {view.name} mounts {name} without pinning it, and would not follow it;"
                         f" give the volume the label {PINNED}=true, or scale the service to 0"
                     )
-            homes = [self._state.volume(self._cluster, name) for name in sorted(together - set(names))]
+            homes = [self._state.volume(self.cluster, name) for name in sorted(together - set(names))]
             behind = [at.record.name for at in homes if at and at.record.instance != target.id]
             if behind and together & set(names):
                 raise VolumeRefused(
@@ -165,13 +158,13 @@ class Volumes:
             f" again, or cancel with --to {source.id[:SHOWN]}"
         )
         try:
-            self._say(f"copying {name} from {source.id[:SHOWN]} to {target.id[:SHOWN]}")
-            await self._agents.copy(source, target, name, revision, found.labels)
-            self._say(f"verifying {name}")
-            copied = await self._agents.checksum(target, name, revision)
-            original = await self._agents.checksum(source, name, revision)
+            self.say(f"copying {name} from {source.id[:SHOWN]} to {target.id[:SHOWN]}")
+            await self.agents.copy(source, target, name, revision, found.labels)
+            self.say(f"verifying {name}")
+            copied = await self.agents.checksum(target, name, revision)
+            original = await self.agents.checksum(source, name, revision)
             if copied == original:
-                await self._agents.accept(target, name, revision)
+                await self.agents.accept(target, name, revision)
         except (AgentAway, AgentFailed) as error:
             raise type(error)(f"{error}; {again}") from None
         if copied != original:
@@ -194,7 +187,7 @@ class Volumes:
         if at.record.moving_to:
             await self._put([(replace(at.record, moving_to="", moved_from=stale), at.revision)])
             at = self._home(name)
-        view = self._state.instance(self._cluster, stale)
+        view = self._state.instance(self.cluster, stale)
         if view is not None and view.status is not InstanceStatus.INACTIVE:
             try:
                 await self._remove_copy(at, stale)
@@ -207,14 +200,14 @@ class Volumes:
 
     async def _remove_partial_copies(self, name: str, home: InstanceView) -> None:
         """Delete what moves to other instances left, where that can be done now."""
-        for instance in partial_copies(self._state, self._cluster, name):
+        for instance in partial_copies(self._state, self.cluster, name):
             if instance == home.id:
                 continue
             try:
                 await self._remove_copy(self._home(name), instance)
             except ClusterError as error:
                 shown = instance[:SHOWN]
-                self._say(
+                self.say(
                     f"an unfinished copy stays on {shown} ({error}); delete it later with"
                     f" `synod volume rm {name} --on {shown}`"
                 )
@@ -225,16 +218,16 @@ class Volumes:
         home = await self._with_data(at.record)  # or this copy may be the only one
         if (await self._inspect(instance, name)).store == home.store:
             return False
-        await self._agents.remove(self._reachable(instance), at.record.name, at.revision)
+        await self.agents.remove(self._reachable(instance), at.record.name, at.revision)
         return True
 
     # -- pin --------------------------------------------------------------------------
 
     async def pin(self, name: str, target: InstanceView, *, empty: bool) -> None:
         """Make an instance the home of a volume, with the copy that it has, or ``empty``."""
-        volume, at = self._require_known(name), self._state.volume(self._cluster, name)
+        volume, at = self._require_known(name), self._state.volume(self.cluster, name)
         found = await self._inspect(target.id, name)
-        inventories = [each.record for each in self._state.inventories(self._cluster).values()]
+        inventories = [each.record for each in self._state.inventories(self.cluster).values()]
         is_partial = found.partial or any(
             it.store == found.store and name in it.partial for it in inventories
         )
@@ -249,7 +242,7 @@ class Volumes:
                 else f"instance {target.id[:SHOWN]} has no volume {name}: `synod volume move` copies it"
                 " there, and --empty starts without its data"
             )
-        using = tasks_using(self._state, self._cluster, name)
+        using = tasks_using(self._state, self.cluster, name)
         elsewhere = [
             view
             for view in using
@@ -259,23 +252,23 @@ class Volumes:
         self._require_only_services([view for view in elsewhere if self._is_connected(view.instance)])
         home = home_of(volume, target.id)
         await self._offer(
-            offers.put_volume(self._cluster, home, at.revision if at else Revision(0)),
+            offers.put_volume(self.cluster, home, at.revision if at else Revision(0)),
             *await self._listing(target.id, name, VolumeCopy(id=found.id) if found.exists else None),
         )
         await self._stop(elsewhere, f"Volume {name} was pinned to another instance")
-        if tasks := set(taken_in_writers(self._state, self._cluster, name)) - {view.id for view in elsewhere}:
-            self._say(f"volume {name} {in_use(tasks)}")
+        if tasks := set(taken_in_writers(self._state, self.cluster, name)) - {view.id for view in elsewhere}:
+            self.say(f"volume {name} {in_use(tasks)}")
 
     async def _listing(self, instance: str, name: str, copy: VolumeCopy | None) -> list[Offer]:
         """Return the offer that corrects a volume's entry in an instance's inventory, if it has one."""
-        record = await self._journal.get(keys.inventory(self._cluster, instance))
-        await self._feed.reached(record.mod if record else 0)
-        at = self._state.inventories(self._cluster).get(instance)
+        record = await self.journal.get(keys.inventory(self.cluster, instance))
+        await self.feed.reached(record.mod if record else 0)
+        at = self._state.inventories(self.cluster).get(instance)
         if at is None:
             return []
         volumes = {key: value for key, value in at.record.volumes.items() if key != name}
         inventory = replace(at.record, volumes={**volumes, name: copy} if copy else volumes)
-        return [offers.put_inventory(self._cluster, instance, inventory, at.revision)]
+        return [offers.put_inventory(self.cluster, instance, inventory, at.revision)]
 
     # -- rm ---------------------------------------------------------------------------
 
@@ -283,10 +276,10 @@ class Volumes:
         """Delete every copy of a volume, and its record. Return the instances where the data was deleted, and
         those that could not be asked, which only ``forget`` allows."""
         self._require_known(name)
-        state, at = self._state, self._state.volume(self._cluster, name)
+        state, at = self._state, self._state.volume(self.cluster, name)
         recorded = {at.record.instance, at.record.moving_to, at.record.moved_from} - {""} if at else set()
-        unfinished = partial_copies(state, self._cluster, name)
-        holders = sorted({*copies(state, self._cluster, name), *unfinished, *recorded})
+        unfinished = partial_copies(state, self.cluster, name)
+        holders = sorted({*copies(state, self.cluster, name), *unfinished, *recorded})
         if not holders:
             raise VolumeRefused(f"no instance has a volume {name}")
         lost = [each for each in holders if not self._is_connected(each)]
@@ -295,14 +288,14 @@ class Volumes:
                 f"the agent of instance {named(lost)} is not connected, so volume {name} cannot be deleted"
                 " there; --forget drops the record and leaves that data"
             )
-        using = [view for view in tasks_using(state, self._cluster, name) if view.instance not in lost]
+        using = [view for view in tasks_using(state, self.cluster, name) if view.instance not in lost]
         users = [
-            f"service {each}" for each in mounting_services(state, self._cluster, name, running_only=True)
+            f"service {each}" for each in mounting_services(state, self.cluster, name, running_only=True)
         ]
         users += [f"task {view.id[:SHOWN]}" for view in using]
         if users:
             raise VolumeRefused(f"volume {name} is in use by {', '.join(users[:10])}")
-        ranges = tuple(prefix_range(keys.tasks_of(self._cluster, each)) for each in holders)
+        ranges = tuple(prefix_range(keys.tasks_of(self.cluster, each)) for each in holders)
         still_unused = Offer(mutations=(), ranges=ranges, at=state.revision)
         reachable = [each for each in holders if each not in lost]
         for each in reachable:
@@ -310,14 +303,14 @@ class Volumes:
                 raise VolumeRefused(f"volume {name} is in use by container {users[0]} on {each[:SHOWN]}")
         home = replace(at.record if at else VolumeHome(name=name, instance=holders[0]), removing=True)
         revision = await self._offer(
-            offers.put_volume(self._cluster, home, at.revision if at else Revision(0)), still_unused
+            offers.put_volume(self.cluster, home, at.revision if at else Revision(0)), still_unused
         )
         for each in reachable:
-            await self._agents.remove(self._reachable(each), name, revision)
+            await self.agents.remove(self._reachable(each), name, revision)
         # Agents that share an engine list it too, and would get it pinned again before their next survey.
-        listing = [i for i, it in self._state.inventories(self._cluster).items() if name in it.record.volumes]
+        listing = [i for i, it in self._state.inventories(self.cluster).items() if name in it.record.volumes]
         unlisted = [offer for each in listing for offer in await self._listing(each, name, None)]
-        await self._offer(offers.forget_volume(self._cluster, name, revision), *unlisted)
+        await self._offer(offers.forget_volume(self.cluster, name, revision), *unlisted)
         return reachable, lost
 
     async def remove_copy(self, name: str, instance: InstanceView) -> None:
@@ -336,20 +329,18 @@ class Volumes:
     # -- what they share --------------------------------------------------------------
 
     def _require_known(self, name: str) -> Pinned:
-        known = known_names(self._state, self._cluster)
+        known = known_names(self._state, self.cluster)
         if name not in known:
             shown = name[:255]
-            raise VolumeRefused(
-                f"cluster {self._cluster} has no volume {shown!r}{near(shown, sorted(known))}"
-            )
+            raise VolumeRefused(f"cluster {self.cluster} has no volume {shown!r}{near(shown, sorted(known))}")
         return known[name]
 
     def _home(self, name: str) -> At[VolumeHome]:
         """Return a volume's record; for one with a single copy and none, what it would be, at revision 0."""
         volume = self._require_known(name)
-        if at := self._state.volume(self._cluster, name):
+        if at := self._state.volume(self.cluster, name):
             return at
-        found = copies(self._state, self._cluster, name)
+        found = copies(self._state, self.cluster, name)
         if len(found) != 1:
             where = (
                 f"copies on {named(found)}: choose one with `synod volume pin`" if found else "no data yet"
@@ -358,21 +349,21 @@ class Volumes:
         return At(home_of(volume, found[0]), Revision(0))
 
     def _is_connected(self, instance: str) -> bool:
-        view = self._state.instance(self._cluster, instance)
+        view = self._state.instance(self.cluster, instance)
         return view is not None and view.connected
 
     def _reachable(self, instance: str) -> InstanceView:
-        view = self._state.instance(self._cluster, instance)
+        view = self._state.instance(self.cluster, instance)
         if view is None or not view.connected:
             raise AgentAway(f"the agent of instance {instance[:SHOWN]} is not connected")
-        if instance not in self._state.inventories(self._cluster):
+        if instance not in self._state.inventories(self.cluster):
             raise AgentAway(
                 f"the agent of instance {instance[:SHOWN]} has not reported its volumes: upgrade it"
             )
         return view
 
     async def _inspect(self, instance: str, name: str) -> Inspected:
-        return await self._agents.inspect(self._reachable(instance), name)
+        return await self.agents.inspect(self._reachable(instance), name)
 
     def _require_only_services(self, tasks: Sequence[TaskView]) -> None:
         lone = [
@@ -385,33 +376,33 @@ class Volumes:
 
     async def _stop_users(self, name: str, instance: str, reason: str) -> None:
         """Stop the tasks that mount a volume, and wait for their end."""
-        while using := tasks_using(self._state, self._cluster, name, instance):
+        while using := tasks_using(self._state, self.cluster, name, instance):
             self._reachable(instance)
             await self._stop([view for view in using if view.desired_status == "RUNNING"], reason)
-            if tasks_using(self._state, self._cluster, name, instance):
-                await self._feed.step()
+            if tasks_using(self._state, self.cluster, name, instance):
+                await self.feed.step()
 
     async def _stop(self, tasks: Sequence[TaskView], reason: str) -> None:
         for view in tasks:
-            self._say(f"stopping task {view.id[:SHOWN]}")
+            self.say(f"stopping task {view.id[:SHOWN]}")
             try:
-                await self._feed.reached(
-                    await stop_task(self._journal, view, now=time.time(), reason=reason) or 0
+                await self.feed.reached(
+                    await stop_task(self.journal, view, now=time.time(), reason=reason) or 0
                 )
             except TaskNotFound:
                 continue
 
     async def _put(self, homes: Sequence[tuple[VolumeHome, Revision]]) -> Revision:
         return await self._offer(
-            *(offers.put_volume(self._cluster, home, revision) for home, revision in homes)
+            *(offers.put_volume(self.cluster, home, revision) for home, revision in homes)
         )
 
     async def _offer(self, *parts: Offer) -> Revision:
         try:
-            revision = await self._journal.offer(offers.together(*parts))
+            revision = await self.journal.offer(offers.together(*parts))
         except OfferRejected as rejected:
             raise VolumeRefused(
                 f"the volume or its tasks changed concurrently ({rejected}): try again"
             ) from None
-        await self._feed.reached(revision)
+        await self.feed.reached(revision)
         return revision

@@ -20,7 +20,7 @@ from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
 from synod.apply.compose_container import MEMORY_MIB, container_of
 from synod.apply.compose_devices import mounted_tmpfs
 from synod.apply.compose_fields import ignored_in
-from synod.apply.compose_values import pairs
+from synod.apply.compose_values import pairs, settings
 from synod.apply.compose_variables import Interpolation
 from synod.apply.shape import (
     Unfit,
@@ -233,9 +233,8 @@ class _Conversion:
         containers = []
         for name in group:
             where = join("services", name)
-            made = container_of(name, self._services[name], self._environment(name), where)
-            container = made.container
-            self._made.notes += made.notes
+            environment = self._environment(name)
+            container = container_of(name, self._services[name], environment, where, self._made.notes)
             if name in awaited:
                 container["essential"] = False
             conditions = {other: how for other, how in self._conditions(name).items() if other in group}
@@ -406,8 +405,7 @@ class _Conversion:
             configuration["driver"] = text(given["driver"], f"volumes.{name}.driver")
         for key, member in (("driver_opts", "driverOpts"), ("labels", "labels")):
             if given.get(key):
-                found = pairs(given[key], f"volumes.{name}.{key}")
-                configuration[member] = {option: value or "" for option, value in found.items()}
+                configuration[member] = settings(given[key], f"volumes.{name}.{key}")
         labels = configuration.setdefault("labels", {})
         if PINNED not in labels:
             labels[PINNED] = YES if self._is_pinned(name, configuration, where) else NO

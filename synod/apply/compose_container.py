@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 from synod.apply.compose_devices import devices_of, gpus_of, tmpfs_of
-from synod.apply.compose_values import cpu_units, mib, pairs, ports, seconds, shell_words
+from synod.apply.compose_values import cpu_units, mib, ports, seconds, settings, shell_words
 from synod.apply.shape import Unfit, as_map, flag, integer, items, join, said, text, unknown, unsupported
 
 MEMORY_MIB = 256
@@ -41,18 +40,11 @@ _CHECK_BOUNDS = {"interval": (5, 300), "timeout": (2, 120), "start_period": (0, 
 """Seconds that ECS allows."""
 
 
-@dataclass(slots=True)
-class Made:
-    """A container, and what has no counterpart in it."""
-
-    container: dict[str, Any]
-    notes: list[str] = field(default_factory=list)
-
-
-def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, str], where: str) -> Made:
+def container_of(
+    name: str, service: Mapping[str, Any], variables: Mapping[str, str], where: str, notes: list[str]
+) -> dict[str, Any]:
     """Return the container of a service, its volumes and what it depends on aside. Raises ``Unfit``."""
-    made = Made({"name": name})
-    into, linux = made.container, dict[str, Any]()
+    into, linux = dict[str, Any](name=name), dict[str, Any]()
     if not service.get("image"):
         hint = ": images are not built here; push it to a registry, and name it" if "build" in service else ""
         raise Unfit(f"{join(where, 'image')} is missing{hint}")
@@ -67,11 +59,11 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
         elif key in _LISTS:
             into[_LISTS[key]] = _texts(value, place)
         elif key in _READ:
-            into.update(_READ[key](value, place, made.notes))
+            into.update(_READ[key](value, place, notes))
         elif key in _LINUX:
-            linux.update(_LINUX[key](value, place, made.notes))
+            linux.update(_LINUX[key](value, place, notes))
         elif key in _WITHOUT:
-            made.notes.append(unsupported(place))
+            notes.append(unsupported(place))
         else:
             raise unknown(key, {*_TEXTS, *_FLAGS, *_LISTS, *_READ, *_LINUX, *_ELSEWHERE, *_WITHOUT}, where)
     capabilities = {
@@ -86,13 +78,13 @@ def container_of(name: str, service: Mapping[str, Any], variables: Mapping[str, 
     if variables:
         into["environment"] = [{"name": key, "value": value} for key, value in variables.items()]
     lines = items(service.get("ports") or [], join(where, "ports"))
-    mappings = [each for place, line in lines for each in ports(line, place, made.notes)]
+    mappings = [each for place, line in lines for each in ports(line, place, notes)]
     if mappings:
         into["portMappings"] = mappings
-    into.update(_resources(service, where, made.notes))
+    into.update(_resources(service, where, notes))
     if "memory" not in into and "memoryReservation" not in into:
         into["memoryReservation"] = MEMORY_MIB
-    return made
+    return into
 
 
 def _texts(value: Any, where: str) -> list[str]:
@@ -142,21 +134,13 @@ def _health(value: Any, where: str, notes: list[str]) -> dict[str, Any]:
 
 def _logging(value: Any, where: str, _notes: list[str]) -> dict[str, Any]:
     given = as_map(value, where)
-    options = {
-        name: each or "" for name, each in pairs(given.get("options") or {}, join(where, "options")).items()
-    }
+    options = settings(given.get("options") or {}, join(where, "options"))
     driver = text(given.get("driver") or "json-file", join(where, "driver"))
     return {"logConfiguration": {"logDriver": driver, "options": options}}
 
 
-def _labels(value: Any, where: str, _notes: list[str]) -> dict[str, Any]:
-    return {"dockerLabels": {name: each or "" for name, each in pairs(value, where).items()}}
-
-
 def _sysctls(value: Any, where: str, _notes: list[str]) -> dict[str, Any]:
-    return {
-        "systemControls": [{"namespace": n, "value": each or ""} for n, each in pairs(value, where).items()]
-    }
+    return {"systemControls": [{"namespace": n, "value": each} for n, each in settings(value, where).items()]}
 
 
 def _hosts(value: Any, where: str, _notes: list[str]) -> dict[str, Any]:
@@ -186,7 +170,7 @@ _READ: Mapping[str, Callable[[Any, str, list[str]], dict[str, Any]]] = {
     "entrypoint": lambda value, where, _: {"entryPoint": _words(value, where)},
     "extra_hosts": _hosts,
     "healthcheck": _health,
-    "labels": _labels,
+    "labels": lambda value, where, _: {"dockerLabels": settings(value, where)},
     "logging": _logging,
     "stop_grace_period": lambda value, where, _: {"stopTimeout": max(1, seconds(value, where))},
     "sysctls": _sysctls,

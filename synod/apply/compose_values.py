@@ -32,6 +32,11 @@ def pairs(value: Any, where: str) -> dict[str, str | None]:
     }
 
 
+def settings(value: Any, where: str) -> dict[str, str]:
+    """Return ``pairs`` in which a name alone has an empty value."""
+    return {name: each or "" for name, each in pairs(value, where).items()}
+
+
 def _amount(form: re.Pattern[str], given: str) -> re.Match[str] | None:
     return form.fullmatch(given) if len(given) <= AMOUNT_CHARACTERS_MAX else None
 

@@ -18,7 +18,7 @@ from api.ecs.definitions import CONTAINERS_MAX, cpu_units, memory_mib
 from api.ecs.errors import invalid
 from api.ecs.expressions import check_constraint
 from cluster.codec import RecordInvalid
-from cluster.keys import NameInvalid, check_name
+from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from cluster.records import TaskDefinition
 from journal.text import printable
 from synod.apply.compose import Project, convert
@@ -29,7 +29,6 @@ from synod.json_text import InputInvalid
 UNDERSTOOD = (
     "a task definition (containerDefinitions), a service (serviceName) or a docker-compose.yml (services)"
 )
-DEFAULT_CLUSTER = "default"
 OF_A_CALL = ("clientToken", "forceNewDeployment", "ResponseMetadata", "service", "include")
 """What a call of the API may have that says nothing of what is wanted."""
 

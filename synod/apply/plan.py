@@ -51,15 +51,8 @@ class There:
 
 def needed(described: Described) -> list[str]:
     """Return the task definitions that a plan has to know, as DescribeTaskDefinition takes them."""
-    names = {one.family: None for one in described.definitions}
-    names.update(
-        {service.params["taskDefinition"]: None for service in described.services if _names(service)}
-    )
-    return [*names]
-
-
-def _names(service: Service) -> bool:
-    return bool(service.params.get("taskDefinition"))
+    named = filter(None, (service.params.get("taskDefinition") for service in described.services))
+    return list(dict.fromkeys([*(one.family for one in described.definitions), *named]))
 
 
 def plan(described: Described, there: There) -> list[Step]:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import sys
 from collections import UserDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from importlib import import_module
+from typing import Any
 
 import click
 
@@ -88,28 +89,12 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
 """Each command, with its module in ``synod.cli`` and its summary."""
 
 
-class Commands(UserDict[str, click.Command]):
-    """The commands by name, each imported when it is asked for."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._modules = {name: row[0] for section in SECTIONS.values() for name, row in section.items()}
+class Commands(UserDict[str, Any]):
+    """The commands by name. It holds the name of each one's module, and imports that when it is asked."""
 
     def __getitem__(self, name: str) -> click.Command:
-        if name not in self.data:
-            module = import_module(f"synod.cli.{self._modules[name]}")
-            there = (each for each in vars(module).values() if isinstance(each, click.Command))
-            self.data[name] = next(each for each in there if each.name == name)
-        return self.data[name]
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._modules
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._modules)
-
-    def __len__(self) -> int:
-        return len(self._modules)
+        module = import_module(f"synod.cli.{self.data[name]}")
+        return next(it for it in vars(module).values() if isinstance(it, click.Command) and it.name == name)
 
 
 class Sections(click.Group):
@@ -137,7 +122,7 @@ class ReaderGone(Exception):
 
 @click.group(
     cls=Sections,
-    commands=Commands(),
+    commands=Commands({name: row[0] for section in SECTIONS.values() for name, row in section.items()}),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="\b\nStart here:\n  synod up                 start a local cluster, in this terminal\n"
     "  synod run -- sleep 60    run a task\n  synod ps                 list tasks\n",

@@ -15,7 +15,7 @@ import click
 
 from journal.security.access import Access, find_access
 from journal.text import printable
-from synod.cli.failures import UNAVAILABLE, CommandFailed, misuse, unavailable, unwrap
+from synod.cli.failures import misuse, unavailable, unwrap
 from synod.cli.options import (
     cluster_id_option,
     cluster_name_option,
@@ -78,26 +78,12 @@ def find_target(
     there = folder.absolute()
     found = find_running(there)
     if found is None:
-        raise _not_running(folder)
+        local = load_local(folder)  # raises if there is no cluster at all
+        hint = f"Start it again with `synod up --dir {folder}`."
+        raise unavailable(f"no node of the cluster in {local.folder} is running", hint)
     if found.tls != "off":
         identity, tls = identity or identity_folder(there), tls or found.tls
     return Target(found.endpoints, cluster or found.cluster, timeout_s, as_json, there, identity, tls)
-
-
-def _not_running(folder: Path) -> Exception:
-    """Return why no node of the cluster in ``folder`` can be spoken to."""
-    from synod.local import LocalCluster
-    from synod.local.state import LocalClusterError
-
-    try:
-        local = LocalCluster.load(folder)
-    except LocalClusterError as error:
-        return error
-    return CommandFailed(
-        f"no node of the cluster in {local.folder} is running",
-        code=UNAVAILABLE,
-        hint=f"Start it again with `synod up --dir {folder}`.",
-    )
 
 
 def target_options(command: Callable[..., Any]) -> Callable[..., Any]:

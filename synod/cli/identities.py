@@ -62,6 +62,13 @@ host_option = option(
     callback=_hosts,
     help="Host name or address for the certificate, as HTTP clients use it; repeatable.",
 )
+identity_dir_option = option(
+    "--dir",
+    "folder",
+    type=DIRECTORY,
+    required=True,
+    help="Directory to write the identity to, for use with --identity.",
+)
 
 
 @click.command(
@@ -184,13 +191,7 @@ def ca() -> None:
 @click.argument("role", type=click.Choice(ROLES))
 @click.argument("name")
 @host_option
-@option(
-    "--dir",
-    "folder",
-    type=DIRECTORY,
-    required=True,
-    help="Directory to write the identity to, for use with --identity.",
-)
+@identity_dir_option
 @option(
     "--node-dir", type=EXISTING_DIRECTORY, required=True, help="Data directory of a node, whose CA signs."
 )

@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -49,23 +50,19 @@ def with_session(
         raise api_failure(error.code, error.message, error.status) from None
 
 
+@dataclass(eq=False)
 class _Local(Session):
-    def __init__(
-        self,
-        journal: Journal,
-        target: Target,
-        on_part: Callable[[Json], None],
-        nursery: trio.Nursery,
-        stack: AsyncExitStack,
-    ) -> None:
-        self.journal = journal
-        self._target, self._on_part, self._nursery, self._stack = target, on_part, nursery, stack
-        self._feed: ClusterFeed | None = None
-        self._call: Call[Any] | None = None
+    journal: Journal
+    target: Target
+    on_part: Callable[[Json], None]
+    nursery: trio.Nursery
+    stack: AsyncExitStack
+    _feed: ClusterFeed | None = None
+    _call: Call[Any] | None = None
 
     async def feed(self) -> ClusterFeed:
         if self._feed is None:
-            self._feed = await self._stack.enter_async_context(open_feed(self.journal, self._target))
+            self._feed = await self.stack.enter_async_context(open_feed(self.journal, self.target))
         return self._feed
 
     async def context(self) -> Call[Any]:
@@ -77,7 +74,7 @@ class _Local(Session):
 
         if self._call is None:
             settings, live = ApiSettings(local_reads=True), LiveState(self.journal, await self.feed())
-            self._nursery.start_soon(live.run)
+            self.nursery.start_soon(live.run)
             rng, log = random.SystemRandom(), get_logger()
             api = Api(settings=settings, journal=self.journal, live=live, wall=time.time, rng=rng, log=log)
             arns = EcsArns(settings.region, settings.account)
@@ -93,7 +90,7 @@ class _Local(Session):
         return await app.invoke(Request(), ROOT, service, operation, params)
 
     async def send(self, part: Json) -> None:
-        self._on_part(part)
+        self.on_part(part)
         await trio.lowlevel.checkpoint()
 
     def note(self, line: str) -> None:

@@ -94,9 +94,7 @@ def _need(
 def _show(done: DryRun) -> None:
     made = done.plan
     if made.placements:
-        placed = Counter(made.placements)
-        rows = [(instance, placed[instance]) for instance in dict.fromkeys(made.placements)]
-        table(("instance", "tasks"), rows, right=("tasks",))
+        table(("instance", "tasks"), Counter(made.placements).items(), right=("tasks",))
     if not made.unplaced:
         return
     tasks = "task" if made.unplaced == 1 else "tasks"

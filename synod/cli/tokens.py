@@ -18,9 +18,9 @@ from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import misuse, validating
-from synod.cli.identities import CONFINE_HINT, ROLES, host_option
+from synod.cli.identities import CONFINE_HINT, ROLES, host_option, identity_dir_option
 from synod.cli.joining import join
-from synod.cli.options import DIRECTORY, Number, endpoints_option, examples, option
+from synod.cli.options import Number, endpoints_option, examples, option
 from synod.cli.output import clock, emit, emit_json, warn
 
 PROGRAMS = ("agent", "scheduler", "api", "balancer")
@@ -112,13 +112,7 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
 )
 @click.argument("join_token", metavar="TOKEN")
 @endpoints_option(required=True)
-@option(
-    "--dir",
-    "folder",
-    type=DIRECTORY,
-    required=True,
-    help="Directory to write the identity to, for use with --identity.",
-)
+@identity_dir_option
 def join_cluster(join_token: str, endpoints: tuple[str, ...], folder: Path) -> None:
     """Exchange a join token for a certificate.
 
