@@ -24,7 +24,7 @@ from agent.net.keepalive import notice_loss
 from agent.sessions.command import Wanted
 from agent.sessions.frames import PROTOCOL, Frame, Kind
 from api.auth.policy.needs import Need
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError, invalid, translate
 from api.console import wire
 from api.console.inside import access_of
 from api.console.rows import Json
@@ -56,11 +56,9 @@ class Inside:
         view = _task(visit, state)
         need = wire.viewer_of(visit).on("tasks", view.id, "ecs:ExecuteCommand")
         visit.require(need)
-        try:
+        with translate(ClusterError, invalid), translate(ValueError, invalid):
             container = only_container(state, view, request.query.get("container"))
             wanted = Wanted.unpack(request.body, task=view.id, container=container)
-        except (ClusterError, ValueError) as error:
-            raise invalid(str(error)) from None
         if request.headers.get("upgrade", "").lower() != PROTOCOL:
             raise invalid(f"{EXEC_PATH} needs the header Upgrade: {PROTOCOL}, which a proxy must pass on.")
         machine = state.instance(view.cluster, view.instance)
@@ -147,12 +145,10 @@ def _task(visit: Visit, state: ClusterState) -> TaskView:
     """Return the task that a request names. Rights come first: a refusal must not complete an id."""
     viewer, start = wire.viewer_of(visit), wire.name(visit, "id")
     visit.require(viewer.on("tasks", start))
-    try:
+    with translate(ClusterError, invalid):
         view = find_task(state, viewer.cluster, start)
         visit.require(viewer.on("tasks", view.id))
         names_of(state, view, visit.request.query.get("container"))
-    except ClusterError as error:
-        raise invalid(str(error)) from None
     return view
 
 

@@ -23,7 +23,7 @@ from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
 from schedulers.queue.order import task_id
-from schedulers.schedule.decide import decided_through, due_after
+from schedulers.schedule.decide import next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
 
@@ -150,10 +150,8 @@ def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     if view is None:
         return None
     schedule, due = view.schedule, None
-    if schedule.enabled:
-        through = decided_through(view)
-        with suppress(ExpressionInvalid):
-            due = due_after(schedule, zone_of(schedule.timezone), through)
+    with suppress(ExpressionInvalid):
+        due = next_due(view, zone_of)
     runs = [
         {
             "time": run.due_at,

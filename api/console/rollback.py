@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from api.auth.policy.needs import Need
-from api.aws.errors import invalid
+from api.aws.errors import invalid, translate
 from api.console import wire
 from api.console.rows import Json
 from api.core.calls import Call
@@ -20,7 +20,6 @@ from api.ecs.find import definition_of
 from api.ecs.rights import RIGHTS, checking_logs
 from api.ecs.services import update_service
 from api.secretsmanager.lookup import exactly
-from cluster.records import Deployment
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ServiceView
 
@@ -42,7 +41,8 @@ async def respond(visit: Visit) -> Json:
             return {"definition": definition, "isSame": True}
         digests = await digests_of(visit.api.journal, view, definition)
     else:
-        back = await _previous(visit, view)
+        with translate(NothingEarlier, invalid, "There is nothing to roll back to: {}."):
+            back = await previous_release(visit.api.journal, view)
         definition, digests = back.task_definition, back.image_digests
     if is_change:
         call = wire.call_of(visit)
@@ -66,10 +66,3 @@ async def redeploy(
     call = replace(call, operation=UPDATE, params={**params, "forceNewDeployment": True})
     await require(RIGHTS[UPDATE](call))
     await checking_logs(partial(update_service, image_digests=digests))(call)
-
-
-async def _previous(visit: Visit, view: ServiceView) -> Deployment:
-    try:
-        return await previous_release(visit.api.journal, view)
-    except NothingEarlier as error:
-        raise invalid(f"There is nothing to roll back to: {error}.") from None

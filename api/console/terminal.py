@@ -18,7 +18,7 @@ from agent.client.sessions import at_agent
 from agent.sessions.command import COLUMNS, ROWS, Command, Start, Wanted
 from agent.sessions.frames import Kind
 from api.auth.policy.needs import Need
-from api.aws.errors import invalid
+from api.aws.errors import invalid, translate
 from api.console import wire
 from api.console.inside import container_of
 from api.console.rows import Json
@@ -173,10 +173,8 @@ class Terminals:
 
 
 def _words(body: bytes) -> tuple[str, ...]:
-    try:
+    with translate(ValueError, invalid, "The command cannot be parsed: {}."):
         words = tuple(shlex.split(body[: COMMAND_BYTES_MAX + 1].decode()))
-    except ValueError as error:
-        raise invalid(f"The command cannot be parsed: {error}.") from None
     if not words or len(body) > COMMAND_BYTES_MAX:
         raise invalid(f"Expected a command of 1 to {COMMAND_BYTES_MAX} bytes.")
     return words

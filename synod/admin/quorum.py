@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import combinations
+from itertools import chain, combinations
 from typing import Any
 
 from journal.repair.old_copies import OLD_COPY
@@ -171,16 +171,10 @@ class _Case:
     def _groups(self) -> list[list[NodeId]]:
         """The nodes that are alive, in groups that are linked with one another, if only through others."""
         groups: list[list[NodeId]] = []
-        left = list(self.alive)
-        while left:
-            group, edge = [], [left.pop(0)]
-            while edge:
-                node = edge.pop(0)
-                group.append(node)
-                near = [other for other in left if self._linked(node, other)]
-                left = [other for other in left if other not in near]
-                edge += near
-            groups.append(sorted(group))
+        for node in self.alive:
+            linked = [group for group in groups if any(self._linked(node, other) for other in group)]
+            groups = [group for group in groups if group not in linked]
+            groups.append(sorted(chain([node], *linked)))
         return sorted(groups, key=lambda group: (-len(group), group))
 
     # -- words -----------------------------------------------------------------------------

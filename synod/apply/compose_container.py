@@ -36,8 +36,8 @@ _WITHOUT = {
     *("pre_stop", "provider", "pull_policy", "runtime", "stop_signal", "storage_opt", "use_api_socket"),
     *("userns_mode", "uts"),
 }
-_CHECK_BOUNDS = {"interval": (5, 300), "timeout": (2, 120), "start_period": (0, 300)}
-"""Seconds that ECS allows."""
+_CHECK_BOUNDS = {"interval": (5, 300), "timeout": (2, 120), "start_period": (0, 300), "retries": (1, 10)}
+"""What ECS allows; times in seconds."""
 
 
 def container_of(
@@ -115,20 +115,15 @@ def _health(value: Any, where: str, notes: list[str]) -> dict[str, Any]:
         place = join(where, key)
         if key in _CHECK_BOUNDS and each is not None:
             low, high = _CHECK_BOUNDS[key]
-            asked = seconds(each, place)
+            asked, unit = (integer(each, place), "") if key == "retries" else (seconds(each, place), " s")
             taken = min(max(asked, low), high)
             if taken != asked:
-                notes.append(f"{place}: set to {taken} s, because ECS allows {low} to {high}")
+                notes.append(f"{place}: set to {taken}{unit}, because ECS allows {low} to {high}")
             check["startPeriod" if key == "start_period" else key] = taken
-        elif key == "retries" and each is not None:
-            asked = integer(each, place)
-            check["retries"] = min(max(asked, 1), 10)
-            if check["retries"] != asked:
-                notes.append(f"{place}: set to {check['retries']}, because ECS allows 1 to 10")
         elif key == "start_interval":
             notes.append(unsupported(place))
-        elif key not in ("test", "disable", *_CHECK_BOUNDS, "retries"):
-            raise unknown(key, {"test", "disable", "retries", "start_interval", *_CHECK_BOUNDS}, where)
+        elif key not in ("test", "disable", *_CHECK_BOUNDS):
+            raise unknown(key, {"test", "disable", "start_interval", *_CHECK_BOUNDS}, where)
     return {"healthCheck": check}
 
 
