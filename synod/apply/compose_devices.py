@@ -75,7 +75,7 @@ def gpus_of(value: Any, where: str) -> Iterator[dict[str, str]]:
         given = as_map(each, place)
         if given.get("device_ids"):
             count = len(texts(given["device_ids"], f"{place}.device_ids"))
-        elif given.get("count") in (None, "all", -1):
+        elif given.get("count") in (None, "all", "-1"):
             yield {"type": "GPU", "value": "ALL"}
             return
         else:

@@ -479,3 +479,8 @@ def test_nested_fields_without_effect_are_named():
     assert [note.partition("web.deploy.")[2] for note in notes] == [
         f"{name} is not supported, and is ignored" for name in ignored
     ]
+
+
+def test_a_count_of_minus_one_means_all_gpus():
+    one, other = (_of(f"services: {{web: {{image: web, gpus: {it}}}}}") for it in ("[{count: -1}]", "all"))
+    assert one.definitions == other.definitions
