@@ -23,7 +23,8 @@ _skipped: list[str] = []
 _left_running: list[str] = []
 
 TOGETHER = ("api/", "synod/cli/", "journal/client/", "released/")
-"""Directories whose tests share a cluster: one worker runs each, in the order of its files."""
+"""Directories whose tests share a cluster: one worker runs each, in the order of its files. The cluster's
+fixture has the scope ``package``: an idle one would use a tenth of a core for the rest of the run."""
 APART = ("api/console/", "api/events/")
 """Directories within those whose tests do not."""
 

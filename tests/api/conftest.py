@@ -17,7 +17,7 @@ from synod.local import LocalCluster
 from tests.api.world import DEADLINE_S, ZONES, Ecs, Served, address_of, client_of, start_api, stop_process
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     folder = tmp_path_factory.mktemp("api")
     cluster = LocalCluster.create(
@@ -62,13 +62,13 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         cluster.kill_all()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def ecs(served: Served) -> Iterator[Ecs]:
     with client_of(served.endpoints[0]) as client:
         yield client
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def other(served: Served) -> Iterator[Ecs]:
     """A client of the other API process."""
     with client_of(served.endpoints[1]) as client:

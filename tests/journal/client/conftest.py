@@ -9,7 +9,7 @@ import pytest
 from synod.local import LocalCluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Three nodes, shared by the tests of this folder: each keeps to keys of its own."""
     fast = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")

@@ -53,7 +53,7 @@ def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
     return run_here
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Three nodes, shared: a test keeps to keys of its own, and leaves all nodes running."""
     cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), nodes=3, node_args=FAST)
