@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
 from dataclasses import asdict, fields, replace
 from functools import partial
-from itertools import groupby
+from itertools import filterfalse, groupby
 from typing import TYPE_CHECKING, Annotated, Any
 
 from api.commands.session import Json, Misused, Session, validating
@@ -113,10 +113,11 @@ async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) 
     """Send tasks in pages, once they have all stopped."""
     from schedulers import run_task
 
-    await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+    for task in ("*", *filterfalse(session.permissions.visible("tasks", cluster), tasks)):
+        await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/{task}", cluster)
     await session.send({"resume": ("WaitTasks", {"cluster": cluster, "tasks": tasks})})
-    feed, is_visible = await session.feed(), session.permissions.visible("tasks", cluster)
-    views = await run_task.wait_tasks(feed, cluster, [*filter(is_visible, tasks)])
+    feed = await session.feed()
+    views = await run_task.wait_tasks(feed, cluster, tasks)
     for start in range(0, len(views) or 1, PAGE_ROWS):
         await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS]), "resume": None})
     return {}

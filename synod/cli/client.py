@@ -21,8 +21,8 @@ AnyTarget = Target | KeyTarget
 
 RECONNECT_S = 60.0
 RECONNECT_PAUSE_S = 0.5
-STABLE_S = 5.0
-"""A connection that lasted this long has ended an outage."""
+STABLE_S = 30.0
+"""A connection that lasted this long has ended an outage: the API gives up on the journal sooner."""
 
 
 def call(

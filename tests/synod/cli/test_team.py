@@ -18,6 +18,7 @@ import boto3
 import pytest
 
 from api.commands.expose import NOT_FOUND, Exposure, overlapped
+from api.core.live import WAIT_TIMEOUT_S
 from api.elbv2.listeners import LISTENERS_MAX
 from cluster import keys
 from cluster.records import Action, ForwardTo, Listener, Rule
@@ -449,24 +450,28 @@ def test_waiting_shows_no_task_that_is_denied(people, tmp_path):
     assert people.operator("user", "create", "cy", "--policy", str(policy)).code == 0
     settings, parts = settings_of("cy"), []
     target = KeyTarget(settings["endpoint_url"], settings, DEADLINE_S)
-    call(target, "synod", "WaitTasks", {"cluster": "default", "tasks": [hidden, shown]}, on_part=parts.append)
+    with pytest.raises(CommandFailed, match=DENIED):
+        call(target, "synod", "WaitTasks", {"cluster": "default", "tasks": [shown, hidden]})
+    call(target, "synod", "WaitTasks", {"cluster": "default", "tasks": [shown]}, on_part=parts.append)
     assert [row["task"] for part in parts for row in part["tasks"]] == [shown]
 
 
-def test_reconnecting_ends_if_every_connection_fails_at_once(monkeypatch):
+@pytest.mark.parametrize("fails_after_s", [1, WAIT_TIMEOUT_S])
+def test_reconnecting_ends_if_every_connection_fails(monkeypatch, fails_after_s):
     def fails(_api, _service, operation, _params, on_part, **_options):
         called.append(operation)
+        assert len(called) < 40
         on_part({"resume": ("Rest", {})})
         raise unavailable("gone")
 
-    called, clock = [], itertools.count()
+    called, clock = [], itertools.count(0, fails_after_s)
     monkeypatch.setattr("synod.cli.by_key.call_api", fails)
     monkeypatch.setattr(
         "synod.cli.client.time", SimpleNamespace(monotonic=lambda: next(clock), sleep=lambda _s: None)
     )
     with pytest.raises(CommandFailed, match="gone"):
         call(KeyTarget("http://127.0.0.1:1", {}, 1), "synod", "First", {})
-    assert called[0] == "First" and set(called[1:]) == {"Rest"} and len(called) < 40
+    assert called[0] == "First" and set(called[1:]) == {"Rest"}
 
 
 def test_invalid_records_are_named_and_not_overwritten(people):
