@@ -145,7 +145,7 @@ def test_damage_is_noticed_when_the_space_is_loaded(harm: Callable[[World], None
 def test_a_snapshot_misses_the_record_of_a_late_key() -> None:
     world = lagging()
     world.storage.write_now([(CURRENT + b"a", None)], sync=True)
-    with pytest.raises(RecordDamaged, match="gone"):
+    with pytest.raises(RecordDamaged, match="it is missing"):
         list(present(world.storage))
 
 

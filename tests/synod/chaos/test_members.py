@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 
-from synod.local.growth import grow
 from synod.local.state import free_ports
 from tests.support.members import Chaos, synod, view, voters
 from tests.support.waiting import until
@@ -41,7 +40,7 @@ def test_growing_to_five_and_shrinking_to_three_under_load_the_leader_included(
 
     c.note("two nodes join")
     c.cluster.plan_joiner()  # as if a growth had been interrupted: it is taken up again
-    assert grow(c.cluster, 5) == [4, 5]
+    assert c.cluster.grow(5) == [4, 5]
     c.progress()
     until(lambda: voters(c) == {1, 2, 3, 4, 5}, "five vote")
     c.kill(c.follower())

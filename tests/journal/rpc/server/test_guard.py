@@ -278,7 +278,7 @@ async def test_offers_are_judged_by_what_they_write_and_as_whom(tmp_path):
             assert "client ids begin with operator/a1:" in await operator.offer(Put(b"x", b""), client=client)
         lease = OTHERS.new_lease(rng)
         for mutation in (LeaseGrant(lease, 9_000), LeaseRevoke(lease), Put(alive, b"", lease)):
-            assert "may not use the lease of somebody else" in await agent.offer(mutation)
+            assert "may not use another identity's lease" in await agent.offer(mutation)
         assert await operator.offer(LeaseGrant(lease, 9_000)) == ""
         # What waits to be checked is judged as well.
         large = [Put(alive, b"x" * 100_000), Put(b"cluster/prod/alive/a2", b"")]
@@ -313,7 +313,7 @@ async def test_leases_that_a_node_grants_are_of_who_asked(tmp_path):
         assert owner_of(commit.client) == "agent/a1"
         revoke = pb.LeaseRevokeRequest(lease=lease)
         code, why = await there.client("agent", "a2").call(methods.LEASE_REVOKE, revoke)
-        assert (code, "of somebody else" in why) == (DENIED, True)
+        assert (code, "another identity's lease" in why) == (DENIED, True)
         code, _why = await agent.call(methods.LEASE_REVOKE, revoke)
         assert code == grpc.StatusCode.OK
 
