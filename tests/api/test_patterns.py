@@ -126,7 +126,7 @@ def test_wildcards_mean_what_they_do_to_python() -> None:
 
 def test_repetitions_are_written_out_at_the_cost_of_a_budget_and_not_before() -> None:
     query = compiled(" or ".join(f"attribute:long =~ '(.*){{{400 + n}}}b'" for n in range(50)))
-    assert "steps" not in vars(pattern_of("(.*){400}b")._program)
+    assert "steps" not in vars(pattern_of("(.*){400}b").program)
     state = state_of(i0={"attributes": {"long": "b"}})
     assert query.within(Budget())(facts_of(state, state.instances("c")[0]))
     with pytest.raises(BudgetSpent):
