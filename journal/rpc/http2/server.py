@@ -510,11 +510,14 @@ class Connection(End, asyncio.Protocol):
         self._refused.add(stream)
 
     def _take_refused(self, stream: int, *, is_last: bool) -> None:
-        """Some of a request has come whose call is over."""
+        """Some of a request has come whose call is over.
+
+        curl 7.88 notices that its last frame has closed a stream only when it next reads something: a ping.
+        """
         if stream in self._refused:
             self._refused.discard(stream)
-            if not is_last:
-                self._write(frames.reset(stream, Code.NO_ERROR))
+            ping = frames.frame(frames.PING, 0, 0, bytes(8))
+            self._write(ping if is_last else frames.reset(stream, Code.NO_ERROR))
 
     def _send_on(self) -> None:
         """Send of the replies that wait what the windows have room for, the oldest first."""

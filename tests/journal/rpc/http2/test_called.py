@@ -123,6 +123,7 @@ async def test_the_same_header_bytes_mean_something_else_when_the_table_has_chan
             assert await client.value(stream) == b"value"
         await client.send(call(7, block=indexed("/no/method") + rest))
         assert await client.reply(7) == (b"", "12")
+        assert (await client.frame())[0] == PING
         await client.send(call(9, block=newest))
         assert await client.reply(9) == (b"", "12")
 
@@ -517,6 +518,7 @@ def test_what_is_no_grpc_call_gets_an_http_status(block: bytes, status: str) -> 
             assert client.headers(payload) == {":status": status}
             await client.send(call(3, block=block))  # small, and on its way: a reset would come too late
             assert client.headers((await client.frame())[3]) == {":status": status}
+            assert (await client.frame())[:3] == (PING, 0, 0), "or curl 7.88 waits for ever"
             await client.send(frame(HEADERS, END_HEADERS, 5, block), frame(DATA, 0, 5, b"the first of much"))
             assert client.headers((await client.frame())[3]) == {":status": status}
             assert await client.frame() == (RST_STREAM, 0, 5, bytes(4))
