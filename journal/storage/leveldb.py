@@ -67,8 +67,7 @@ _USED = b"leveldb.approximate-memory-usage"
 _NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
 _TOP_LEVELS = re.compile(rb"^ +[01] +\d+ +(\d+) ", re.MULTILINE)
 """In ``leveldb.stats``: the MiB of levels 0 and 1."""
-TABLE_BYTES = 2 * 1024 * 1024
-"""Of LevelDB's tables below level 0."""
+MERGE_POLL_S = 0.002
 _SYNCED = b"\xff\xffsynced"
 """A record of this module's own, behind all others and not shown: how many batches were synced."""
 
@@ -85,6 +84,8 @@ class LevelDBStorage:
         self._ballast = Ballast(self._path)
         most = sizing.write_buffer_bytes_max(capacity_bytes(self._path))
         self._buffer_bytes = _drawn_write_buffer_bytes() * most // sizing.WRITE_BUFFER_BYTES_MAX
+        self._table_bytes = sizing.table_bytes(capacity_bytes(self._path))
+        self._top_bytes_max = sizing.top_bytes_max(capacity_bytes(self._path))
         self._limiter = trio.CapacityLimiter(1)
         self._aside = trio.CapacityLimiter(1)
         self._mark: SyncMark | None = None
@@ -121,6 +122,7 @@ class LevelDBStorage:
                     create_if_missing=create,
                     paranoid_checks=True,
                     write_buffer_size=self._buffer_bytes,
+                    max_file_size=self._table_bytes,
                     lru_cache_size=BLOCK_CACHE_BYTES,
                     max_open_files=OPEN_FILES_MAX,
                     bloom_filter_bits=BLOOM_FILTER_BITS,
@@ -164,6 +166,8 @@ class LevelDBStorage:
         if self._failed is not None:
             raise self._failure(f"{self._path} is closed to writes: {self._failed}")
         try:
+            if self._is_merging:
+                self._let_merge_catch_up()
             batch = self._db.write_batch(sync=sync)
             put, delete = batch.put, batch.delete
             for key, value in writes:
@@ -184,6 +188,20 @@ class LevelDBStorage:
                 self._sync_logs()
         except (plyvel.Error, RuntimeError, OSError) as error:
             raise self._fail(error) from error
+
+    def _let_merge_catch_up(self) -> None:
+        """Wait while a merge that was asked for has let levels 0 and 1 outgrow their size at rest.
+
+        Such a merge stays at level 0 for as long as new tables come, and goes before LevelDB's own, which
+        empty level 1. Each of its steps rewrites all of level 1, which would grow until the disk is full.
+        """
+        while self._is_merging and self._top_bytes() > self._top_bytes_max:
+            time.sleep(MERGE_POLL_S)
+
+    def _top_bytes(self) -> int:
+        """Return what levels 0 and 1 take, rounded up."""
+        levels = _TOP_LEVELS.findall(self._db.get_property(b"leveldb.stats"))
+        return sum(int(mib) + 1 for mib in levels) * sizing.MIB
 
     def _fail(self, error: Exception) -> StorageFailed:
         self._is_full = _lacks_space(error) and (self._failed is None or self._is_full)
@@ -274,33 +292,32 @@ class LevelDBStorage:
         self._is_merging = True  # a merge begins another log file at once: see ``_ends_its_log``
         try:
             self._sync_logs()
-            if not self._merge(start, stop, is_empty):
+            if not self._merge(start, stop):
                 return False
-            if is_empty and self.bytes_in(start, stop) > TABLE_BYTES // 2:
+            if is_empty and self.bytes_in(start, stop) > self._table_bytes // 2:
                 # A view kept records and their deletions together into the last level, where a table is
                 # merged only if something newer falls into it.
-                for key, _stop in split(self, start, stop, TABLE_BYTES // 8):
+                for key, _stop in split(self, start, stop, self._table_bytes // 8):
                     self._db.delete(key)
                 self._sync_logs()
-                return self._merge(start, stop, is_empty)
+                return self._merge(start, stop)
             return True
         except (plyvel.Error, RuntimeError, OSError) as error:
             raise self._fail(error) from error
         finally:
             self._is_merging = False
 
-    def _merge(self, start: bytes, stop: bytes, is_empty: bool) -> bool:
+    def _merge(self, start: bytes, stop: bytes) -> bool:
         """Merge the tables of a range, if there is room for the largest step of that: the write buffer goes
         into level 0, and all of that into level 1."""
         buffered = self._bytes_of("*.log")
-        levels = sum(int(mib) + 1 for mib in _TOP_LEVELS.findall(self._db.get_property(b"leveldb.stats")))
-        needed = min(buffered + levels * sizing.MIB + 2 * TABLE_BYTES, self.size_bytes() + sizing.MIB)
+        needed = min(buffered + self._top_bytes() + 2 * self._table_bytes, self.size_bytes() + sizing.MIB)
         free, had = self.free_bytes(), self._ballast.size
         if free is not None:
             if free + had < needed:
                 return False
-            if not is_empty:  # further down, a step may rewrite a dozen tables of live records
-                needed += min(self.bytes_in(start, stop), 12 * TABLE_BYTES)
+            # Further down a step rewrites live records, also of the neighbours of an empty range.
+            needed = min(needed + sizing.step_bytes(self.capacity_bytes()), self.size_bytes() + sizing.MIB)
             if free < needed:
                 self._ballast.resize(max(0, had - (needed - free)))
         self._db.compact_range(start=start, stop=stop)

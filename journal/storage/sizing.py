@@ -16,18 +16,39 @@ MIB: Final = 1024 * 1024
 WRITE_BUFFER_BYTES_MAX: Final = 32 * MIB
 WRITE_BUFFER_BYTES_LEAST: Final = MIB // 4
 BALLAST_STEP_BYTES: Final = 4 * MIB
+TABLE_BYTES_MAX, TABLE_BYTES_LEAST = 2 * MIB, MIB
+"""LevelDB's default, and the least that it accepts."""
+SMALL_DISK_BYTES: Final = 1024 * MIB
+STEP_TABLES_MAX: Final = 25
+"""LevelDB widens a merge below level 0 to this many tables."""
 
 
 def write_buffer_bytes_max(capacity: int) -> int:
     return max(WRITE_BUFFER_BYTES_LEAST, min(WRITE_BUFFER_BYTES_MAX, capacity // 128))
 
 
+def table_bytes(capacity: int) -> int:
+    """Return the size of LevelDB's tables below level 0."""
+    return TABLE_BYTES_LEAST if capacity < SMALL_DISK_BYTES else TABLE_BYTES_MAX
+
+
+def step_bytes(capacity: int) -> int:
+    """Return the most that one merge below level 0 writes."""
+    return STEP_TABLES_MAX * table_bytes(capacity)
+
+
+def top_bytes_max(capacity: int) -> int:
+    """Return what levels 0 and 1 take at rest: four write buffers, 10 MiB, and one more each for rounding."""
+    return 4 * write_buffer_bytes_max(capacity) + 12 * MIB
+
+
 def merge_bytes(capacity: int) -> int:
     """Return what LevelDB needs to merge tables: it removes its inputs only when the output is complete.
 
     Writes are slowed from eight tables of level 0 on, each a write buffer large; level 1 comes on top.
+    That is more than ``step_bytes``, on any disk from 80 MiB.
     """
-    return min(8 * write_buffer_bytes_max(capacity) + 30 * MIB, capacity // 4)
+    return min(8 * write_buffer_bytes_max(capacity) + 30 * MIB, capacity // 3)
 
 
 def manifest_bytes_max(capacity: int) -> int:

@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from journal.storage.leveldb import LevelDBStorage
-from journal.storage.sizing import MIB, next_ballast_bytes
+from journal.storage.sizing import MIB, merge_bytes, next_ballast_bytes, step_bytes, top_bytes_max
 from journal.storage.usage import split
 
 KEYS = [b"a%08d" % number for number in range(200)]
@@ -64,3 +64,26 @@ def test_a_program_that_takes_all_free_space_never_gets_the_last_half_of_the_bal
     assert sizes[:4] == [100, 75, 50, 50] and sizes[-1] == 50
     assert next_ballast_bytes(50, wanted=100, free=60, reserve=60) == 60
     assert next_ballast_bytes(50, wanted=100, free=1_000, reserve=60) == 100
+
+
+@pytest.mark.parametrize("capacity_mib", [80, 96, 256, 400, 1023, 1024, 100_000])
+def test_the_reserve_has_room_for_any_one_merge(capacity_mib):
+    capacity = capacity_mib * MIB
+    assert merge_bytes(capacity) > max(step_bytes(capacity), top_bytes_max(capacity))
+
+
+def test_a_write_waits_while_a_merge_has_let_the_top_levels_grow(storage, monkeypatch):
+    sizes, was_written = [0, 1 << 40, 1 << 40], []
+
+    def top_bytes():
+        was_written.append(storage.get(b"z") is not None)
+        return sizes.pop()
+
+    def merge_beside_a_write(_start, _stop):
+        storage.write_now([(b"z", b"")], sync=False)
+        return True
+
+    monkeypatch.setattr(storage, "_top_bytes", top_bytes)
+    monkeypatch.setattr(storage, "_merge", merge_beside_a_write)
+    assert storage.reclaim(b"a", b"b", is_empty=False)
+    assert was_written == [False] * 3 and storage.get(b"z") == b""
