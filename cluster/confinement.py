@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
+from cluster.sandbox import MARK
 
 CONFINED = "synod.confined"
 """The attribute of a confined instance. Its value is the runtime."""
@@ -107,7 +108,7 @@ def _privileges(container: ContainerDefinition) -> Iterator[str]:
     if container.privileged:
         yield "privileged"
     for option in container.docker_security_options:
-        if option not in SECURITY_OPTIONS:
+        if option not in SECURITY_OPTIONS and option != MARK:
             yield f"security option {_quoted(option)}"
     for limit in container.ulimits:
         if limit.name in SCHEDULING_LIMITS:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from cluster.confinement import CONFINED, Confinement, Hazards, hazards_of
 from cluster.records import TaskDefinition
+from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
 
 FILE_SYSTEM = "volume."
 """Before the id of a file system, as the attribute of an instance that has it; its value is the folder."""
@@ -60,6 +61,20 @@ class _NotRefused(Demand):
         return "an agent without --confine"
 
 
+@dataclass(frozen=True, slots=True)
+class _Sandboxes(Demand):
+    """An instance whose agent provides sandboxes."""
+
+    def refusal(self, attributes: Mapping[str, str]) -> str | None:
+        if ATTRIBUTE in attributes and UNAVAILABLE not in attributes:
+            return None
+        return f"cannot provide a sandbox: {attributes.get(UNAVAILABLE) or 'its agent is too old'}"
+
+    @property
+    def needs(self) -> str:
+        return "an agent that provides sandboxes"
+
+
 def demands_of(definition: TaskDefinition) -> tuple[Demand, ...]:
     """Return what a definition demands of each instance."""
     hazards = hazards_of(definition)
@@ -68,7 +83,9 @@ def demands_of(definition: TaskDefinition) -> tuple[Demand, ...]:
 
 
 def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:
-    """No agent registers this attribute: a task that asks for a sandbox must not run without one."""
+    if definition.sandbox is not None:
+        yield _Sandboxes(ATTRIBUTE, None)
+    # No agent registers this attribute: a task that asks for ECS's isolation must not run without it.
     given = definition.extra.get("trustedExecutionConfiguration")
     mode = given.get("isolationMode") if isinstance(given, Mapping) else None
     if mode not in (None, "SHARED"):

@@ -79,7 +79,7 @@ _MOUNT_OPTIONS = """volumes(
     containerDefinitions(credentialSpecs portMappings.appProtocol resourceRequirements.sharingStrategy)""",
     ignored={
         _MOUNT_PORTS: "the operator mounts file systems on the machine, with the options they need",
-        "trustedExecutionConfiguration.attestationPolicy": "a task that asks for a sandbox is never placed",
+        "trustedExecutionConfiguration.attestationPolicy": "a task that asks for isolation is never placed",
     },
     unenforced={_MOUNT_OPTIONS: "tasks use the machine's own mount; mount it with TLS and credentials"},
 )

@@ -5,7 +5,7 @@ Times are seconds since the epoch as a float, as ECS sends them; cpu is in CPU u
 
 * ``common``: statuses, tags, attributes, what a task claims;
 * ``containers``: containers of a definition, and overrides;
-* ``definitions``: task definitions, and what a task of one claims;
+* ``definitions``: task definitions, and what a task of one claims; ``sandboxes``: limits of untrusted ones;
 * ``tasks``: what is desired of a task, and what is observed;
 * ``instances``: registrations, settings, what is left to claim;
 * ``services``: services, their deployments, rollouts and task index;
@@ -92,6 +92,7 @@ from cluster.records.containers import (
 from cluster.records.definitions import DockerVolume, FileSystem, HostVolume, TaskDefinition, Volume
 from cluster.records.instances import Alive, Away, Capacity, ContainerInstance, InstanceSettings, VersionInfo
 from cluster.records.names import Aliases, Endpoint, Namespace, Registry
+from cluster.records.sandboxes import Sandbox
 from cluster.records.schedules import Overlap, RunState, Schedule, ScheduledRun, ScheduleProgress
 from cluster.records.services import (
     EVENTS_MAX,
@@ -196,6 +197,7 @@ __all__ = [
     "RolloutState",
     "Rule",
     "RunState",
+    "Sandbox",
     "Schedule",
     "ScheduleProgress",
     "ScheduledRun",

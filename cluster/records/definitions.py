@@ -26,6 +26,7 @@ from cluster.records.containers import (
     Protocol,
     TaskOverride,
 )
+from cluster.records.sandboxes import Sandbox
 
 PINNED = "io.synod.pinned"
 YES, EXCLUSIVE, NO = "true", "exclusive", "false"
@@ -114,6 +115,8 @@ class TaskDefinition(Record):
     ipc_mode: str = ""
     task_role_arn: str = ""
     execution_role_arn: str = ""
+    sandbox: Sandbox | None = None
+    """Not ECS's. Set it with ``cluster.sandbox.sandboxed``."""
     tags: tuple[Tag, ...] = ()
     status: DefinitionStatus = DefinitionStatus.ACTIVE
     registered_at: float = 0.0
