@@ -23,8 +23,9 @@ from cluster.records import (
     TaskDefinition,
     TaskOverride,
 )
-from cluster.records.common import ALL_THERE_IS
+from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from cluster.records.pins import Pinned, pinned_volumes
+from cluster.records.shares import UNLIMITED, charge_of
 from cluster.state import ClusterState, InstanceView
 from cluster.volumes import Whereabouts
 from journal.offers import Offer
@@ -32,6 +33,7 @@ from journal.offers import Offer
 MEMBER_OF = "MemberOf placement constraint unsatisfied"
 DISTINCT_INSTANCE = "DistinctInstance placement constraint unsatisfied"
 VOLUME = "VOLUME"
+QUOTA = "QUOTA"
 MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
 ROOM_MAX = 1_000_000
@@ -51,6 +53,10 @@ class Need:
     demands: tuple[Demand, ...] = ()
     """What its definition asks for without a constraint."""
     volumes: tuple[Pinned, ...] = ()
+    team: str = ""
+    """Whose maximum limits how many tasks a plan has (``over_quota``)."""
+    avoid: frozenset[str] = frozenset()
+    """Instances that it must not go to."""
 
 
 def need_of(
@@ -61,6 +67,7 @@ def need_of(
     constraints: Iterable[PlacementConstraint] = (),
     attributes: Mapping[str, str] | None = None,
     daemon: bool = False,
+    team: str = "",
 ) -> Need:
     """Return what a task of a definition needs: what is asked for, and what its definition asks for.
 
@@ -73,7 +80,33 @@ def need_of(
         attributes=attributes or {},
         demands=demands_of(definition),
         volumes=pinned_volumes(definition, daemon=daemon),
+        team=team,
     )
+
+
+def allowance(state: ClusterState, cluster: str, need: Need) -> int:
+    """Return how many more tasks of a need its team's maximum allows."""
+    if not need.team:
+        return ROOM_MAX
+    quota = state.quota(cluster, need.team)
+    if quota is None or need.team not in state.shares(cluster):
+        return 0
+    return min(ROOM_MAX, quota.record.allows(charge_of(need.claim)))
+
+
+def over_quota(state: ClusterState, cluster: str, need: Need, taken: int = 0) -> str:
+    """Return why a team may have no more than ``taken`` more tasks of a need; "" if it may."""
+    if taken < allowance(state, cluster, need):
+        return ""
+    quota, share = state.quota(cluster, need.team), state.shares(cluster).get(need.team)
+    if quota is None or share is None:
+        return f"team {need.team} has no share of cluster {cluster} (synod quota set {need.team})"
+    charge, maximum = charge_of(need.claim), share.record.maximum
+    name = min(charge, key=lambda name: quota.record.left(name) // charge[name])
+    limit = f"{name.removeprefix(RESOURCE_FIELD)}={maximum.get(name)}"
+    if charge[name] > maximum.get(name, UNLIMITED):
+        return f"one task needs more than team {need.team}'s maximum of {limit}"
+    return f"team {need.team} is at its maximum of {limit}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +148,7 @@ class Judge:
         self._exclusive = any(volume.exclusive for volume in need.volumes)
         self.looks_at_tasks = any(query.looks_at_tasks for query in self.queries)
         self._wishes: tuple[Filter, ...] = (
+            *((_not_avoided,) if need.avoid else ()),
             *((_attributes,) if need.attributes else ()),
             *((_demands,) if need.demands else ()),
             *((_member_of,) if self.queries else ()),
@@ -164,6 +198,8 @@ class Judge:
         left, claim = view.capacity.record, self.need.claim
         one_only = self.distinct or self._exclusive or claim.ports or claim.ports_udp
         room = 1 if one_only else ROOM_MAX
+        if left.cpu < 0 or left.memory < 0:  # it is held, and the journal would refuse even a claim of 0
+            return 0
         if claim.cpu:
             room = min(room, left.cpu // claim.cpu)
         if claim.memory:
@@ -212,6 +248,11 @@ def _active(_: Judge, view: InstanceView, __: int) -> Iterator[Refusal]:
 def _connected(_: Judge, view: InstanceView, __: int) -> Iterator[Refusal]:
     if not view.connected:
         yield Refusal("AGENT", "has no agent connected", "a connected agent")
+
+
+def _not_avoided(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
+    if view.id in judge.need.avoid:
+        yield Refusal("AVOIDED", "is avoided, because attempts have failed there", "no recent failures")
 
 
 def _attributes(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
@@ -273,8 +314,10 @@ def _resources(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
         yield Refusal("RESOURCE:CPU", "has no readable capacity record", "a capacity record")
         return
     left, claim = view.capacity.record, judge.need.claim
-    yield from _short("RESOURCE:CPU", "CPU units", claim.cpu, left.cpu - taken * claim.cpu)
-    yield from _short("RESOURCE:MEMORY", "MiB", claim.memory, left.memory - taken * claim.memory)
+    holds = judge.state.holds_on(view.cluster, view.id).values()
+    held = f" (room is held for {', '.join(sorted({at.record.claimant for at in holds}))})" if holds else ""
+    yield from _short("RESOURCE:CPU", "CPU units", claim.cpu, left.cpu - taken * claim.cpu, held)
+    yield from _short("RESOURCE:MEMORY", "MiB", claim.memory, left.memory - taken * claim.memory, held)
     for code, what, wanted, used in (
         ("RESOURCE:PORTS", "host port", claim.ports, left.ports),
         ("RESOURCE:PORTS_UDP", "UDP host port", claim.ports_udp, left.ports_udp),
@@ -287,15 +330,16 @@ def _resources(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
             needed = number - ALL_THERE_IS + 1
             if taken or left.resources.get(name, 0) < needed:
                 yield Refusal(f"RESOURCE:{name}", f"has no {name} left", f"{needed} {name} or more")
-            continue
-        yield from _short(f"RESOURCE:{name}", name, number, left.resources.get(name, 0) - taken * number)
+        elif number:
+            rest = left.resources.get(name, 0) - taken * number
+            yield from _short(f"RESOURCE:{name}", name, number, rest, held)
 
 
-def _short(code: str, unit: str, wanted: int, left: int) -> Iterator[Refusal]:
-    if wanted and wanted > left:
+def _short(code: str, unit: str, wanted: int, left: int, held: str = "") -> Iterator[Refusal]:
+    if wanted > left:
         missing, left = wanted - left, max(left, 0)
-        reason = f"needs {wanted} {unit}, {left}{' MiB' if unit == 'MiB' else ''} left"
-        yield Refusal(code, reason, f"{missing} more {unit}", missing / wanted)
+        reason = f"needs {wanted} {unit}, {left}{' MiB' if unit == 'MiB' else ''} left{held}"
+        yield Refusal(code, reason, f"{missing} more {unit}", missing / max(wanted, 1))
 
 
 def _found(query: Query, facts: InstanceFacts) -> str:
@@ -315,6 +359,7 @@ _BELONGING: tuple[Filter, ...] = (_active, _attributes, _demands, _member_of, _h
 _FILTERS: tuple[Filter, ...] = (
     _active,
     _connected,
+    _not_avoided,
     _attributes,
     _demands,
     _member_of,

@@ -62,6 +62,7 @@ class Parsed(NamedTuple):
     owner: str = ""
     """Of a slot, or a target that was registered by hand: its group. Of an endpoint: its registry."""
     schedule: str = ""
+    job: str = ""
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
@@ -154,6 +155,47 @@ def token(cluster_name: str, client_token: str) -> bytes:
 def queued(cluster_name: str, run: str) -> bytes:
     """Return the key of a queued run (``run_name``)."""
     return Kind.QUEUE.key(cluster_name, run)
+
+
+@lru_cache(maxsize=REMEMBERED_MAX)
+def job(cluster_name: str, job_id: str) -> bytes:
+    return Kind.JOB.key(cluster_name, job_id)
+
+
+def job_status(cluster_name: str, job_id: str) -> bytes:
+    return job(cluster_name, job_id) + b"/status"
+
+
+def open_attempt(cluster_name: str, job_id: str, task_id: str) -> bytes:
+    return job(cluster_name, job_id) + b"/open/" + check_name(task_id, "task").encode()
+
+
+@lru_cache(maxsize=REMEMBERED_MAX)
+def attempts_of(cluster_name: str, job_id: str, step: str) -> bytes:
+    """Return the prefix of a step's ended attempts, which sort by index and number."""
+    return Kind.ATTEMPT.key(cluster_name, job_id, step)
+
+
+def attempts_of_task(cluster_name: str, job_id: str, step: str, index: int) -> bytes:
+    return attempts_of(cluster_name, job_id, step) + b"%06d/" % index
+
+
+def attempt(cluster_name: str, job_id: str, step: str, index: int, number: int) -> bytes:
+    return attempts_of_task(cluster_name, job_id, step, index) + b"%04d" % number
+
+
+def attempt_task(job_id: str, step: str, index: int, number: int) -> str:
+    """Return the id of an attempt's task, the same whoever places it."""
+    return digest(f"{job_id}/{step}/{index}/{number}")[:32]
+
+
+@lru_cache(maxsize=REMEMBERED_MAX)
+def quota(cluster_name: str, team: str) -> bytes:
+    return Kind.QUOTA.key(cluster_name, team)
+
+
+def charge(cluster_name: str, instance_id: str, task_id: str) -> bytes:
+    return Kind.CHARGE.key(cluster_name, instance_id, task_id)
 
 
 def slots_of(cluster_name: str, owner: str) -> bytes:

@@ -152,6 +152,35 @@ class Kind(StrEnum):
         "account/<account setting>", "records.AccountSetting",
         "the default; a principal's own is at `/<digest>` below it")
 
+    # Jobs, and teams that share a cluster
+    JOB = "job", Declaration(
+        "cluster/<cluster>/job/<job>", "records.jobs.Job", "a graph of steps, as it was submitted",
+        scheduler="put delete", agent_reads="cluster/*/job/**")
+    JOB_STATUS = "job status", Declaration(
+        "cluster/<cluster>/job/<job>/status", "records.jobs.JobStatus", "the state of the whole job",
+        scheduler="put")
+    STEP = "step", Declaration(
+        "cluster/<cluster>/job/<job>/step/<step>", "records.jobs.StepProgress",
+        "which tasks of a step have begun and ended, as ranges", scheduler="put")
+    OPEN_ATTEMPT = "open attempt", Declaration(
+        "cluster/<cluster>/job/<job>/open/<task>", "records.jobs.Attempt",
+        "an attempt that runs, or a retry that waits", named_by="task", scheduler="put")
+    ATTEMPT = "attempt", _on_demand(
+        "attempt/<cluster>/<job>/<step>/<index>/<number>", "records.jobs.Attempt",
+        "the outcome of an attempt; written once", scheduler="create", agent_reads="attempt/**")
+    SHARE = "share", Declaration(
+        "cluster/<cluster>/share/<team>", "records.shares.Share", "a team's weight, guarantee and maximum")
+    QUOTA = "quota", Declaration(
+        "cluster/<cluster>/quota/<team>", "records.shares.Quota",
+        "what a team may still claim; only adjusted", scheduler="put change", agent="change")
+    CHARGE = "charge", Declaration(
+        "cluster/<cluster>/charge/<instance>/<task>", "records.shares.Charge",
+        "what a task took from a quota; deleted when that is given back", scheduler="put delete",
+        agent="delete")
+    HOLD = "hold", Declaration(
+        "cluster/<cluster>/hold/<instance>/<hold>", "records.shares.Hold",
+        "room that is kept for waiting tasks, until a deadline", scheduler="put delete")
+
     # Load balancers
     SEEN_TARGETS = "target", Declaration(
         "cluster/<cluster>/target/<instance>/<task>/<process>", "records.SeenTargets",

@@ -41,11 +41,14 @@ def _writes(role: Role, **meanings: str) -> Iterator[Write]:
 
 _API_AREAS: Final = dict.fromkeys(kind.area.decode() for kind in Kind if kind.declared.api)
 
+_COLLECTING: Final = (Write("cluster/{cluster}/job/**", "delete"), Write("attempt/{cluster}/**", "delete"))
+"""An expired job's records are deleted by the range."""
+
 WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
     Role.NODE: EVERYTHING,
     Role.OPERATOR: EVERYTHING,
     Role.API: tuple(Write(f"{area}**", "put change delete") for area in _API_AREAS),
-    Role.SCHEDULER: tuple(_writes(Role.SCHEDULER, cluster="{cluster}")),
+    Role.SCHEDULER: (*_writes(Role.SCHEDULER, cluster="{cluster}"), *_COLLECTING),
     Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
     Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),
     Role.READER: (),

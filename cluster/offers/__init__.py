@@ -3,7 +3,8 @@
 What must never happen is impossible here by construction, not by care:
 
 * **No oversubscription.** ``place`` claims with ``adjust`` and a minimum of 0, and ports
-  with a set ``add``, in the offer that puts the task; nothing else ever lowers capacity.
+  with a set ``add``, in the offer that puts the task. Only a hold lowers it otherwise.
+* **No team over its maximum.** ``place`` adjusts the team's quota in the same way.
 * **No double placement.** The task's key must be absent (``expect`` 0).
 * **No placement on an instance that left.** Registration, settings and liveness are ``reads``:
   they must be unchanged since the revision at which the scheduler saw ACTIVE, connected, and
@@ -53,6 +54,7 @@ from cluster.offers.instances import (
     register_instance,
     set_instance_status,
 )
+from cluster.offers.jobs import cancel_job, retry_job, submit_job
 from cluster.offers.queue import change_queued, dequeue, enqueue
 from cluster.offers.schedules import decide_runs, delete_schedule, put_schedule
 from cluster.offers.services import (
@@ -64,6 +66,7 @@ from cluster.offers.services import (
     place_for_service,
     put_rollout,
 )
+from cluster.offers.shares import release_hold, set_share, take_hold
 from cluster.offers.slots import fill_slot, forget_slot
 from cluster.offers.succession import succeed, take_in, take_in_definition
 from cluster.offers.tasks import abandon, change_task, forget, place, report, stop, stopped
@@ -73,6 +76,7 @@ __all__ = [
     "TOGETHER_TASKS_MAX",
     "Placing",
     "abandon",
+    "cancel_job",
     "change_cluster",
     "change_instance",
     "change_queued",
@@ -113,11 +117,16 @@ __all__ = [
     "put_volume",
     "register_instance",
     "register_task_definition",
+    "release_hold",
     "report",
+    "retry_job",
     "set_instance_status",
+    "set_share",
     "stop",
     "stopped",
+    "submit_job",
     "succeed",
+    "take_hold",
     "take_in",
     "take_in_definition",
     "together",

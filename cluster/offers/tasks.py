@@ -6,7 +6,9 @@ from dataclasses import replace
 
 from cluster import keys
 from cluster.offers.common import give_back, label_of, put_if, take
+from cluster.offers.shares import charging, refunding
 from cluster.records import DesiredStatus, LastStatus, ServiceTask, StopCode, Task, TaskStatus
+from cluster.records.shares import charge_of
 from cluster.state import TaskView
 from cluster.transitions import TASK_DESIRED, TASK_LAST, IllegalTransition, check
 from journal.offers import Delete, Mutation, Offer, Put, prefix_range
@@ -28,12 +30,14 @@ def place(
     ``at`` is the revision of the state in which the instance was seen ACTIVE and connected, and
     the task definition ACTIVE (and its service as it is). ``alone``: the instance's tasks must
     be those of that state too, for a constraint that looks at them. A task of a service comes
-    with its line of the service's index.
+    with its line of the service's index, and a team's task is charged to its quota.
     """
     check(TASK_DESIRED, None, task.desired_status, f"task {task_id}")
     task_key = keys.task(cluster, instance, task_id)
     mutations: list[Mutation] = take(keys.capacity(cluster, instance), task.claim)
     mutations.append(Put(task_key, task.pack()))
+    if task.is_charged:
+        mutations += charging(cluster, instance, task_id, task)
     reads = [
         keys.instance(cluster, instance),
         keys.settings(cluster, instance),
@@ -97,22 +101,43 @@ def abandon(
     code: StopCode,
     reason: str,
     now: float,
+    status_revision: Revision | None = None,
 ) -> Offer:
-    """Give up a service's task on an instance whose agent is gone, so that it can be replaced elsewhere.
+    """Give up a task on an instance whose agent is gone, so that it can be replaced elsewhere.
 
     It is to stop, should its agent come back, and its service counts it no more; its claim stays
-    until it is known to have stopped. Rejected where the agent is connected again.
+    until it is known to have stopped. Rejected where the agent is connected again. Given the revision of
+    its status (0: none), which must not be STOPPED, its team gets its charge back now.
     """
     key = keys.task(cluster, instance, task_id)
     mutations: list[Mutation] = []
+    expect = [(key, revision), (keys.alive(cluster, instance), 0)]
+    given_up = task
+    if status_revision is not None and (task.team or task.job):
+        given_up = replace(task, abandoned=True)
+        expect.append((keys.status(cluster, instance, task_id), status_revision))
     if task.desired_status is not DesiredStatus.STOPPED:
-        mutations.append(Put(key, stopped(task, code=code, reason=reason, now=now).pack()))
+        given_up = stopped(given_up, code=code, reason=reason, now=now)
+    if given_up != task:
+        mutations.append(Put(key, given_up.pack()))
     if task.service:
         mutations.append(Delete(keys.service_task(cluster, task.service, task_id)))
+    if task.is_charged and not given_up.is_charged:
+        mutations += refunding(cluster, instance, task_id, task.team, charge_of(task.claim))
     return Offer(
         mutations=tuple(mutations),
-        expect=((key, revision), (keys.alive(cluster, instance), 0)),
+        expect=tuple(expect),
         label=label_of(f"abandon {task_id}"),
+    )
+
+
+def abandoning(view: TaskView, code: StopCode, reason: str, now: float) -> Offer:
+    """Return ``abandon`` of a task as the state has it."""
+    assert view.desired is not None
+    where, seen = (view.cluster, view.instance, view.id), view.observed.revision if view.observed else 0
+    status = None if view.stopped else Revision(seen)
+    return abandon(
+        *where, view.task, view.desired.revision, code=code, reason=reason, now=now, status_revision=status
     )
 
 
@@ -135,7 +160,7 @@ def report(
     before: TaskStatus | None,
     before_revision: Revision,
 ) -> Offer:
-    """Report what became of a task. A report of STOPPED releases its claim, and its line in a service.
+    """Report what became of a task. STOPPED releases its claim, its charge and its line in a service.
 
     ``before`` and ``before_revision`` are the status record that this one replaces (None, 0: none),
     ``task_revision`` is where the task's own record stands.
@@ -148,6 +173,8 @@ def report(
         mutations += give_back(keys.capacity(cluster, instance), task.claim)
         if task.service:
             mutations.append(Delete(keys.service_task(cluster, task.service, task_id)))
+        if task.is_charged:
+            mutations += refunding(cluster, instance, task_id, task.team, charge_of(task.claim))
     return Offer(
         mutations=tuple(mutations),
         expect=((status_key, before_revision), (task_key, task_revision)),
@@ -162,13 +189,19 @@ def forget(
     task_revision: Revision,
     status: TaskStatus,
     status_revision: Revision,
+    *,
+    job: str = "",
 ) -> Offer:
-    """Delete the records of a task that has STOPPED (so its claim is released already)."""
+    """Delete the records of a task that has STOPPED (so its claim is released already).
+
+    For a task of a ``job``, it is rejected until the scheduler has recorded the attempt's outcome.
+    """
     if status.last_status is not LastStatus.STOPPED:
         raise IllegalTransition(f"task {task_id} is {status.last_status}: its records cannot be erased yet")
     task_key, status_key = keys.task(cluster, instance, task_id), keys.status(cluster, instance, task_id)
+    recorded = ((keys.open_attempt(cluster, job, task_id), 0),) if job else ()
     return Offer(
         mutations=(Delete(task_key), Delete(status_key)),
-        expect=((task_key, task_revision), (status_key, status_revision)),
+        expect=((task_key, task_revision), (status_key, status_revision), *recorded),
         label=label_of(f"forget {task_id}"),
     )

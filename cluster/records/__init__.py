@@ -10,6 +10,7 @@ Times are seconds since the epoch as a float, as ECS sends them; cpu is in CPU u
 * ``instances``: registrations, settings, what is left to claim;
 * ``services``: services, their deployments, rollouts and task index;
 * ``clusters``: clusters, tokens of requests, queued runs, slots, account settings;
+* ``jobs``: jobs, their steps and attempts; ``shares``: teams' shares and quotas, holds;
 * ``pins``, ``volumes``: which volumes are pinned; where each lives, and which ones each machine has;
 * ``succession``: which journal takes the place of another one.
 

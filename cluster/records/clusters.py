@@ -90,6 +90,8 @@ class QueuedRun(Record):
     enable_ecs_managed_tags: bool = on_wire("enableECSManagedTags", default=False)
     launch_type: str = ""
     reference_id: str = ""
+    team: str = ""
+    """Who is charged; empty: the operator. The run of a job's step has the job's team."""
     reason: str = ""
     """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
 

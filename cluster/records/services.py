@@ -133,6 +133,8 @@ class Service(Record):
     created_at: float = 0.0
     created_by: str = ""
     client_token: str = ""
+    team: str = ""
+    """Who its tasks are charged to; empty: the operator."""
 
     @property
     def primary(self) -> Deployment | None:

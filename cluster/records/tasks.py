@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from cluster import index_sets
 from cluster.codec import Record, empty_map, on_wire
 from cluster.kinds import NAME
 from cluster.records.common import Claim, DesiredStatus, HealthStatus, LastStatus, StopCode, Tag
@@ -18,6 +19,27 @@ FAMILY_GROUP = "family:"
 MANAGED_TAG = "aws:ecs:"
 TAKEN_IN = "taken-in"
 """What started a task that was taken in, as ``startedBy`` says it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobTask(Record):
+    """Which attempt of which job a task is."""
+
+    job: str
+    step: str
+    index: int
+    attempt: int
+    directories: bool = False
+    """Whether it gets ``SYNOD_CHECKPOINT``, ``SYNOD_OUTPUT`` and ``SYNOD_INPUTS``."""
+    inputs: tuple[str, ...] = ()
+    """The steps of its job that it depends on and that have left outputs."""
+    paired_inputs: tuple[str, ...] = ()
+    """The same, for steps of which it needs only the task with its own index."""
+
+    def problem(self) -> str | None:
+        if not all(map(NAME.fullmatch, (self.job, self.step, *self.inputs, *self.paired_inputs))):
+            return "job, step and inputs must be names"
+        return None if self.index >= 0 and self.attempt >= 1 else "index counts from 0, attempt from 1"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +78,11 @@ class Task(Record):
     """By container, the digest to run in place of its image's tag: that of its service's deployment."""
     replaced_volumes: Mapping[str, str] = empty_map()
     """By task-scoped volume of its definition, the pinned volume that it mounts instead."""
+    team: str = ""
+    """Who it is charged to; empty: the operator."""
+    abandoned: bool = False
+    """Its instance was given up: it counts against its team no more, though it may still be running."""
+    job: JobTask | None = None
     protected_until: float | None = None
     """Services do not stop it before then."""
     stopping_at: float | None = None
@@ -82,7 +109,14 @@ class Task(Record):
         """Return the service whose task it is, "" if it is none's."""
         return self.group.removeprefix(SERVICE_GROUP) if self.group.startswith(SERVICE_GROUP) else ""
 
+    @property
+    def is_charged(self) -> bool:
+        """Say whether the report that it has stopped gives something back to its team."""
+        return bool(self.team) and not self.abandoned and self.started_by != TAKEN_IN
+
     def problem(self) -> str | None:
+        if self.team and not NAME.fullmatch(self.team):
+            return f"team {self.team[:100]!r} is not a name"
         return self.claim.problem() or group_problem(self.group)
 
 
@@ -177,12 +211,22 @@ class TaskStatus(Record):
     stopped_at: float | None = None
     told_at: float | None = None
     """When its end was reported, which is long after it where its agent was away. It is kept from then on."""
+    output_bytes: int | None = None
+    checkpoint_bytes: int | None = None
+    """What a task of a job has left in these directories. None or 0: nothing."""
+    lost_inputs: Mapping[str, str] = empty_map()
+    """Of a task that could not start: by step, the tasks whose output is gone (``cluster.index_sets``)."""
 
     @property
     def exit_code(self) -> int | None:
         """Return the first exit code other than 0, else 0 if there was one, else None."""
         codes = [c.exit_code for c in self.containers if c.exit_code is not None]
         return next((code for code in codes if code != 0), 0) if codes else None
+
+    def problem(self) -> str | None:
+        return next(
+            filter(None, (index_sets.problem(lostInputs=it) for it in self.lost_inputs.values())), None
+        )
 
 
 def managed_tags(cluster: str, group: str) -> tuple[Tag, ...]:
@@ -207,6 +251,7 @@ def task_of(
     launch_type: str = "",
     reference_id: str = "",
     cluster: str = "",
+    team: str = "",
 ) -> Task:
     """Return the record of a new task of a definition, with its claim. ``group`` "": its family's.
 
@@ -232,4 +277,5 @@ def task_of(
         enable_ecs_managed_tags=enable_ecs_managed_tags,
         launch_type=launch_type,
         reference_id=reference_id,
+        team=team,
     )

@@ -40,8 +40,11 @@ from cluster.records import (
     VolumeHome,
     VolumeInventory,
 )
+from cluster.records.jobs import Job
+from cluster.records.shares import Amounts, Hold, Quota, Share
 from cluster.state.fork import forked
 from cluster.state.indexes import Label, Page, page_of
+from cluster.state.jobs import JobView
 from cluster.state.names import NameTable
 from cluster.state.tables import ALL, ERASED, LIVE, ClusterTables, Tables
 from cluster.state.views import At, Counts, InstanceView, ScheduleView, ServiceView, TaskView
@@ -265,12 +268,14 @@ class ClusterState:
         return self._of(cluster).wanted
 
     def claimed(self, cluster: str, instance: str) -> Capacity:
-        """Return what the tasks of an instance hold: every task that was not reported STOPPED.
+        """Return what is taken of an instance: by its holds, and every task that was not reported STOPPED.
 
         Together with what is left it is always what was registered (ports: with those that the
         machine keeps for itself); tests check that.
         """
         claims = [view.task.claim for view in self.tasks(cluster, instance=instance) if not view.stopped]
+        for at in self.holds_on(cluster, instance).values():
+            claims += [at.record.each] * at.record.tasks
         named: dict[str, int] = {}
         for claim in claims:
             for name, number in claim.resources.items():
@@ -557,6 +562,43 @@ class ClusterState:
     def holds(self) -> Mapping[str, Mapping[bytes, At[SeenTargets]]]:
         """Return where each balancer, alive or not, may send requests: by its name, and by key."""
         return self._tables.holds
+
+    # -- jobs and teams -------------------------------------------------------------
+
+    def jobs(self, cluster: str) -> Mapping[str, At[Job]]:
+        """Return the jobs of a cluster by id, in order. This and what follows goes with the state."""
+        return self.records(Kind.JOB, cluster)
+
+    def job(self, cluster: str, job_id: str) -> JobView | None:
+        desired = self.jobs(cluster).get(job_id)
+        if desired is None:
+            return None
+        return JobView(
+            cluster=cluster,
+            id=job_id,
+            desired=desired,
+            observed=self.records(Kind.JOB_STATUS, cluster).get(job_id),
+            steps=self.records(Kind.STEP, cluster, job_id),
+            open=self.records(Kind.OPEN_ATTEMPT, cluster, job_id),
+        )
+
+    def shares(self, cluster: str) -> Mapping[str, At[Share]]:
+        """Return the share of each team that has one, in order."""
+        return self.records(Kind.SHARE, cluster)
+
+    def quota(self, cluster: str, team: str) -> At[Quota] | None:
+        return self.records(Kind.QUOTA, cluster).get(team)
+
+    def used(self, cluster: str) -> Mapping[str, Amounts]:
+        """Return what each team's tasks claim, unless stopped or abandoned. "" is the operator."""
+        return self._of(cluster).used
+
+    def room_held(self, cluster: str) -> Mapping[str, Mapping[str, At[Hold]]]:
+        """Return the holds on room, by instance and name."""
+        return self._of(cluster).held
+
+    def holds_on(self, cluster: str, instance: str) -> Mapping[str, At[Hold]]:
+        return self._of(cluster).held.get(instance, {})
 
     # -- the queue, and other places ------------------------------------------------
 

@@ -22,9 +22,11 @@ from cluster.records import (
     InstanceStatus,
     SeenTargets,
     ServiceStatus,
+    Task,
     TaskDefinition,
     Token,
 )
+from cluster.records.shares import Hold, charge_of
 from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
 from cluster.state.indexes import Index, Label, put_in, put_within
@@ -73,6 +75,10 @@ class ClusterTables:
     """{schedule: ScheduleView}"""
     seen: dict[str, dict[str, At[SeenTargets]]] = field(default_factory=dict)
     """By task: what each balancer process sees of it."""
+    used: dict[str, dict[str, int]] = field(default_factory=dict)
+    """By team: what its tasks claim that have not stopped and were not abandoned."""
+    held: dict[str, dict[str, At[Hold]]] = field(default_factory=dict)
+    """By instance and name."""
     unindexed: int = 0
     """How many of its records are in ``Tables.unindexed``."""
 
@@ -125,6 +131,9 @@ class ClusterTables:
         if _counted(old) != _counted(view):
             self._count(old, -1)
             self._count(view, 1)
+        if (before := _using(old)) is not (after := _using(view)):
+            self._use(before, -1)
+            self._use(after, 1)
         if self.where.get(parsed.task, member) != member or parsed.task in self.namesakes:
             self._choose_namesake(member)
         elif view.desired:
@@ -175,6 +184,11 @@ class ClusterTables:
                 put_in(view.runs, parsed.name, record)
         if not (view.desired or view.progress or view.runs):
             del self.schedules[parsed.schedule]
+
+    def _use(self, task: Task | None, by: int) -> None:
+        if task is not None:
+            for name, value in charge_of(task.claim).items():
+                _tally(self.used, task.team, name, by * value)
 
     def _count(self, view: TaskView | None, by: int) -> None:
         if view is None or view.desired is None or view.phase is Phase.STOPPED:
@@ -276,6 +290,8 @@ class Tables:
                 put_in(cluster.tokens, key, record)
             case Kind.SCHEDULE | Kind.SCHEDULE_PROGRESS | Kind.SCHEDULED_RUN:
                 cluster.put_schedule(parsed, record)
+            case Kind.HOLD:
+                put_within(cluster.held, parsed.instance, parsed.name, record)
             case Kind.SEEN_TARGETS:
                 put_within(self.holds, parsed.name, key, record)
                 cluster.put_seen(parsed, record)
@@ -311,6 +327,13 @@ def _counted(view: TaskView | None) -> tuple[Phase, str, str] | None:
     if view is None or view.desired is None:
         return None
     return view.phase, view.desired.record.group, view.desired.record.started_by
+
+
+def _using(view: TaskView | None) -> Task | None:
+    """Return a task's record while it counts against its team."""
+    if view is None or view.desired is None or view.stopped or view.desired.record.abandoned:
+        return None
+    return view.desired.record
 
 
 def _attributes(view: InstanceView) -> Mapping[str, str]:

@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from cluster.feasible import Judge, Need, Refusal
+from cluster.feasible import QUOTA, Judge, Need, Refusal, allowance, over_quota
 from cluster.records import InstanceStatus, PlacementStrategy, StrategyType
 from cluster.state import ClusterState, InstanceView
 from cluster.volumes import named
@@ -74,6 +74,8 @@ class Plan:
         """Return one sentence for a person: why a task is without a place."""
         if not self.refused:
             return "the cluster has no container instances"
+        if (first := next(iter(self.refused.values()))).code == QUOTA:
+            return first.reason
         by_reason: dict[str, list[str]] = {}
         for instance, refusal in sorted(self.refused.items()):
             by_reason.setdefault(refusal.reason, []).append(instance)
@@ -97,7 +99,8 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
     judge = Judge(state, request.need)
     take = _ordered(state, request, levels, judge, rng) if levels else _at_random(state, request, judge, rng)
     placements: list[str] = []
-    while len(placements) < request.count:
+    count = min(request.count, allowance(state, request.cluster, request.need))
+    while len(placements) < count:
         chosen = take()
         if chosen is None:
             break
@@ -105,15 +108,21 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
         if request.need.volumes:  # all tasks go where the first one puts the volumes
             view = state.instance(request.cluster, chosen)
             assert view is not None
-            placements *= min(request.count, judge.room(view))
+            placements *= min(count, judge.room(view))
             judge = Judge(state, request.need, first=chosen)
             break
     unplaced = request.count - len(placements)
+    refused: dict[str, Refusal] = {}
+    if unplaced and (why := over_quota(state, request.cluster, request.need, len(placements))):
+        refusal = Refusal(QUOTA, why, "a higher maximum")
+        refused = {view.id: refusal for view in registered(state, request.cluster)}
+    elif unplaced:
+        refused = _refused(judge, registered(state, request.cluster), placements)
     return Plan(
         at=state.revision,
         placements=tuple(placements),
         unplaced=unplaced,
-        refused=_refused(judge, registered(state, request.cluster), placements) if unplaced else {},
+        refused=refused,
         alone=judge.alone,
         volumes=judge.volume_conditions(request.cluster, placements[0]) if placements else (),
     )

@@ -6,9 +6,8 @@ revision that the step was decided from: whoever else did anything for this serv
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from cluster import keys, offers
+from cluster.offers.tasks import abandoning
 from cluster.records import ServiceStatus, StopCode
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
@@ -27,8 +26,11 @@ def offer_of(step: Step) -> Offer:
         for start in step.starts
     ]
     parts += step.volumes
-    parts += [_end(offers.stop, step, stop) for stop in step.stops]
-    parts += [_end(offers.abandon, step, stop) for stop in step.abandoned]
+    parts += [_stop(step, stop) for stop in step.stops]
+    parts += [
+        abandoning(stop.view, StopCode.SERVICE_SCHEDULER_INITIATED, stop.reason, step.now)
+        for stop in step.abandoned
+    ]
     parts.append(
         Offer(mutations=(), ranges=(prefix_range(keys.service_tasks_of(cluster, name)),), at=step.at)
     )
@@ -49,11 +51,10 @@ def offer_of(step: Step) -> Offer:
     return offers.together(*parts, label=_label(step))
 
 
-def _end(end: Callable[..., Offer], step: Step, stop: Stop) -> Offer:
-    """Return ``offers.stop`` or ``offers.abandon`` of a task."""
+def _stop(step: Step, stop: Stop) -> Offer:
     view = stop.view
     assert view.desired is not None
-    return end(
+    return offers.stop(
         view.cluster,
         view.instance,
         view.id,

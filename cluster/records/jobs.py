@@ -1,0 +1,317 @@
+"""Jobs: what people want run (``Job``), and what the scheduler has made of it (the others). PURE.
+
+A job is a graph of steps, a step is an array of tasks, and an attempt is one run of one task. Tasks that have
+not begun have no record: they are the indexes that are missing from ``StepProgress.begun``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from graphlib import CycleError, TopologicalSorter
+from typing import Any
+
+from cluster import index_sets
+from cluster.codec import Record, empty_map
+from cluster.keys import PRIORITY_MAX
+from cluster.kinds import NAME
+from cluster.records.clusters import QueuedRun
+
+STEPS_MAX = 1_000
+DEPENDENCIES_MAX = 10_000
+"""Of all steps of a job together."""
+GANG_TASKS_MAX = 64
+"""A gang starts in one offer, and the journal limits the operations of an offer."""
+ATTEMPTS_MAX = 100
+KEEP_S_DEFAULT = 7 * 86_400
+
+
+class When(StrEnum):
+    """What must have become of a step's dependencies for it to run."""
+
+    SUCCESS = "success"
+    """All have succeeded."""
+    FAILURE = "failure"
+    """All have ended, and one has not succeeded."""
+    ALWAYS = "always"
+    """All have ended."""
+
+
+class JobState(StrEnum):
+    WAITING = "WAITING"
+    RUNNING = "RUNNING"
+    """A task of it has been placed."""
+    SUCCEEDED = "SUCCEEDED"
+    FAILED = "FAILED"
+    CANCELLED = "CANCELLED"
+
+    @property
+    def has_ended(self) -> bool:
+        return self not in (JobState.WAITING, JobState.RUNNING)
+
+
+class Outcome(StrEnum):
+    """How an attempt ended. ``FAILED`` and ``TIMED_OUT`` use up the step's ``attempts``."""
+
+    SUCCEEDED = "SUCCEEDED"
+    FAILED = "FAILED"
+    TIMED_OUT = "TIMED_OUT"
+    CANCELLED = "CANCELLED"
+    """With its job, or by somebody who stopped its task. It is not tried again."""
+    PREEMPTED = "PREEMPTED"
+    LOST = "LOST"
+    """Its machine was given up, could not start it, or could not fetch its inputs."""
+    ABORTED = "ABORTED"
+    """Stopped because another task of its gang did not succeed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dependency(Record):
+    step: str
+    job: str = ""
+    """The id of another job of the cluster; empty: the same job."""
+    each: bool = False
+    """Whether task n waits only for task n of that step."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetryRule(Record):
+    """Decides on a failed attempt that fits all its patterns. A pattern may end in ``*``; "" fits all."""
+
+    retry: bool
+    outcome: Outcome | None = None
+    exit_code: str = ""
+    reason: str = ""
+    """Of the container."""
+    stopped_reason: str = ""
+    """Of the task."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step(Record):
+    name: str
+    run: QueuedRun
+    """Its tasks: definition (``family:revision``), ``count``, overrides, placement, tags. A ``priority``
+    above the job's counts; ``not_after`` cancels the tasks that have not begun by then."""
+    after: tuple[Dependency, ...] = ()
+    when: When = When.SUCCESS
+    attempts: int = 1
+    """Of each task, the first included."""
+    retry_rules: tuple[RetryRule, ...] = ()
+    """The first that fits decides. If none does, a task is retried while it has attempts left."""
+    retry_delay_s: float = 1.0
+    """Before the second attempt; it doubles with each failure."""
+    timeout_s: float | None = None
+    """Of each attempt, from its start."""
+    gang: bool = False
+    """Its tasks start together, and succeed or are retried together."""
+    sequential: bool = False
+    """Task n waits for task n - 1 to succeed."""
+    parallel: int = 0
+    """The most tasks that run at once; 0: no limit."""
+    preemptible: bool = True
+    directories: bool = False
+    """Whether its tasks get ``SYNOD_CHECKPOINT``, ``SYNOD_OUTPUT`` and ``SYNOD_INPUTS``."""
+    variables: Mapping[str, str] = empty_map()
+    """Further environment variables, in whose values ``{index}`` and ``{attempt}`` are filled in."""
+
+    @property
+    def count(self) -> int:
+        return self.run.count
+
+    def problem(self) -> str | None:
+        if not NAME.fullmatch(self.name):
+            return f"name {self.name[:60]!r} is not 1 to 255 letters, digits, hyphens and underscores"
+        if self.count < 1:
+            return "count must be at least 1"
+        if self.gang and self.count > GANG_TASKS_MAX:
+            return f"a gang has at most {GANG_TASKS_MAX} tasks, not {self.count}"
+        if self.gang and (self.sequential or self.parallel or any(each.each for each in self.after)):
+            return "the tasks of a gang start together, so they cannot wait one by one"
+        if not 1 <= self.attempts <= ATTEMPTS_MAX:
+            return f"attempts {self.attempts} is outside 1 to {ATTEMPTS_MAX}"
+        if self.parallel < 0 or self.retry_delay_s < 0:
+            return "parallel and the retry delay must not be negative"
+        if self.timeout_s is not None and self.timeout_s <= 0:
+            return "the timeout must be above 0"
+        if self.run.group.startswith("service:"):
+            return f"group {self.run.group[:60]!r} is a service's"
+        if not all(NAME.fullmatch(it.step) and NAME.fullmatch(it.job or "-") for it in self.after):
+            return "after: expected names of steps and ids of jobs"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cancellation(Record):
+    reason: str
+    requested_at: float = 0.0
+    stops_tasks: bool = True
+    """False: tasks that have been placed may finish."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Job(Record):
+    """Its key holds its id. Several jobs may have one name."""
+
+    name: str
+    steps: tuple[Step, ...]
+    team: str = ""
+    """Who is charged for it; empty: the operator."""
+    owner: str = ""
+    """Within a team and a priority, owners take turns."""
+    priority: int = 0
+    submitted_at: float = 0.0
+    source: str = ""
+    """What submitted it, if no person did: ``schedule/nightly``."""
+    keep_s: float = KEEP_S_DEFAULT
+    """How long its records stay after it has ended."""
+    cancellation: Cancellation | None = None
+    retries: int = 0
+    """Raised by one to run again what has not succeeded."""
+    dialect: Mapping[str, Any] = empty_map()
+    """What the protocol that it came by shows again. The scheduler does not read it."""
+
+    def step(self, name: str) -> Step | None:
+        return next((step for step in self.steps if step.name == name), None)
+
+    def ordered_steps(self) -> list[Step]:
+        """Return its steps, each after those that it depends on. Raises ``graphlib.CycleError``."""
+        by_name = {step.name: step for step in self.steps}
+        graph = {step.name: [it.step for it in step.after if not it.job] for step in self.steps}
+        return [by_name[name] for name in TopologicalSorter(graph).static_order()]
+
+    def problem(self) -> str | None:
+        counts = {step.name: step.count for step in self.steps}
+        if not 1 <= len(self.steps) <= STEPS_MAX:
+            return f"a job has 1 to {STEPS_MAX} steps, not {len(self.steps)}"
+        if len(counts) < len(self.steps):
+            return "two steps have the same name"
+        if sum(len(step.after) for step in self.steps) > DEPENDENCIES_MAX:
+            return f"a job has at most {DEPENDENCIES_MAX} dependencies"
+        if not 0 <= self.priority <= PRIORITY_MAX:
+            return f"priority {self.priority} is outside 0 to {PRIORITY_MAX}"
+        if self.team and not NAME.fullmatch(self.team):
+            return f"team {self.team[:60]!r} is not 1 to 255 letters, digits, hyphens and underscores"
+        if self.keep_s < 0 or self.retries < 0:
+            return "keepS and retries must not be negative"
+        for step in self.steps:
+            for other in (it for it in step.after if not it.job):
+                if other.step not in counts:
+                    return f"step {step.name} is after {other.step}, which does not exist"
+                if other.each and counts[other.step] != step.count:
+                    return f"step {step.name} is paired with {other.step}, which has another count"
+        try:
+            self.ordered_steps()
+        except CycleError as error:
+            return f"its steps form a cycle: {' -> '.join(error.args[1])}"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobStatus(Record):
+    """Every offer of the scheduler for a job rewrites this record, and is conditional on it."""
+
+    state: JobState = JobState.WAITING
+    retries: int = 0
+    """The ``Job.retries`` that it has taken into account."""
+    started_at: float | None = None
+    ended_at: float | None = None
+    reason: str = ""
+    """Why it did not succeed."""
+    collected: int = 0
+    """How many parts of its attempts' records have been deleted. Once any is, it cannot be retried."""
+
+    def problem(self) -> str | None:
+        return "collected must not be negative" if self.collected < 0 else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Suspect(Record):
+    """An instance on which a step's latest attempts have all failed."""
+
+    instance: str
+    failures: int
+    failed_at: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepProgress(Record):
+    """Which tasks of a step have come how far, as ``cluster.index_sets``. The last four do not overlap."""
+
+    begun: str = ""
+    """Those that have an open attempt, or have ended."""
+    succeeded: str = ""
+    failed: str = ""
+    skipped: str = ""
+    """They do not run, because of what became of their dependencies."""
+    cancelled: str = ""
+    rerun: str = ""
+    """Those that had attempts before they were set back to waiting. They go on at ``rerun_from``."""
+    rerun_from: int = 1
+    highest_attempt: int = 0
+    outputs: int = 0
+    """How many of its attempts have succeeded and left an output."""
+    recomputed: int = 0
+    """How often tasks of it were set back to waiting because their output was lost."""
+    suspects: tuple[Suspect, ...] = ()
+    started_at: float | None = None
+    ended_at: float | None = None
+    reason: str = ""
+    """Why the first of its tasks that did not succeed did not."""
+
+    def problem(self) -> str | None:
+        if not 0 <= self.highest_attempt < ATTEMPT_NUMBERS or not 1 <= self.rerun_from < ATTEMPT_NUMBERS:
+            return f"attempts are numbered from 1 to {ATTEMPT_NUMBERS - 1}"
+        sets = ("begun", "succeeded", "failed", "skipped", "cancelled", "rerun")
+        return index_sets.problem(**{name: getattr(self, name) for name in sets})
+
+
+ATTEMPT_NUMBERS = 10_000
+"""A task's attempts have numbers below this, however often its job is retried."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Attempt(Record):
+    """One run of one task. It is open until it has its one outcome, and then moves to a key of its own.
+
+    An open attempt without an ``instance`` is a retry that waits for its turn.
+    """
+
+    step: str
+    index: int
+    number: int
+    """From 1."""
+    task: str
+    """The id of its task, which follows from job, step, index and number."""
+    instance: str = ""
+    failures: int = 0
+    """How many of the step's ``attempts`` the task had used up before this one."""
+    preemptions: int = 0
+    losses: int = 0
+    avoid: tuple[str, ...] = ()
+    """Instances on which the task has failed."""
+    ready_at: float = 0.0
+    """It is not placed earlier."""
+    placed_at: float | None = None
+    stopping: Outcome | None = None
+    """Why the scheduler has asked its task to stop."""
+    outcome: Outcome | None = None
+    started_at: float | None = None
+    ended_at: float | None = None
+    exit_code: int | None = None
+    reason: str = ""
+    """Of the container."""
+    stopped_reason: str = ""
+    output_bytes: int = 0
+    checkpoint_bytes: int = 0
+    """What it left on its instance."""
+
+    def problem(self) -> str | None:
+        if not 0 <= self.index < index_sets.COUNT_MAX or not 1 <= self.number < ATTEMPT_NUMBERS:
+            return f"there is no attempt {self.number} of a task {self.index}"
+        if not all(map(NAME.fullmatch, (self.step, self.task, self.instance or "-"))):
+            return "step, task and instance must be names"
+        if not min(self.failures, self.preemptions, self.losses) >= 0 or self.failures > ATTEMPTS_MAX:
+            return f"failures, preemptions and losses must not be negative, nor failures over {ATTEMPTS_MAX}"
+        return None

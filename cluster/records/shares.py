@@ -1,0 +1,140 @@
+"""How teams share a cluster: what each is entitled to, what it is charged, and room that is held. PURE.
+
+Amounts are maps with the keys of ``Claim.numbers`` (``cpu``, ``memory``, ``resource:GPU``) and ``tasks``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from cluster.codec import Record, empty_map
+from cluster.keys import PRIORITY_MAX
+from cluster.kinds import NAME
+from cluster.records.common import RESOURCE_FIELD, Claim
+
+Amounts = Mapping[str, int]
+
+TASKS = "tasks"
+UNLIMITED = 1 << 52
+"""The maximum of a resource for which none is set."""
+CHARGED_MAX = 1 << 32
+"""What a task that claims all GPUs of its instance is charged: more than any maximum."""
+WEIGHT_MIN, WEIGHT_MAX = 0.0001, 10_000.0
+
+
+def charge_of(claim: Claim) -> dict[str, int]:
+    """Return what a team is charged for a task."""
+    return {TASKS: 1, **{name: min(value, CHARGED_MAX) for name, value in claim.numbers().items() if value}}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Share(Record):
+    """What an operator gives a team in one cluster."""
+
+    weight: float = 1.0
+    guaranteed: Mapping[str, int] = empty_map()
+    """Up to all of these its tasks go first, and are not preempted by other teams."""
+    maximum: Mapping[str, int] = empty_map()
+    priority_max: int = 0
+    """Against other teams, its work counts with at most this priority."""
+
+    def problem(self) -> str | None:
+        if not WEIGHT_MIN <= self.weight <= WEIGHT_MAX:
+            return f"weight {self.weight:g} is outside {WEIGHT_MIN:g} to {WEIGHT_MAX:g}"
+        if not 0 <= self.priority_max <= PRIORITY_MAX:
+            return f"the highest priority {self.priority_max} is outside 0 to {PRIORITY_MAX}"
+        for name, value in self.guaranteed.items():
+            if value > self.maximum.get(name, UNLIMITED):
+                return (
+                    f"more {name} is guaranteed ({value}) than the maximum allows ({self.maximum.get(name)})"
+                )
+        return _amounts_problem(self.guaranteed, CHARGED_MAX - 1) or _amounts_problem(
+            self.maximum, CHARGED_MAX - 1
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quota(Record):
+    """What a team may still claim. Offers only adjust it, so a team's placements do not conflict.
+
+    Each field is what is left of a resource minus ``UNLIMITED``. ``Adjust`` takes an absent field for 0,
+    which thus means "no maximum", and every placing offer has the same lower bound.
+    """
+
+    def left(self, name: str) -> int:
+        return int(self.extra.get(name, 0)) + UNLIMITED
+
+    def allows(self, charge: Amounts) -> int:
+        """Return how many more tasks with this charge the team may have."""
+        return max(0, min(self.left(name) // value for name, value in charge.items()))
+
+    def problem(self) -> str | None:
+        return next((f"{name}: expected int" for name, it in self.extra.items() if type(it) is not int), None)
+
+
+def quota_of(maximum: Amounts, charged: Amounts) -> Quota:
+    """Return the quota of a team that has this maximum and is charged this much."""
+    names = sorted({*maximum, *charged})
+    left = {name: maximum.get(name, UNLIMITED) - charged.get(name, 0) - UNLIMITED for name in names}
+    return Quota(extra={name: value for name, value in left.items() if value})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Charge(Record):
+    """What one task took from its team's quota. It outlives the task's record until it is given back."""
+
+    team: str
+    amounts: Mapping[str, int] = empty_map()
+
+    def problem(self) -> str | None:
+        return (
+            _amounts_problem(self.amounts, CHARGED_MAX)
+            if NAME.fullmatch(self.team)
+            else "team: expected a name"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hold(Record):
+    """Room on an instance, taken from its capacity without a task.
+
+    It may be room that tasks still use. Then the capacity is below 0 until they have stopped, and nobody
+    places there.
+    """
+
+    claimant: str
+    """Whom it is for: ``job/<id>/<step>``, ``run/<name>`` or ``service/<name>``."""
+    team: str = ""
+    priority: int = 0
+    tasks: int = 1
+    cpu: int = 0
+    memory: int = 0
+    resources: Mapping[str, int] = empty_map()
+    """Of each task."""
+    preempts: bool = False
+    """Whether tasks were stopped for it. Otherwise it waits for them to finish."""
+    held_until: float
+
+    @property
+    def each(self) -> Claim:
+        return Claim(cpu=self.cpu, memory=self.memory, resources=self.resources)
+
+    @property
+    def amounts(self) -> dict[str, int]:
+        """Return what it takes from the capacity."""
+        return {name: value * self.tasks for name, value in self.each.numbers().items()}
+
+    def problem(self) -> str | None:
+        if self.tasks < 1 or max(self.amounts.values()) >= 1 << 62:
+            return f"tasks {self.tasks} must be at least 1, and must not take more than an instance can have"
+        return self.each.problem()
+
+
+def _amounts_problem(amounts: Amounts, most: int) -> str | None:
+    for name, value in amounts.items():
+        if name not in ("cpu", "memory", TASKS) and not name.startswith(RESOURCE_FIELD):
+            return f"{name[:60]!r} is not cpu, memory, tasks or {RESOURCE_FIELD}NAME"
+        if not 0 <= value <= most:
+            return f"{name[:60]} {value} is outside 0 to {most}"
+    return None

@@ -1,0 +1,70 @@
+"""A job with everything that the state has of it. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from cluster.index_sets import below, unpacked
+from cluster.records.jobs import Attempt, Job, JobState, JobStatus, Step, StepProgress
+from cluster.state.views import At
+
+_NOT_BEGUN = StepProgress()
+
+
+class Tally(NamedTuple):
+    """The tasks of a step by how far they are, as ``cluster.index_sets``. Each task is in exactly one."""
+
+    waiting: int
+    """For their dependencies, for room, or for a retry."""
+    running: int
+    succeeded: int
+    failed: int
+    skipped: int
+    cancelled: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobView:
+    cluster: str
+    id: str
+    desired: At[Job]
+    observed: At[JobStatus] | None
+    steps: Mapping[str, At[StepProgress]]
+    open: Mapping[str, At[Attempt]]
+    """By the id of their task. This and ``steps`` change with the state: do not keep a view."""
+
+    @property
+    def job(self) -> Job:
+        return self.desired.record
+
+    @property
+    def status(self) -> JobStatus:
+        """A job that is to be retried is waiting, even before the scheduler has seen that."""
+        status = self.observed.record if self.observed else None
+        return status if status and status.retries == self.job.retries else JobStatus()
+
+    @property
+    def state(self) -> JobState:
+        return self.status.state
+
+    def progress(self, step: str) -> StepProgress:
+        at = self.steps.get(step)
+        return at.record if at else _NOT_BEGUN
+
+    def tallies(self) -> dict[str, Tally]:
+        """Return each step's tally, in the order of the job's record."""
+        running: dict[str, int] = {}
+        for attempt in (at.record for at in self.open.values() if at.record.instance):
+            running[attempt.step] = running.get(attempt.step, 0) | 1 << attempt.index
+        return {step.name: self._tally(step, running.get(step.name, 0)) for step in self.job.steps}
+
+    def _tally(self, step: Step, running: int) -> Tally:
+        progress = self.progress(step.name)
+        succeeded = unpacked(progress.succeeded)
+        failed, skipped, cancelled = map(unpacked, (progress.failed, progress.skipped, progress.cancelled))
+        if self.observed and self.observed.record.retries != self.job.retries:
+            failed = skipped = cancelled = 0
+        waiting = below(step.count) & ~(running | succeeded | failed | skipped | cancelled)
+        return Tally(waiting, running, succeeded, failed, skipped, cancelled)
