@@ -1,0 +1,80 @@
+"""What every way of submitting or inspecting jobs shares: ids, lookup by id or name, and past attempts."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Callable, Iterable
+
+from cluster import keys
+from cluster.codec import RecordInvalid
+from cluster.ops import ClusterError, near
+from cluster.records.jobs import Attempt
+from cluster.state import ClusterState, JobView
+from journal.client import Journal
+from journal.offers import prefix_range
+
+NAME_CHARACTERS_MAX = 128
+"""Of a job's name, as far as it is part of the id."""
+
+
+class JobNotFound(ClusterError):
+    """No job has that id or name."""
+
+
+def new_job_id(name: str, rng: random.Random) -> str:
+    """Return ``<name>-<6 hex digits>``. It may be taken: then ``submit_job`` is rejected, so draw again."""
+    stem = re.sub(r"[^A-Za-z0-9_-]", "_", name[:NAME_CHARACTERS_MAX]) or "job"
+    return f"{stem}-{rng.getrandbits(24):06x}"
+
+
+def find_job(
+    state: ClusterState, cluster: str, text: str, is_visible: Callable[[JobView], bool] = lambda _view: True
+) -> JobView:
+    """Return the job with this id, or else the newest one with this name. Raises ``JobNotFound``.
+
+    A job that is not visible is neither found nor suggested.
+    """
+    if (view := state.job(cluster, text)) and is_visible(view):
+        return view
+    views = [view for view in all_jobs(state, cluster) if is_visible(view)]
+    if named := [view for view in views if view.job.name == text]:
+        return named[-1]
+    known = {view.job.name: None for view in views} | {view.id: None for view in reversed(views)}
+    raise JobNotFound(f"cluster {cluster} has no job {text[:300]}{near(text, known)}")
+
+
+def all_jobs(state: ClusterState, cluster: str) -> list[JobView]:
+    """Return the jobs of a cluster, oldest first."""
+    views = filter(None, (state.job(cluster, job_id) for job_id in state.jobs(cluster)))
+    return sorted(views, key=lambda view: (view.job.submitted_at, view.id))
+
+
+async def ended_attempts(
+    journal: Journal,
+    cluster: str,
+    job_id: str,
+    step: str,
+    indexes: range | None = None,
+    *,
+    limit: int | None = None,
+) -> list[Attempt]:
+    """Return the ended attempts of a step, or of some consecutive tasks of it, by index and number.
+
+    Those that have not ended are ``JobView.open``. A record that cannot be decoded is left out.
+    """
+    start, end = prefix_range(keys.attempts_of(cluster, job_id, step))
+    if indexes is not None:
+        if not indexes:
+            return []
+        start, end = (keys.attempts_of_task(cluster, job_id, step, n) for n in (indexes.start, indexes.stop))
+    reply = await journal.scan(start, end, limit=limit)
+    return list(_decoded(record.value for _key, record in reply.items))
+
+
+def _decoded(values: Iterable[bytes]) -> Iterable[Attempt]:
+    for value in values:
+        try:
+            yield Attempt.unpack(value)
+        except RecordInvalid:
+            continue
