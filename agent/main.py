@@ -62,7 +62,7 @@ from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
 from cluster.aliases import FOR_CONTAINERS
-from cluster.demands import FILE_SYSTEM
+from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
@@ -339,6 +339,7 @@ def registration_of(
         **(machine_attributes() if known is None else known),
         "os": "linux",
         "runtime": str(options.runtime),
+        JOB_DIRECTORIES.attribute: "",
         **{FILE_SYSTEM + name: folder for name, folder in options.file_systems.items()},
         **options.attributes,
     }

@@ -46,6 +46,12 @@ class Demand:
         return f"attribute {self.attribute}" + (f"={self.value}" if self.value is not None else "")
 
 
+JOB_DIRECTORIES = Demand(
+    "synod.job-directories", None, reason="cannot provide a job's directories: its agent is too old"
+)
+"""Of a job's step with ``directories``."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _NotRefused(Demand):
     """An instance that is not confined, or whose confinement allows what the definition asks for."""
