@@ -1,6 +1,7 @@
-"""Which task definitions a confined agent (``synod agent --confine``) refuses, and why. PURE.
+"""Which task definitions could take a machine over, and so are refused under confinement. PURE.
 
-A confined agent runs only tasks that cannot take its machine over. It registers that as attributes, so
+Confinement applies to all tasks of an agent with ``--confine``, and on any agent to a task that a member of
+a team submits to a shared cluster (``Task.confined``). Agents register what they do as attributes, so
 placement asks ``Confinement.refusal`` before it places a task, and the agent asks again before it starts one.
 
 Options are matched against lists of what is known to be safe: anything else is refused.
@@ -9,7 +10,7 @@ Options are matched against lists of what is known to be safe: anything else is 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
@@ -21,6 +22,8 @@ USERS = "synod.confined.users"
 """The values of ``user`` that its operator allows processes besides ``NOBODY``, separated by spaces."""
 SINCE = "synod.confined.since"
 """Seconds since the epoch, by the agent's clock. Tasks that started earlier are not confined."""
+CONFINES = "synod.confines-tasks"
+"""The attribute of an instance whose agent can confine single tasks. Its value is the runtime."""
 
 DOCKER = "docker"
 NOBODY = frozenset({"nobody", "nobody:nobody", "nobody:nogroup", "65534", "65534:65534"})
@@ -47,10 +50,11 @@ _QUOTED_MAX = 60
 
 @dataclass(frozen=True, slots=True)
 class Confinement:
-    """The rules of one confined agent."""
+    """The rules of one confined agent, or of one confined task."""
 
     runtime: str
     users: frozenset[str] = frozenset()
+    is_of_task: bool = False
 
     @classmethod
     def of(cls, attributes: Mapping[str, str]) -> Confinement | None:
@@ -65,6 +69,10 @@ class Confinement:
 
     def refusal(self, hazards: Hazards) -> str | None:
         """Return why a task is refused, as a continuation of "instance x"; None if it may run."""
+        who = "confines teams' tasks" if self.is_of_task else "is confined (synod agent --confine)"
+        return next((f"{who} and refuses {what}" for what in self.refused(hazards)), None)
+
+    def refused(self, hazards: Hazards) -> tuple[str, ...]:
         found = hazards.everywhere
         if self.runtime == DOCKER:
             found += hazards.in_docker
@@ -74,7 +82,7 @@ class Confinement:
                 for container, user in hazards.users
                 if user not in NOBODY and user not in self.users
             )
-        return f"is confined (synod agent --confine) and refuses {found[0]}" if found else None
+        return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,17 +99,44 @@ class Hazards:
         return bool(self.everywhere or self.in_docker or self.users)
 
 
-def hazards_of(definition: TaskDefinition) -> Hazards:
+def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[str] = ()) -> Hazards:
+    """``tenant``: the team of a confined task, which gets only its own volumes; ``tenants``: the others."""
     containers = definition.container_definitions
     return Hazards(
         everywhere=(
             *(f"{what} (container {c.name})" for c in containers for what in _privileges(c)),
             *(f"{what} (volume {_quoted(v.name)})" for v in definition.volumes for what in _host_paths(v)),
             *_namespaces(definition),
+            *(_foreign_volumes(definition, tenant, (tenant, *tenants)) if tenant else ()),
         ),
         in_docker=tuple(_in_docker(definition)),
         users=tuple((container.name, container.user) for container in containers if container.user),
     )
+
+
+def tenant_refusal(definition: TaskDefinition, team: str, tenants: Iterable[str] = ()) -> str | None:
+    """Return what no agent allows in a team's confined task; None if some may.
+
+    A definition with images is judged as Docker would run it, and one without as processes.
+    """
+    runtime = DOCKER if all(each.image for each in definition.container_definitions) else "process"
+    return next(iter(Confinement(runtime).refused(hazards_of(definition, team, tenants))), None)
+
+
+def owner_of(name: str, teams: Iterable[str]) -> str:
+    """Return the team that a name is, or begins with before a separator; the longest if several fit."""
+    fitting = (it for it in teams if name.startswith(it) and name[len(it) :][:1] in ("", *"-_/:"))
+    return max(fitting, key=len, default="")
+
+
+def _foreign_volumes(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> Iterator[str]:
+    for volume in definition.volumes:
+        docker = volume.docker_volume_configuration
+        names = [("shared volume", volume.name)] if docker and docker.scope == "shared" else []
+        names += [("file system", volume.file_system.id)] if volume.file_system else []
+        for kind, name in names:
+            if owner_of(name, teams) != team:
+                yield f"{kind} {_quoted(name)}, which is not named {team} or {team}-*"
 
 
 def _privileges(container: ContainerDefinition) -> Iterator[str]:

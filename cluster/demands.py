@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from cluster.confinement import CONFINED, Confinement, Hazards, hazards_of
+from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.records import TaskDefinition
 from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
 
@@ -81,10 +81,28 @@ class _Sandboxes(Demand):
         return "an agent that provides sandboxes"
 
 
-def demands_of(definition: TaskDefinition) -> tuple[Demand, ...]:
-    """Return what a definition demands of each instance."""
-    hazards = hazards_of(definition)
-    privileges = (_NotRefused(CONFINED, None, hazards=hazards),) if hazards else ()
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Confines(Demand):
+    """An instance whose agent confines tenants' tasks, and allows them what the definition asks for."""
+
+    hazards: Hazards
+
+    def refusal(self, attributes: Mapping[str, str]) -> str | None:
+        if CONFINES not in attributes:
+            return "cannot confine a team's task: its agent is too old, or runs processes without being root"
+        return Confinement(attributes[CONFINES], is_of_task=True).refusal(self.hazards)
+
+    @property
+    def needs(self) -> str:
+        return "an agent that can confine the task"
+
+
+def demands_of(definition: TaskDefinition, tenant: str = "") -> tuple[Demand, ...]:
+    """Return what a definition demands of each instance. ``tenant``: the team, if the task is confined."""
+    hazards = hazards_of(definition, tenant)
+    privileges: tuple[Demand, ...] = (_NotRefused(CONFINED, None, hazards=hazards),) if hazards else ()
+    if tenant:
+        privileges = (_Confines(CONFINES, None, hazards=hazards),)
     return (*_file_systems(definition), *_platform(definition), *privileges, *_sandbox(definition))
 
 

@@ -68,17 +68,18 @@ def need_of(
     attributes: Mapping[str, str] | None = None,
     daemon: bool = False,
     team: str = "",
+    confined: bool = False,
 ) -> Need:
     """Return what a task of a definition needs: what is asked for, and what its definition asks for.
 
-    ``daemon``: it is a task of a DAEMON service.
+    ``daemon``: it is a task of a DAEMON service. ``confined``: a member of ``team`` submitted it.
     """
     return Need(
         claim=definition.claim(overrides),
         group=group or f"family:{definition.family}",
         constraints=(*constraints, *definition.placement_constraints),
         attributes=attributes or {},
-        demands=demands_of(definition),
+        demands=demands_of(definition, tenant=team if confined else ""),
         volumes=pinned_volumes(definition, daemon=daemon),
         team=team,
     )

@@ -69,6 +69,8 @@ class Commands:
         try:
             with session.scope, session.outgoing:
                 try:
+                    if visit.who.teams:  # its permissions depend on the state
+                        await visit.api.live.latest()
                     last: Json = {"result": await session.call(service, operation, params)}
                 except Exception as error:
                     last = _failure(visit, error)
@@ -161,7 +163,7 @@ class _Policy(Permissions):
     """What a user's policies allow."""
 
     def __init__(self, visit: Visit, call: Call[Any]) -> None:
-        self._visit, self._call, self._arns = visit, call, call.arns
+        self._visit, self._call, self.arns, self.who = visit, call, call.arns, visit.who
 
     def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
         return self._visit.may(self._need(action, resource, cluster))
@@ -177,14 +179,14 @@ class _Policy(Permissions):
 
     async def require_run(self, cluster: str, definition: str, overrides: Json | None = None) -> None:
         teams = self._call.api.teams.names()
-        await self.require_all(to_run(self._call.state, self._arns, cluster, definition, overrides, teams))
+        await self.require_all(to_run(self._call.state, self.arns, cluster, definition, overrides, teams))
 
     async def require_secret(self, value_from: str) -> None:
-        await self.require_all(to_read(self._arns, value_from))
+        await self.require_all(to_read(self.arns, value_from))
 
     def visible(self, kind: str, cluster: str) -> Callable[[str], bool]:
-        return Viewer(self._visit.who, self._arns, cluster).sees(kind)
+        return Viewer(self._visit.who, self.arns, cluster).sees(kind)
 
     def _need(self, action: str, resource: str, cluster: str | None) -> Need:
-        arn = resource if resource == "*" else self._arns.arn(action.partition(":")[0], resource)
-        return Need(action, arn, {} if cluster is None else {"ecs:cluster": self._arns.cluster(cluster)})
+        arn = resource if resource == "*" else self.arns.arn(action.partition(":")[0], resource)
+        return Need(action, arn, {} if cluster is None else {"ecs:cluster": self.arns.cluster(cluster)})

@@ -13,7 +13,10 @@ from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, get_type_hints
 
+from api.auth.policy.charging import Payer, on_own_work, on_work, payer_of
 from api.auth.policy.needs import Need
+from api.auth.policy.principals import ROOT
+from api.aws.arns import Arns
 from api.aws.errors import unknown_operation
 from api.commands import AWS_SERVICES, OPERATIONS, SERVICE
 from cluster.codec import Record, on_wire
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
     from api.core.calls import Call
     from api.stream.hub import Hub
     from cluster.feed import Feed
+    from cluster.state import ClusterState
 
 Json = dict[str, Any]
 
@@ -53,6 +57,9 @@ class Permissions:
     ``api.commands.route`` has those of a user. A resource is an ARN's part after the account.
     """
 
+    who = ROOT
+    arns = Arns("", "")
+
     def may(self, action: str, resource: str = "*", cluster: str | None = None) -> bool:
         return True
 
@@ -74,6 +81,18 @@ class Permissions:
     def visible(self, kind: str, cluster: str) -> Callable[[str], bool]:
         """Return a filter of the ``tasks`` or ``services`` that may be described, by their id."""
         return lambda _name: True
+
+    def payer(self, state: ClusterState, cluster: str, team: str = "") -> Payer:
+        """Return who is charged for the caller's new work. ``team``: the one that it names."""
+        return payer_of(self.who, state, cluster, team)
+
+    async def require_own_work(self, action: str, cluster: str) -> None:
+        """Require an action on all tasks of a cluster, or a tenant's own. Then filter by ``may_work``."""
+        await self.require_all([on_own_work(self.who, self.arns, action, cluster)])
+
+    def may_work(self, action: str, cluster: str, team: str, name: str = "*") -> bool:
+        """Say whether an action of ECS's tasks is allowed on a job or a run that is charged to ``team``."""
+        return self.allows(on_work(self.arns, action, cluster, team, name))
 
 
 class Session(ABC):

@@ -92,6 +92,8 @@ class QueuedRun(Record):
     reference_id: str = ""
     team: str = ""
     """Who is charged; empty: the operator. The run of a job's step has the job's team."""
+    confined: bool = False
+    """Whether a tenant submitted it: see ``cluster.confinement``."""
     reason: str = ""
     """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
 

@@ -135,6 +135,8 @@ class Service(Record):
     client_token: str = ""
     team: str = ""
     """Who its tasks are charged to; empty: the operator."""
+    confined: bool = False
+    """Whether a tenant submitted it: see ``cluster.confinement``."""
 
     @property
     def primary(self) -> Deployment | None:

@@ -80,6 +80,8 @@ class Task(Record):
     """By task-scoped volume of its definition, the pinned volume that it mounts instead."""
     team: str = ""
     """Who it is charged to; empty: the operator."""
+    confined: bool = False
+    """Whether a tenant submitted it: see ``cluster.confinement``."""
     abandoned: bool = False
     """Its instance was given up: it counts against its team no more, though it may still be running."""
     job: JobTask | None = None
@@ -252,6 +254,7 @@ def task_of(
     reference_id: str = "",
     cluster: str = "",
     team: str = "",
+    confined: bool = False,
 ) -> Task:
     """Return the record of a new task of a definition, with its claim. ``group`` "": its family's.
 
@@ -278,4 +281,5 @@ def task_of(
         launch_type=launch_type,
         reference_id=reference_id,
         team=team,
+        confined=confined,
     )

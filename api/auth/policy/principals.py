@@ -14,15 +14,18 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
+from api.auth.policy import tenants
 from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
 from api.aws.errors import DENIED, ApiError, invalid
 from cluster.codec import Record, empty_map
 from cluster.iam import documents
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
+from cluster.state import ClusterState
 from cluster.task_keys import USERS, role_secret_key
 
 KEYS_MAX = 2
@@ -32,6 +35,7 @@ NEEDS_MAX = 1_000
 """Things that one call may name: more than any operation takes."""
 KEY_PREFIX = "AKIASYNOD"
 """Tells a key that was removed from one that was never ours, where those of strangers are let in."""
+_EVERYTHING = Need("*")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +84,11 @@ class User(Record):
         return tuple(statement for policy in self.policies for statement in policy.statements(builtin))
 
 
+class HasState(Protocol):
+    @property
+    def state(self) -> ClusterState: ...
+
+
 class Principal(NamedTuple):
     """Who makes a call."""
 
@@ -93,7 +102,9 @@ class Principal(NamedTuple):
     cluster: str = ""
     """Of the task."""
     teams: tuple[str, ...] = ()
-    """The clusters of its team policy, for the text of refusals."""
+    """The clusters of its team policy."""
+    live: HasState | None = None
+    """Where its teams' shares of other clusters are looked up, each time."""
 
     @property
     def label(self) -> str:
@@ -101,7 +112,20 @@ class Principal(NamedTuple):
         return f"{self.name}/{self.task}" if self.task else self.name or "root"
 
     def may(self, need: Need) -> bool:
-        return self is ROOT or judge(self.statements, need) is Verdict.ALLOWED
+        verdict = Verdict.ALLOWED if self is ROOT else judge(self.statements, need)
+        if verdict is Verdict.SILENT and self.live and (own := self.tenant_of(tenants.cluster_of(need))):
+            return tenants.allows(self.live.state, own, need)
+        return verdict is Verdict.ALLOWED
+
+    def is_member(self, team: str) -> bool:
+        return any(fnmatchcase(team, pattern) for pattern in self.teams)
+
+    def tenant_of(self, cluster: str) -> tuple[str, ...]:
+        """Return its teams that have a share of a cluster; none if it owns or administers the cluster."""
+        if self.live is None or self.is_member(cluster):
+            return ()
+        own = tuple(filter(self.is_member, self.live.state.shares(cluster)))
+        return () if own and judge(self.statements, _EVERYTHING) is Verdict.ALLOWED else own
 
     def is_denied(self, need: Need) -> bool:
         return judge(self.statements, need) is Verdict.DENIED
@@ -116,6 +140,9 @@ class Principal(NamedTuple):
             why = f"because no identity-based policy allows the {need.action} action"
             if self.is_denied(need):
                 why = "with an explicit deny in an identity-based policy"
+            elif own := self.tenant_of(tenants.cluster_of(need)):
+                why += f". In this shared cluster, team {own[0]} may use only its own work"
+                why += f", and families, services and schedules named {own[0]} or {own[0]}-*"
             elif self.teams and need.resource != "*":
                 team = self.teams[0]
                 why += f". Team {team} owns its cluster and resources named {team}, {team}-* or {team}/*"

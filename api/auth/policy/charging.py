@@ -1,0 +1,112 @@
+"""Who pays for new work in a cluster, and who may see work that is charged to a team. PURE.
+
+Whatever starts tasks, now or later, calls ``payer_of`` and has the payer ``check`` each task definition::
+
+    payer = payer_of(who, state, cluster, asked_for_team)
+    run = payer.run(QueuedRun(...), definition)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import NamedTuple
+
+from api.auth.policy.principals import Principal
+from api.auth.policy.tenants import CLUSTER, TEAM
+from api.aws.arns import Arns
+from api.aws.errors import DENIED, ApiError, invalid
+from cluster.confinement import owner_of, tenant_refusal
+from cluster.iam.documents import Need
+from cluster.records import QueuedRun, Tag, TaskDefinition
+from cluster.records.logs import group_of
+from cluster.records.tasks import FAMILY_GROUP, TAKEN_IN
+from cluster.state import ClusterState
+
+TEAM_TAG = TEAM
+"""The tag by which an AWS client names the team. It counts only when the resource is created."""
+CHARGE_ANY = "synod:ChargeTeam"
+"""The permission to charge work to a team that one is not a member of."""
+LOG_PREFIXES = ("/aws/ecs/", "/ecs/", "/aws/batch/")
+_DEPLOYMENT = "ecs-svc/"
+
+
+class Payer(NamedTuple):
+    """Who is charged for new work."""
+
+    team: str = ""
+    """Empty: the operator."""
+    confined: bool = False
+    """Whether a tenant submits it, whose tasks must not be able to take a machine over."""
+    tenants: tuple[str, ...] = ()
+    """All teams with a share: of ``web`` and ``web_2``, the longer owns the volume ``web_2_data``."""
+
+    def check(self, definition: TaskDefinition, *, group: str = "", started_by: str = "") -> None:
+        """Raise ``ApiError`` unless such tasks may run at this payer's expense."""
+        if self.team and started_by == TAKEN_IN:  # such a task is not charged
+            raise invalid(f"startedBy {TAKEN_IN} is reserved.")
+        if not self.confined:
+            return
+        if why := tenant_refusal(definition, self.team, self.tenants):
+            raise denied(f"Team {self.team} shares this cluster's machines, so its tasks cannot use {why}.")
+        if started_by.startswith(_DEPLOYMENT):
+            raise invalid(f"startedBy {_DEPLOYMENT}… is reserved for the tasks of services.")
+        if group:
+            self.check_name("group", group.removeprefix(FAMILY_GROUP))
+        for name in filter(None, map(group_of, definition.container_definitions)):
+            prefix = next((it for it in LOG_PREFIXES if name.startswith(it)), "")
+            self.check_name("log group", name.removeprefix(prefix), prefix)
+
+    def check_name(self, kind: str, name: str, prefix: str = "") -> None:
+        """Raise ``ApiError`` if a tenant takes a name that is not its team's."""
+        if self.confined and owner_of(name, self.tenants) != self.team:
+            wanted = f"{prefix}{self.team} or {prefix}{self.team}-*"
+            raise denied(f"In a shared cluster, the {kind} {prefix}{name[:100]} must be named {wanted}.")
+
+    def run(self, run: QueuedRun, definition: TaskDefinition) -> QueuedRun:
+        """Return a run, or a job's step, as this payer's. Raises ``ApiError``."""
+        self.check(definition, group=run.group, started_by=run.started_by)
+        return replace(run, team=self.team, confined=self.confined)
+
+
+def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "") -> Payer:
+    """Return who is charged for a caller's new work. ``asked``: the team that it names. Raises ``ApiError``.
+
+    This grants nothing: the caller still needs RunTask on each task definition.
+    """
+    shares, own = tuple(state.shares(cluster)), who.tenant_of(cluster)
+    if not asked and len(own) > 1:
+        how = f"choose one with --team or the tag {TEAM_TAG}"
+        raise invalid(f"Your teams {' and '.join(own)} each have a share of cluster {cluster}: {how}.")
+    if not asked and not own:
+        return Payer(cluster if cluster in shares and cluster in who.teams else "")
+    team = asked or own[0]
+    if not who.is_member(team) and (own or not who.may(Need(CHARGE_ANY))):
+        raise denied(f"{who.label} is not a member of team {team[:100]}.")
+    if team in shares:
+        return Payer(team, bool(own), shares)
+    if team == cluster and not own:  # a file that names its team runs in the team's own cluster too
+        return Payer()
+    raise invalid(f"Team {team[:100]} has no share of cluster {cluster}; see synod quota set.")
+
+
+def on_work(arns: Arns, action: str, cluster: str, team: str, name: str = "*") -> Need:
+    """Return the need to see or touch a job, a run or an event that is charged to ``team``.
+
+    Policies see those as tasks: ``ecs:DescribeTasks`` sees one, ``ecs:StopTask`` cancels it.
+    """
+    context = {CLUSTER: arns.arn("ecs", f"cluster/{cluster}"), TEAM: team}
+    return Need(action, arns.arn("ecs", f"task/{cluster}/{name}"), context)
+
+
+def on_own_work(who: Principal, arns: Arns, action: str, cluster: str) -> Need:
+    """Return the need to list or look up work at all; each item then needs ``on_work``."""
+    return on_work(arns, action, cluster, next(iter(who.tenant_of(cluster)), ""))
+
+
+def team_in(tags: Iterable[Tag]) -> str:
+    return next((tag.value for tag in tags if tag.key == TEAM_TAG), "")
+
+
+def denied(message: str) -> ApiError:
+    return ApiError(DENIED, message, status=403)

@@ -1,0 +1,73 @@
+"""What a team may do in a cluster of which it has a share. PURE.
+
+Every need that a member's policies are silent on comes here (``Principal.may``). Only the actions listed
+below are allowed, and on tasks and services only if their records name the team. So a new operation is
+refused to tenants until it is added, and one that names a task is safe without a check of its own.
+A listing must filter what it shows. ``tests/api/auth/test_tenants.py`` tries every operation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from cluster.arn import Arn
+from cluster.confinement import owner_of
+from cluster.iam.documents import Need
+from cluster.records import ServiceStatus
+from cluster.state import ClusterState
+
+CLUSTER, TEAM = "ecs:cluster", "synod:team"
+"""Keys of a need's context. The second says whose the resource is, where the state cannot tell."""
+
+ON_CLUSTER = frozenset(
+    {
+        *("ecs:DescribeClusters", "ecs:DescribeContainerInstances", "ecs:ListContainerInstances"),
+        *("ecs:ListAttributes", "ecs:ListTasks", "ecs:ListServices"),
+    }
+)
+ON_OWN = frozenset(
+    {
+        *("ecs:RunTask", "ecs:StartTask", "ecs:DescribeTasks", "ecs:StopTask", "ecs:ExecuteCommand"),
+        *("ecs:GetTaskProtection", "ecs:UpdateTaskProtection"),
+        *("ecs:CreateService", "ecs:DescribeServices", "ecs:UpdateService", "ecs:DeleteService"),
+        *("ecs:ListServiceDeployments", "ecs:DescribeServiceDeployments", "ecs:DescribeServiceRevisions"),
+        *("ecs:ListTagsForResource", "ecs:TagResource", "ecs:UntagResource", "logs:GetLogEvents"),
+        *(f"scheduler:{verb}Schedule" for verb in ("Get", "Create", "Update", "Delete")),
+    }
+)
+
+
+def cluster_of(need: Need) -> str:
+    return need.context.get(CLUSTER, "").rpartition("/")[2]
+
+
+def allows(state: ClusterState, teams: Collection[str], need: Need) -> bool:
+    """Say whether a need is allowed to a member of ``teams``, which have shares of its cluster."""
+    if need.action in ON_CLUSTER:
+        return True
+    return need.action in ON_OWN and _owner(state, need) in teams
+
+
+def named_owner(state: ClusterState, cluster: str, name: str) -> str:
+    """Return the team with a share that something is named after; "" if none."""
+    return owner_of(name, state.shares(cluster))
+
+
+def _owner(state: ClusterState, need: Need) -> str:
+    """Return the team of a need's resource; "" if it is the operator's, or unknown."""
+    if TEAM in need.context:
+        return need.context[TEAM]
+    cluster, arn = cluster_of(need), Arn.parse(need.resource)
+    match arn.resource.split("/") if arn else ():
+        case ["task-definition", name]:
+            return named_owner(state, cluster, name.partition(":")[0])
+        case ["task", where, name] if where == cluster and (task := state.task(cluster, name)):
+            is_root = need.action == "ecs:ExecuteCommand" and not task.task.confined
+            return "" if is_root else task.task.team
+        case ["service" | "service-deployment" | "service-revision", where, name, *_] if where == cluster:
+            view = state.service(cluster, name)
+            is_new = need.action == "ecs:CreateService"
+            if view is None or (is_new and view.service.status is ServiceStatus.INACTIVE):
+                return named_owner(state, cluster, name)
+            return view.service.team
+    return ""
