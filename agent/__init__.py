@@ -7,7 +7,7 @@
 * ``logs``, ``volumes``, ``sessions``: what containers wrote, their data, and commands in them.
 * ``docker``, ``process``: the runtimes.
 * ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
-* ``supervisor`` with ``supervision``: a container's parent process. Running tasks know its path.
+* ``supervisor`` with ``supervision``: the parent process of containers. Running tasks know its path.
 * ``runtime``: the interface of a runtime, and one in memory for tests. ``repeat``: periodic chores.
 * ``decide``: what to do next, from what is desired and what is there. It is pure.
 

@@ -42,6 +42,7 @@ from agent.net.firewall import keep_rules, report_blocks
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
 from agent.process import ProcessRuntime
+from agent.repeat import repeat
 from agent.runtimes import open_runtime
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Port
@@ -58,6 +59,7 @@ from agent.serve.task_metadata import (
 from agent.serve.usage import with_usage
 from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers
+from agent.supervision.redo import CHECKPOINT_S
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
@@ -201,6 +203,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         program.on_stop = nursery.cancel_scope.cancel  # so that what is on the stack is cleaned up
         if isinstance(runtime, DockerRuntime):
             nursery.start_soon(runtime.images.run, options.images, clock)
+        refused = partial(log.error, "machine.refused", action="checkpoint")
+        nursery.start_soon(repeat, partial(_checkpoint, folder), CHECKPOINT_S, OSError, refused)
         nursery.start_soon(_end_when_adopted, agent, journal, folder, access, log)
         stats = of_process if engine is None else at_engine(engine)
         for_keys, _ = await listen_for_tasks(folder.path, HOST, log, CREDENTIALS_PORT_FILE)
@@ -262,6 +266,10 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         with trio.move_on_after(FIRST_COMPARISON_S):  # tasks are looked after without the journal, too
             await clock.compared.wait()
         await agent.run()
+
+
+async def _checkpoint(folder: AgentFolder) -> None:
+    await trio.to_thread.run_sync(folder.checkpoint())
 
 
 async def _leave(volumes: VolumeKeeper, logs: LogKeeper, local: LocalTask) -> None:

@@ -220,13 +220,14 @@ def _last(arn: str) -> str:
     return arn.rpartition("/")[2]
 
 
-def kill_all(supervisors: list[ProcessRef]) -> None:
+def kill_all(tasks: list[ProcessRef]) -> None:
     """Kill tasks with their supervisors, all at once, as a loss of power does; return when they are dead."""
     doomed: list[psutil.Process] = []
-    for ref in supervisors:
+    for ref in tasks:
         with suppress(psutil.NoSuchProcess):
             process = psutil.Process(ref.pid)
-            doomed += [process, *process.children(recursive=True)]
+            parents = [each for each in process.parents()[:1] if "supervisor.py" in " ".join(each.cmdline())]
+            doomed += [*parents, process, *process.children(recursive=True)]
     for process in doomed:
         with suppress(psutil.NoSuchProcess):
             process.kill()

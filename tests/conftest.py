@@ -63,6 +63,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     leftovers = [process for process in children if process.status() != psutil.STATUS_ZOMBIE]
     for process in leftovers:
         try:
+            if _is_idle_supervisor(process):
+                continue
             _left_running.append(f"{process.pid} {' '.join(process.cmdline())}")
             process.kill()
         except psutil.NoSuchProcess:
@@ -71,6 +73,12 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         session.config.workeroutput["left_running"] = _left_running
     elif _left_running:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+def _is_idle_supervisor(process: psutil.Process) -> bool:
+    """One without tasks waits for its agent, which is a runtime in this process, and ends with it."""
+    is_ours = process.ppid() == os.getpid() and "agent/supervisor.py" in " ".join(process.cmdline())
+    return is_ours and not process.children()
 
 
 @pytest.hookimpl(optionalhook=True)

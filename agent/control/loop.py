@@ -208,10 +208,9 @@ class Agent:
                 self._empty.set()
             decision = reconcile(view)
             self._settled.update(decision.settled)
-            did = False
             for action in decision.actions:
-                did |= self._perform(action)
-            if did:
+                self._perform(action)
+            if self._write_down([each.local for each in decision.actions if isinstance(each, WriteDown)]):
                 await trio.lowlevel.checkpoint()
                 continue
             self.came_round()
@@ -254,19 +253,34 @@ class Agent:
         at = (self._records.desired or {}).get(task)
         return self._deregistered or (at is not None and at.record.desired_status is DesiredStatus.STOPPED)
 
-    def _perform(self, action: Action) -> bool:
-        """Do it, or begin to. True: something is known now that was not before, so decide again."""
+    def _write_down(self, tasks: list[LocalTask]) -> bool:
+        """Write tasks into the folder; say whether any was, so that there is more to decide."""
+        if not tasks:
+            return False
+        try:
+            self._folder.write(*tasks)
+        except OSError as error:
+            if len(tasks) > 1:  # one task's fault must not hold up the others
+                return any([self._write_down([local]) for local in tasks])  # noqa: C419
+            self._refused("WriteDown", error)
+            return False
+        for local in tasks:
+            self._local[local.id] = local
+            self._log.info("task.written", task=local.id, desired=str(local.task.desired_status))
+        return True
+
+    def _refused(self, action: str, error: OSError) -> None:
+        self._log.error("machine.refused", action=action, reason=str(error))
+        self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
+
+    def _perform(self, action: Action) -> None:
+        """Begin to do it. Tasks are written down together, by ``_write_down``."""
         try:
             match action:
                 case Terminate(task, container):
                     self.machine.signal(task, container, kill=False)
                 case Kill(task, container):
                     self.machine.signal(task, container, kill=True)
-                case WriteDown(local):
-                    self._folder.write(local)
-                    self._local[local.id] = local
-                    self._log.info("task.written", task=local.id, desired=str(local.task.desired_status))
-                    return True
                 case ForgetFolder(task):
                     self._under_way("remove", task, lambda: self._forget(task))
                 case Start(local, container, attempt):
@@ -288,9 +302,7 @@ class Agent:
                 case ForgetRecords(task):
                     self._under_way("forget", task, lambda: self._forget_records(action))
         except OSError as error:
-            self._log.error("machine.refused", action=type(action).__name__, reason=str(error))
-            self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
-        return False
+            self._refused(type(action).__name__, error)
 
     def _under_way(self, kind: str, what: str, act: Callable[[], Awaitable[None]]) -> None:
         """Run ``act`` in the background, once at a time for each thing."""

@@ -6,6 +6,7 @@
                                         newest revision that was acted on
 ``tasks/<task>/task.json``              a task as it is desired, and its definition
 ``tasks/<task>/<container>/``           what ``agent.supervisor`` keeps of a container
+``redo/``                               recent writes, for after a power loss
 ``logs/<task>.<container>/``            a log stream (``agent.logs.store``)
 ======================================  ================================================
 
@@ -19,22 +20,27 @@ import fcntl
 import json
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from agent.decide.model import LocalTask
+from agent.supervision import redo
+from agent.supervision.state import read_json, stage_text
 from agent.supervisor import SPOOL, write_json
 from cluster.codec import RecordInvalid
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Task, TaskDefinition
-from journal.files import sync_path
 from journal.types import Revision
 
 VOLUMES = "volumes"
 VOLUME_DATA = "data"
 FORMAT = 1
+OWNER = "agent"
+"""Of its redo log."""
 NOTHING_SEEN = Revision(0)
 
 
@@ -77,6 +83,10 @@ class AgentFolder:
         self.task_mode = 0o777
         """Of new tasks' directories, before the umask."""
         self._lock = lock
+        self._redo = redo.RedoLog(str(path), OWNER)
+        self._on_disk = identity
+        """What ``agent.json`` has. A newer ``seen`` may be in the redo log alone."""
+        self._is_marked = _is_marked(path)
 
     @classmethod
     def open(cls, path: Path, cluster: str, new_instance: str, runtime: str = "process") -> AgentFolder:
@@ -85,6 +95,7 @@ class AgentFolder:
         Raises ``FolderLocked`` while another agent uses it, ``FolderError`` where it belongs to
         another cluster or runtime, or cannot be read.
         """
+        path = path.absolute()
         try:
             path.mkdir(parents=True, exist_ok=True)
             (path / "tasks").mkdir(exist_ok=True)
@@ -101,6 +112,7 @@ class AgentFolder:
                 ) from None
             os.ftruncate(lock, 0)
             os.pwrite(lock, str(os.getpid()).encode(), 0)
+            _recover(path)
             identity = read_identity(path)
             if identity is None:
                 if any((path / "tasks").iterdir()):
@@ -119,23 +131,45 @@ class AgentFolder:
             for folder in (path / "tasks").iterdir():
                 if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
                     shutil.rmtree(folder, ignore_errors=True)
+            return cls(path, identity, lock)
+        except OSError as error:
+            os.close(lock)
+            raise FolderError(f"agent directory {path} cannot be used: {error.strerror}") from error
         except BaseException:
             os.close(lock)
             raise
-        return cls(path, identity, lock)
 
     def close(self) -> None:
         """Unlock it. Idempotent."""
         if self._lock >= 0:
+            try:
+                self._write_identity()
+            except OSError:
+                self._redo.abandon()
+            else:
+                self._redo.close()
             os.close(self._lock)
             self._lock = -1
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Begin to empty the redo log; return the rest of that, which blocks. Both raise ``OSError``."""
+        self._write_identity()
+        return partial(self._redo.retire, self._redo.seal())
+
+    def _write_identity(self) -> None:
+        if self._on_disk != self.identity:
+            _write_identity(self.path, self.identity)
+            self._on_disk = self.identity
 
     def update(self, **changes: Any) -> None:
         """Change fields of the identity. Raises ``FolderError`` where the disk does not take it."""
         identity = replace(self.identity, **changes)
         if identity != self.identity:
             try:
-                _write_identity(self.path, identity)
+                self._redo.commit({f"{self.path}/agent.json": json.dumps(_identity_map(identity))})
+                if changes.keys() != {"seen"} or not self._is_marked:
+                    _write_identity(self.path, identity)
+                    self._on_disk, self._is_marked = identity, True
             except OSError as error:
                 raise FolderError(
                     f"agent directory {self.path} cannot be written: {error.strerror}"
@@ -151,24 +185,37 @@ class AgentFolder:
                 found[folder.name] = _read_task(file)
         return found
 
-    def write(self, local: LocalTask) -> None:
-        """Write a task down."""
-        folder = self.task_folder(local.id)
-        if not folder.exists():
-            folder.mkdir(mode=self.task_mode)
-            sync_path(folder.parent)
-        write_json(
-            str(folder / "task.json"),
-            {
-                "task": local.task.to_map(),
-                "revision": local.revision,
-                "definition": local.definition.to_map(),
-            },
-        )
+    def write(self, *tasks: LocalTask) -> None:
+        """Write tasks down, with one sync."""
+        if not self._is_marked:
+            _write_identity(self.path, self.identity)
+            self._is_marked = True
+        files, staged = {}, {}
+        for local in tasks:
+            folder = self.task_folder(local.id)
+            with suppress(FileExistsError):
+                folder.mkdir(mode=self.task_mode)
+            path = f"{folder}/task.json"
+            files[path] = json.dumps(
+                {
+                    "task": local.task.to_map(),
+                    "revision": local.revision,
+                    "definition": local.definition.to_map(),
+                }
+            )
+            staged[path] = stage_text(path, files[path])
+        self._redo.commit(files)  # first: the next agent acts on any record that it finds
+        for path, temporary in staged.items():
+            os.replace(temporary, path)  # noqa: PTH105
 
     def remove(self, task: str) -> None:
         """Delete a task's folder, its record first: half a removal is no task. Idempotent."""
         folder = self.task_folder(task)
+        if f"{folder}/task.json" in self._redo:  # or it would come back, without the record of its start
+            try:
+                self._redo.commit({f"{folder}/task.json": None})
+            except OSError:  # the disk is full, perhaps with this task's files
+                self.checkpoint()()
         (folder / "task.json").unlink(missing_ok=True)
         shutil.rmtree(folder, ignore_errors=True)
 
@@ -223,22 +270,37 @@ def read_identity(path: Path) -> Identity | None:
         raise FolderError(f"{file} is damaged: {error!r}") from error
 
 
+def _recover(path: Path) -> None:
+    """Write again what a power loss may have taken: tasks, then what supervisors recorded of them."""
+    is_marked = _is_marked(path)
+    redo.recover(str(path), OWNER, lambda _file: is_marked)
+    for owner in redo.owners(str(path)):
+        redo.recover(str(path), owner, lambda file: path.joinpath(*file.split("/")[:2], "task.json").exists())
+
+
+def _is_marked(path: Path) -> bool:
+    """Say whether the last agent here kept a redo log. Release 0.2.0 leaves an older log stale."""
+    return bool((read_json(path / "agent.json") or {}).get("hasRedoLog"))
+
+
 def _write_identity(path: Path, identity: Identity) -> None:
-    write_json(
-        str(path / "agent.json"),
-        {
-            "format": FORMAT,
-            "containerInstance": identity.instance,
-            "cluster": identity.cluster,
-            "journal": identity.journal,
-            "registered": identity.registered,
-            "runtime": identity.runtime,
-            "engine": identity.engine,
-            "seen": identity.seen,
-            "history": identity.history,
-            "kept": identity.kept,
-        },
-    )
+    write_json(str(path / "agent.json"), _identity_map(identity))
+
+
+def _identity_map(identity: Identity) -> dict[str, Any]:
+    return {
+        "format": FORMAT,
+        "containerInstance": identity.instance,
+        "cluster": identity.cluster,
+        "journal": identity.journal,
+        "registered": identity.registered,
+        "runtime": identity.runtime,
+        "engine": identity.engine,
+        "seen": identity.seen,
+        "history": identity.history,
+        "kept": identity.kept,
+        "hasRedoLog": True,
+    }
 
 
 def _read_task(file: Path) -> LocalTask:

@@ -1,4 +1,4 @@
-"""Tasks as plain processes, each under a supervisor that outlives the agent."""
+"""Tasks as plain processes, under a supervisor that outlives the agent."""
 
 from agent.process.runtime import ProcessRuntime
 

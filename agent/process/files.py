@@ -2,23 +2,15 @@
 
 from __future__ import annotations
 
-import json
+import os
 from pathlib import Path
-from typing import Any
 
-from agent.supervisor import boot_id, start_time
+from agent.supervision.state import is_alive, read_json
+
+__all__ = ["RESTART", "attempt_folder", "is_alive", "read_json", "restarts"]
 
 RESTART = "restart."
 """Folder of a later attempt, below the container's: ``restart.1`` and so on. The last two are kept."""
-
-
-def read_json(file: Path) -> dict[str, Any] | None:
-    """Return a file of the supervisor's; None where there is none, or it is not whole."""
-    try:
-        value = json.loads(file.read_text("utf-8"))
-    except (FileNotFoundError, IsADirectoryError, ValueError):
-        return None
-    return value if isinstance(value, dict) else None
 
 
 def attempt_folder(base: Path) -> tuple[Path, int]:
@@ -29,14 +21,9 @@ def attempt_folder(base: Path) -> tuple[Path, int]:
 
 def restarts(base: Path) -> dict[int, Path]:
     """Return the folders of the later attempts that were written down, by number."""
-    folders = (path.parent for path in base.glob(f"{RESTART}*/spec.json"))
-    return {int(folder.name.removeprefix(RESTART)): folder for folder in folders}
-
-
-def is_alive(process: dict[str, Any] | None) -> bool:
-    """Say whether a process is the one that was written down, and not a later one of the same pid."""
-    return (
-        process is not None
-        and process["bootId"] == boot_id()
-        and start_time(process["pid"]) == process["startTime"] is not None
-    )
+    try:
+        names = [name for name in os.listdir(base) if name.startswith(RESTART)]  # noqa: PTH208
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return {}
+    folders = (base / name for name in names)
+    return {int(each.name.removeprefix(RESTART)): each for each in folders if (each / "spec.json").exists()}

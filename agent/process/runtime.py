@@ -1,4 +1,4 @@
-"""Containers as processes of this machine, each under a supervisor of its own.
+"""Containers as processes of this machine, under a supervisor that they share.
 
 What is known of a container is in its folder (``agent.supervisor`` says which file means
 what), never in this object alone: ``inspect`` gives the same answer in the agent that
@@ -8,14 +8,16 @@ started it and in the one after.
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shutil
 import signal
+import stat
 import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -33,13 +35,16 @@ from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
 from agent.process.spec import LogLimits, bind_ports, given_to, make_spec
+from agent.process.supervisors import Supervisors
+from agent.supervision.container import SUPERVISOR_KILLED
+from agent.supervision.isolation import hold_variables
+from agent.supervision.state import put_text
 from agent.supervisor import boot_id, write_json
 from cluster.records import HealthCheck, HealthStatus, NetworkBinding
 from journal.program.pidfd import open_pidfd, send_signal
 
-READY_S_MAX = 10.0
 POLL_S = 0.05
-HIGH = 64
+RETRY_S = 1.0
 
 
 class ProcessRuntime:
@@ -72,8 +77,7 @@ class ProcessRuntime:
         self._joining: dict[str, trio.Lock] = {}
         """By task: containers enter its network one after the other, since the first one makes it."""
         self._wall = wall
-        self._children: set[int] = set()
-        """Supervisors that this agent process started: it must reap them."""
+        self._supervisors = Supervisors(self._folder)
         self._health: dict[Path, health.Health] = {}
         """By the folder of the attempt. Begins anew with each agent process: until then it is UNKNOWN."""
 
@@ -108,7 +112,7 @@ class ProcessRuntime:
         folder.mkdir(parents=True, exist_ok=True)
         try:
             spec = self._spec(local, container, base, has_network=network is not None)
-            write_json(str(folder / "spec.json"), spec)
+            put_text(f"{folder}/spec.json", json.dumps(spec))  # its supervisor makes it durable
         except Unfit as unfit:
             reason = f"CannotCreateContainerError: {unfit}"
             write_json(
@@ -116,16 +120,15 @@ class ProcessRuntime:
                 {"reason": reason, "failedToStart": True, "stoppedAt": self._wall()},
             )
             return
-        for number, earlier in restarts(base).items():
+        for number, earlier in restarts(base).items() if attempt else ():
             if number < attempt - 1:
                 shutil.rmtree(earlier, ignore_errors=True)
-        ready = self._spawn(folder, network, given_to(local, container, spec))
-        try:
-            with trio.move_on_after(READY_S_MAX):
-                await trio.lowlevel.wait_readable(ready)
-        finally:
-            os.close(ready)
-            self._reap()
+        with ExitStack() as stack:
+            held = {} if network is None else {"network": network}
+            if variables := given_to(local, container, spec):
+                held["variables"] = hold_variables(variables)
+                stack.callback(os.close, held["variables"])
+            await self._supervisors.request(folder, held)
 
     async def _join(self, local: LocalTask, network: TaskNetwork) -> int | None:
         """Return the network that a container is to enter, an open file; None: it stays in the machine's."""
@@ -149,15 +152,14 @@ class ProcessRuntime:
             return phase is Phase.STOPPED
         folder = self._attempt_folder(task, container)[0]
         handle = _pidfd(read_json(folder / "supervisor.json"))
-        if handle is not None:
+        if handle is not None:  # one of release 0.2.0, which has only this container
             with _Closing(handle), suppress(ProcessLookupError):
                 send_signal(handle, signal.SIGUSR1 if kill else signal.SIGTERM)
             return True
         process = read_json(folder / "process.json")
         if process is None or not is_alive(process):
             return False
-        # Its supervisor was killed, or there are no pidfds. The group's first process is alive, so the group
-        # is its own.
+        # The group's first process is alive, so the group is its own.
         try:
             os.killpg(process["pid"], signal.SIGKILL if kill else signal.SIGTERM)
         except ProcessLookupError:
@@ -165,15 +167,23 @@ class ProcessRuntime:
         return True
 
     async def changed(self, task: str, container: str, known: ContainerState) -> ContainerState:
+        while True:
+            try:
+                return await self._changed(task, container, known)
+            except* OSError:  # out of open files, for one
+                await trio.sleep(RETRY_S)
+
+    async def _changed(self, task: str, container: str, known: ContainerState) -> ContainerState:
         await trio.lowlevel.checkpoint()
         while (state := self._look(task, container)) == known and state.phase is Phase.RUNNING:
             folder, _ = self._attempt_folder(task, container)
+            check = _health_check(folder) if known.health is not None else None
+            if check is None or known.started_at is None:
+                await self._until_ended(folder)
+                continue
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_first, nursery.cancel_scope, self._until_ended, folder)
-                if (check := _health_check(folder)) is not None and known.started_at is not None:
-                    nursery.start_soon(
-                        _first, nursery.cancel_scope, self._check, folder, check, known.started_at
-                    )
+                nursery.start_soon(_first, nursery.cancel_scope, self._check, folder, check, known.started_at)
         if state.phase is not Phase.RUNNING:
             self._health.pop(self._attempt_folder(task, container)[0], None)
         return state
@@ -210,16 +220,21 @@ class ProcessRuntime:
         )
 
     async def _until_ended(self, folder: Path) -> None:
-        while _state(folder).phase is Phase.RUNNING:
-            handle = _pidfd(read_json(folder / "supervisor.json"))
-            if handle is None:
-                handle = _pidfd(read_json(folder / "process.json"))
-            if handle is None:
-                await trio.sleep(POLL_S)  # it is between two of its files, or there are no pidfds
-            else:
-                with _Closing(handle):
-                    await trio.lowlevel.wait_readable(handle)
-            self._reap()
+        """Wait until a container may have ended. One whose supervisor was killed gets another."""
+        if await _until_unsupervised(folder) or _state(folder).phase is not Phase.RUNNING:
+            return
+        process = read_json(folder / "process.json")
+        is_orphan = (folder / "output").exists() and not _is_locked(folder) and is_alive(process)
+        if is_orphan and await self._supervisors.request(folder, {}, adopts=True):
+            return
+        handle = _pidfd(read_json(folder / "supervisor.json"))
+        if handle is None:
+            handle = _pidfd(process)
+        if handle is None:
+            await trio.sleep(POLL_S)  # it is between two of its files, or there are no pidfds
+            return
+        with _Closing(handle), trio.move_on_after(RETRY_S if is_orphan else float("inf")):
+            await trio.lowlevel.wait_readable(handle)
 
     async def _check(self, folder: Path, check: HealthCheck, started_at: float) -> None:
         """Check a container's health, in its time, until its status changes."""
@@ -260,50 +275,6 @@ class ProcessRuntime:
             has_resolver=self.gives_resolvers and bool(container.dns_servers),
             account=account,
         )
-
-    def _spawn(self, folder: Path, network: int | None, variables: Mapping[str, str]) -> int:
-        """Start a supervisor; return a pipe that tells when it has got somewhere."""
-        ready, theirs = os.pipe()
-        # Above what the child gets, so that dup2 always makes a new, inheritable one.
-        given = {supervisor.READY: fcntl.fcntl(theirs, fcntl.F_DUPFD_CLOEXEC, HIGH)}
-        os.close(theirs)
-        if network is not None:
-            given[supervisor.NETWORK] = fcntl.fcntl(network, fcntl.F_DUPFD_CLOEXEC, HIGH)
-        errors = os.open(folder / "supervisor.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-        try:
-            pid = os.posix_spawn(
-                sys.executable,
-                [
-                    *(sys.executable, "-I", "-S", supervisor.__file__, str(folder)),
-                    *(["--network"] if network is not None else []),
-                ],
-                {**os.environ, **{supervisor.GIVEN + name: value for name, value in variables.items()}},
-                file_actions=[
-                    (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-                    (os.POSIX_SPAWN_DUP2, errors, 1),
-                    (os.POSIX_SPAWN_DUP2, errors, 2),
-                    *((os.POSIX_SPAWN_DUP2, file, number) for number, file in given.items()),
-                ],
-                setsigmask=(),
-                setsigdef=(signal.SIGPIPE, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1),
-            )
-        except OSError:
-            os.close(ready)
-            raise
-        finally:
-            for file in (errors, *given.values()):
-                os.close(file)
-        self._children.add(pid)
-        return ready
-
-    def _reap(self) -> None:
-        for pid in sorted(self._children):
-            try:
-                done, _ = os.waitpid(pid, os.WNOHANG)
-            except ChildProcessError:
-                done = pid
-            if done:
-                self._children.discard(pid)
 
 
 class _Closing:
@@ -369,7 +340,7 @@ def _state(folder: Path) -> ContainerState:
     is_supervised = _is_locked(folder)
     process = read_json(folder / "process.json")
     if not is_supervised and not (folder / "supervisor.json").exists():
-        return ContainerState()
+        return _ended(folder) or ContainerState()
     if is_supervised or is_alive(process):
         return ContainerState(
             phase=Phase.RUNNING,
@@ -401,16 +372,38 @@ def _ended(folder: Path) -> ContainerState | None:
 
 
 def _is_locked(folder: Path) -> bool:
-    """Say whether a supervisor lives."""
-    try:
-        lock = os.open(folder / "lock", os.O_RDWR)
-    except FileNotFoundError:
+    """Say whether a supervisor looks after a container."""
+    lock = _open_lock(folder)
+    if lock is None:
         return False
     with _Closing(lock):
-        try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+        return _is_held(lock)
+
+
+async def _until_unsupervised(folder: Path) -> bool:
+    """Wait until a container's supervisor lets go of it; False at once if its lock cannot tell that."""
+    lock = _open_lock(folder)
+    if lock is None:
+        return False
+    with _Closing(lock):
+        if not stat.S_ISFIFO(os.fstat(lock).st_mode) or not _is_held(lock):
+            return False
+        await trio.lowlevel.wait_readable(lock)
+    return True
+
+
+def _open_lock(folder: Path) -> int | None:
+    try:
+        return os.open(f"{folder}/lock", os.O_RDONLY | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return None
+
+
+def _is_held(lock: int) -> bool:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
     return False
 
 
@@ -431,4 +424,4 @@ def _pidfd(process: dict[str, Any] | None) -> int | None:
 def _vanished(process: dict[str, Any] | None) -> str:
     if process is not None and process["bootId"] != boot_id():
         return "ContainerVanishedError: the machine was restarted; the exit code is unknown"
-    return "ContainerVanishedError: its supervisor was killed; the exit code is unknown"
+    return SUPERVISOR_KILLED

@@ -1,6 +1,10 @@
-"""The parts of ``agent.supervisor``. They import the standard library and each other, and nothing else.
+"""The parts of ``agent.supervisor``. They import the standard library, each other, and ``pidfd``.
 
-* ``state``: files that are written whole, and what identifies a process;
+* ``server``: takes the agent's requests, and gives each a thread;
+* ``container``: one container from its start to its recorded end;
+* ``launch``: a process that waits for a word before it executes its command;
+* ``isolation``: how a process takes on a container's user, limits, network and mounts;
 * ``output``: a container's log files;
-* ``isolation``: how a process takes on a container's user, limits, network and mounts.
+* ``state``: files that are written whole, and what identifies a process;
+* ``redo``: makes many such files durable with one sync.
 """

@@ -9,15 +9,17 @@ import resource
 import signal
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from agent.supervision.state import boot_id, start_time
+from agent.supervision.state import is_alive, read_json, write_all
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SLAVE = 1, 32, 4096, 16384, 1 << 19
 PR_SET_NO_NEW_PRIVS = 38
+MFD_CLOEXEC = 1
 GIVEN = "SYNOD_GIVEN_"
+"""Before the names of secrets, in the environment of a supervisor of release 0.2.0."""
 MOUNT_FLAGS = {"nosuid": 2, "nodev": 4, "noexec": 8, "noatime": 1024, "nodiratime": 2048, "relatime": 1 << 21}
 CHILD_SIGNALS = (
     signal.SIGPIPE,  # Python ignores it and SIGXFSZ, and what is ignored stays so in a program
@@ -39,7 +41,7 @@ def enter(spec: dict[str, Any]) -> None:
             protect(spec.get("readOnly", ()), spec.get("files", {}))
             what = "control group"
         for procs in spec.get("cgroups", ()):
-            with open(procs, "w", encoding="ascii") as file:  # noqa: PTH123
+            with open(procs, "w", encoding="ascii") as file:
                 file.write("0")
         for number, soft, hard in spec.get("limits", ()):
             what = f"ulimit {number} {soft}:{hard}"
@@ -83,32 +85,89 @@ def join_network(namespace: int) -> None:
 
 
 def network_of(folder: str) -> int | None:
-    """Return the network of the container of a folder, an open file; None where nothing of it lives."""
-    for name in ("supervisor", "process"):
-        try:
-            with open(f"{folder}/{name}.json", encoding="utf-8") as file:  # noqa: PTH123
-                known = json.load(file)
-            namespace = os.open(f"/proc/{known['pid']}/ns/net", os.O_RDONLY)
-        except (OSError, ValueError):
-            continue
-        if known["bootId"] == boot_id() and start_time(known["pid"]) == known["startTime"]:
+    """Return the network of the container of a folder, an open file; None if nothing of it lives."""
+    supervisor = read_json(f"{folder}/supervisor.json")
+    if (held := _held(supervisor, "network")) is not None:
+        if not os.path.exists(f"{folder}/exit.json"):  # after that, another namespace may have its numbers
+            return held
+        os.close(held)
+    for known in (supervisor, read_json(f"{folder}/process.json")):
+        if (namespace := _open_of(known, "ns/net")) is not None:
             return namespace
-        os.close(namespace)
     return None
 
 
 def variables_of(folder: str) -> dict[str, str]:
-    """Return the variables of the container of a folder that are in no file: its supervisor has them."""
+    """Return the variables of the container of a folder that are in no file on disk."""
+    supervisor = read_json(f"{folder}/supervisor.json") or {}
+    if "shared" not in supervisor:
+        return dict(given_variables(_environment(supervisor).items()))
+    if (held := _held(supervisor, "variables")) is not None:
+        try:
+            return read_variables(held)
+        finally:
+            os.close(held)
+    names = supervisor.get("variableNames", ())  # the supervisor that had them was killed
+    own = _environment(read_json(f"{folder}/process.json")) if names else {}
+    return {name: own[name] for name in names if name in own}
+
+
+def hold_variables(variables: Mapping[str, str]) -> int:
+    """Return an open file that has these variables, and is in memory only."""
+    import ctypes
+
+    file: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"variables", MFD_CLOEXEC)
+    if file < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
-        with open(f"{folder}/supervisor.json", encoding="utf-8") as file:  # noqa: PTH123
-            known = json.load(file)
-        with open(f"/proc/{known['pid']}/environ", "rb") as file:  # noqa: PTH123
-            variables = os.fsdecode(file.read()).split("\0")
-    except (OSError, ValueError):
+        write_all(file, json.dumps(variables).encode())
+    except OSError:
+        os.close(file)
+        raise
+    return file
+
+
+def read_variables(file: int) -> dict[str, str]:
+    return dict(json.loads(os.pread(file, os.fstat(file).st_size, 0)))
+
+
+def _held(supervisor: dict[str, Any] | None, what: str) -> int | None:
+    """Open a file that a shared supervisor holds for one container."""
+    if supervisor is None or what not in supervisor:
+        return None
+    number, device, inode = supervisor[what]
+    path = f"/proc/{supervisor['shared']['pid']}/fd/{number}"
+    try:
+        handle = os.open(path, os.O_PATH)  # by now the number may be another container's pipe
+    except OSError:
+        return None
+    try:
+        facts = os.fstat(handle)
+        is_same = (facts.st_dev, facts.st_ino) == (device, inode) and is_alive(supervisor["shared"])
+        return os.open(f"/proc/self/fd/{handle}", os.O_RDONLY) if is_same else None
+    finally:
+        os.close(handle)
+
+
+def _open_of(process: dict[str, Any] | None, name: str) -> int | None:
+    """Open a file in ``/proc`` of the process that was written down."""
+    if not process:
+        return None
+    try:
+        file = os.open(f"/proc/{process['pid']}/{name}", os.O_RDONLY)
+    except OSError:
+        return None
+    if is_alive(process):
+        return file
+    os.close(file)
+    return None
+
+
+def _environment(process: dict[str, Any] | None) -> dict[str, str]:
+    if (opened := _open_of(process, "environ")) is None:
         return {}
-    if known["bootId"] != boot_id() or start_time(known["pid"]) != known["startTime"]:
-        return {}
-    return dict(given_variables(each.partition("=")[::2] for each in variables))
+    with open(opened, "rb") as file:
+        return dict(each.partition("=")[::2] for each in os.fsdecode(file.read()).split("\0"))
 
 
 def given_variables(variables: Iterable[tuple[str, str]]) -> Iterator[tuple[str, str]]:
@@ -117,7 +176,7 @@ def given_variables(variables: Iterable[tuple[str, str]]) -> Iterator[tuple[str,
 
 def mount_table() -> list[tuple[str, list[str]]]:
     """Return (mount point, options) of each mount that this process sees."""
-    with open("/proc/self/mountinfo", "rb") as file:  # noqa: PTH123
+    with open("/proc/self/mountinfo", "rb") as file:
         rows = [line.split(b" ") for line in file]
     return [
         (os.fsdecode(row[4].decode("unicode_escape").encode("latin-1")), row[5].decode().split(","))

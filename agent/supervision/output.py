@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
 
 TIMES = ".times"
@@ -15,9 +14,11 @@ MARKS_BYTES_MIN = 65536
 """So much may be written down of any log, however small it is to be."""
 
 
-def complain(text: str) -> None:
+def complain(folder: str, text: str) -> None:
+    """Note a problem of one container in its directory."""
     try:
-        print(text, file=sys.stderr, flush=True)
+        with open(f"{folder}/supervisor.log", "a", encoding="utf-8", errors="replace") as file:
+            print(text, file=file)
     except OSError:
         pass  # that file is on the same disk
 
@@ -47,7 +48,7 @@ class Log:
         was_losing = self.lost > 0
         self.lost += len(data) if was_losing else self.put(data)
         if self.lost and not was_losing:
-            complain(f"output is lost: {self.why}")
+            complain(os.path.dirname(self.path), f"output is lost: {self.why}")
 
     def put(self, data: bytes) -> int:
         """Return how many bytes could not be written."""
@@ -86,7 +87,8 @@ class Log:
 
     def close(self) -> None:
         for file in (self.fd, self.times):
-            os.close(file)
+            if file >= 0:
+                os.close(file)
         self.fd = self.times = -1
 
     def mark(self, now: int) -> None:
@@ -111,7 +113,7 @@ class Log:
             for number in range(self.files_max - 1, 0, -1):
                 older = self.path if number == 1 else f"{self.path}.{number - 1}"
                 try:
-                    os.replace(older + end, f"{self.path}.{number}{end}")  # noqa: PTH105
+                    os.replace(older + end, f"{self.path}.{number}{end}")
                 except FileNotFoundError:
                     pass  # there are not so many yet
 
@@ -129,7 +131,7 @@ class Spool(Log):
         self.path = f"{path}.{self.before}"
 
     def starts(self) -> list[int]:
-        names = (name.partition(".") for name in os.listdir(os.path.dirname(self.stem)))  # noqa: PTH120, PTH208
+        names = (name.partition(".") for name in os.listdir(os.path.dirname(self.stem)))
         return sorted(int(end) for stem, _, end in names if stem == SPOOL and end.isdecimal())
 
     def rotate(self) -> None:
@@ -139,6 +141,6 @@ class Spool(Log):
         for start in self.starts()[: 1 - self.files_max]:
             for end in ("", TIMES):
                 try:
-                    os.unlink(f"{self.stem}.{start}{end}")  # noqa: PTH108
+                    os.unlink(f"{self.stem}.{start}{end}")
                 except FileNotFoundError:
                     pass  # the agent was faster

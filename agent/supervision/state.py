@@ -4,27 +4,76 @@ from __future__ import annotations
 
 import json
 import os
+from functools import cache
 from typing import Any
+
+READ_BYTES = 65536
+STATE, START_TIME, EXIT_STATUS = 0, 19, 49
+"""Places in what ``stat_of`` returns."""
 
 
 def write_json(path: str, value: dict[str, Any]) -> None:
     """Write a file whole or not at all, durably."""
     temporary = f"{path}.{os.getpid()}.tmp"
-    with open(temporary, "w", encoding="utf-8") as file:  # noqa: PTH123  (pathlib costs start-up time)
+    with open(temporary, "w", encoding="utf-8") as file:
         json.dump(value, file)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(temporary, path)  # noqa: PTH105
-    folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)  # noqa: PTH120
+    os.replace(temporary, path)
+    folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
     try:
         os.fsync(folder)
     finally:
         os.close(folder)
 
 
+def put_text(path: str, text: str) -> None:
+    """Write a file whole or not at all, as long as the machine stays up. ``redo`` makes it durable."""
+    os.replace(stage_text(path, text), path)
+
+
+def stage_text(path: str, text: str) -> str:
+    """Write what is to replace a file; return its temporary name."""
+    temporary = f"{path}.{os.getpid()}.tmp"
+    file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o666)
+    try:
+        write_all(file, text.encode())
+    finally:
+        os.close(file)
+    return temporary
+
+
+def write_all(file: int, data: bytes) -> None:
+    while data:
+        data = data[os.write(file, data) :]
+
+
+def read_bytes(path: str | os.PathLike[str]) -> bytes:
+    """Return a small file, with a third of the system calls that ``open`` makes."""
+    file = os.open(path, os.O_RDONLY)
+    try:
+        data = piece = os.read(file, READ_BYTES)
+        while len(piece) == READ_BYTES:
+            piece = os.read(file, READ_BYTES)
+            data += piece
+    finally:
+        os.close(file)
+    return data
+
+
+def read_json(path: str | os.PathLike[str]) -> dict[str, Any] | None:
+    """Return a file of the supervisor's; None if there is none, or it is not whole."""
+    try:
+        value = json.loads(read_bytes(path))
+    except (FileNotFoundError, IsADirectoryError, ValueError):
+        return None
+    return value if isinstance(value, dict) else None
+
+
+@cache
 def boot_id() -> str:
     """Return what tells one start of the machine from another: pids mean nothing across them."""
-    with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:  # noqa: PTH123
+    with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
         return file.read().strip()
 
 
@@ -33,10 +82,27 @@ def start_time(pid: int) -> int | None:
 
     A pid and its start time together name one process for as long as the machine is up.
     """
+    fields = stat_of(pid)
+    return None if not fields or fields[STATE] in b"ZX" else int(fields[START_TIME])
+
+
+def stat_of(pid: int) -> list[bytes]:
+    """Return the fields of ``/proc/PID/stat`` that follow the name; none if there is no such process."""
     try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:  # noqa: PTH123
-            stat = file.read()
-    except OSError:
-        return None
-    fields = stat[stat.rindex(")") + 2 :].split()  # the name before it may hold anything
-    return None if fields[0] in "ZX" else int(fields[19])
+        return read_bytes(f"/proc/{pid}/stat").rpartition(b")")[2].split()  # the name may hold anything
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return []
+
+
+def identify(pid: int) -> dict[str, Any]:
+    """Return what names a process, even one that has exited and was not waited for."""
+    return {"pid": pid, "startTime": int(stat_of(pid)[START_TIME]), "bootId": boot_id()}
+
+
+def is_alive(process: dict[str, Any] | None) -> bool:
+    """Say whether a process is the one that was written down, and not a later one of the same pid."""
+    return (
+        process is not None
+        and process["bootId"] == boot_id()
+        and start_time(process["pid"]) == process["startTime"] is not None
+    )

@@ -5,11 +5,15 @@ Those are compiled against old kernel headers; the kernel that they run on has t
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
+import sys
 
 _SEND_SIGNAL, _OPEN = 424, 434
 """System call numbers: the same on every architecture but Alpha and MIPS."""
+_GET_INFO, _INFO_BYTES, _INFO_EXIT = 0xC040FF0B, 64, 8
+"""PIDFD_GET_INFO, the first size of its structure, and the bit for the exit status."""
 
 
 def open_pidfd(pid: int) -> int:
@@ -28,6 +32,16 @@ def send_signal(pidfd: int, number: int) -> None:
         signal.pidfd_send_signal(pidfd, number)
     else:
         _call(_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def exit_status(pidfd: int) -> int | None:
+    """Return the wait status of a process that its parent has reaped; None before Linux 6.15."""
+    try:
+        info = fcntl.ioctl(pidfd, _GET_INFO, _INFO_EXIT.to_bytes(8, sys.byteorder).ljust(_INFO_BYTES, b"\0"))
+    except OSError:
+        return None
+    is_known = int.from_bytes(info[:8], sys.byteorder) & _INFO_EXIT
+    return int.from_bytes(info[-4:], sys.byteorder) if is_known else None
 
 
 def _call(*arguments: int) -> int:

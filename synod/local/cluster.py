@@ -43,7 +43,7 @@ from synod.local.state import (
     require_free,
     require_port,
 )
-from synod.local.tasks import stop_tasks, supervisors
+from synod.local.tasks import containers, stop_tasks
 from synod.local.view import NodeView, ballot_of, view_of, what_is_missing
 
 if TYPE_CHECKING:
@@ -360,12 +360,12 @@ class LocalCluster(ClusterPlan):
         return [names[ref] for ref in stop_all(list(names), self._children, patience_s=patience_s)]
 
     def tasks_of(self, agent: int) -> list[ProcessRef]:
-        """Return the supervisors of the tasks that run under one agent's folder."""
-        return supervisors([self.agent_folder(agent)])
+        """Return the first process of each container that runs under one agent's folder."""
+        return containers([self.agent_folder(agent)])
 
     def tasks(self) -> list[ProcessRef]:
-        """Return the supervisors of all tasks that run under this folder, whoever started them."""
-        return supervisors(self.agent_folder(plan.agent) for plan in self._file.read().agents)
+        """Return the first process of each container that runs under this folder, whoever started it."""
+        return containers(self.agent_folder(plan.agent) for plan in self._file.read().agents)
 
     # -- looking ------------------------------------------------------------------------
 

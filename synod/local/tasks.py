@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
 from collections.abc import Iterable
 from pathlib import Path
@@ -33,11 +34,24 @@ def _facts(agent: Path) -> dict[str, object]:
         return {}
 
 
+def containers(agents: Iterable[Path]) -> list[ProcessRef]:
+    """Return the first processes of the containers that run under these agents' folders."""
+    return _recorded(agents, "process.json")
+
+
 def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
-    """Return the supervisors of the tasks that run under these agents' folders."""
+    """Return the supervisors that live under these agents' folders."""
+    agents = list(agents)
+    logs = (log.name.split(".") for agent in agents for log in sorted(agent.glob("redo/supervisor.*.*")))
+    shared = [(ProcessRef.of(int(pid)), start) for _, pid, start, *_ in logs if pid.isdecimal()]
+    alive = [ref for ref, start in shared if ref is not None and ref.started.endswith(f":{start}")]
+    return alive + _recorded(agents, "supervisor.json")  # those of release 0.2.0
+
+
+def _recorded(agents: Iterable[Path], name: str) -> list[ProcessRef]:
     found = []
     for agent in agents:
-        for file in sorted(agent.glob("tasks/*/**/supervisor.json")):
+        for file in sorted([*agent.glob(f"tasks/*/*/{name}"), *agent.glob(f"tasks/*/*/restart.*/{name}")]):
             with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
                 facts = json.loads(file.read_text())
                 found.append(ProcessRef(int(facts["pid"]), f"{facts['bootId']}:{facts['startTime']}"))
@@ -47,12 +61,13 @@ def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
 def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
     """Stop all tasks under these agents' folders; beside each the socket of its Docker engine, or nothing."""
     agents = list(agents)
-    # A supervisor passes SIGTERM on, and kills its task at SIGUSR1; killed itself, it could not.
-    for sig, patience_s in ((signal.SIGTERM, TERM_PATIENCE_S), (signal.SIGUSR1, KILL_PATIENCE_S)):
-        left = supervisors(folder for folder, _socket in agents)
-        for ref in left:
-            ref.signal(sig)
-        wait_ended(left, children, patience_s)
+    folders = [folder for folder, _socket in agents]
+    for sig, patience_s in ((signal.SIGTERM, TERM_PATIENCE_S), (signal.SIGKILL, KILL_PATIENCE_S)):
+        for ref in containers(folders):
+            with contextlib.suppress(OSError):  # it has just exited
+                os.killpg(ref.pid, sig)
+        # Supervisors record each exit, and then leave by themselves.
+        wait_ended([*containers(folders), *supervisors(folders)], children, patience_s)
     for folder, socket in agents:
         instance = instance_of(folder)
         if socket and instance:

@@ -24,14 +24,15 @@ from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind, run
 from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
+from agent.process.supervisors import Supervisors
 
 STEPS: dict[str, tuple[Any, str]] = {
     "write": (AgentFolder, "write"),
     "report": (Agent, "_report"),
     "forget": (Agent, "_forget_records"),
     "remove": (AgentFolder, "remove"),
-    "spec": (agent.process.runtime, "write_json"),
-    "spawn": (ProcessRuntime, "_spawn"),
+    "spec": (agent.process.runtime, "put_text"),
+    "spawn": (Supervisors, "request"),
     "signal": (ProcessRuntime, "signal"),
     "join": (TaskNetwork, "make"),
     "network": (agent.net.network, "run"),

@@ -6,6 +6,7 @@ import gzip
 import json
 import random
 from collections.abc import Generator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, cast
 
@@ -19,7 +20,9 @@ from agent.logs.engine import EngineLog, Message, of_engine
 from agent.logs.lines import LINE_BYTES_MAX, NO_ROOM, OVERFLOWED, Wanted
 from agent.logs.store import DROPPED, Store
 from agent.process.spec import LogLimits
-from agent.supervisor import Log, write_end
+from agent.supervision.container import write_end
+from agent.supervision.redo import RedoLog
+from agent.supervisor import Log
 from cluster.records.logs import DAY_MS, GroupRules
 from tests.dockerd import Dockerd
 from tests.support.agent.docker import ended, host, started
@@ -88,7 +91,8 @@ def test_output_that_was_lost_at_the_very_end_is_marked(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     log.write(b"lost\n")
     (tmp_path / "log").rmdir()
-    write_end(str(tmp_path), {"exitCode": 0}, log)
+    with closing(RedoLog(str(tmp_path), "test")) as redo:
+        write_end(redo, str(tmp_path), {"exitCode": 0}, log)
     log.close()
     assert "[synod] 5 bytes were dropped here" in (tmp_path / "log").read_text()
 
@@ -96,10 +100,11 @@ def test_output_that_was_lost_at_the_very_end_is_marked(tmp_path: Path) -> None:
 def test_an_exit_code_waits_for_room_although_its_complaint_has_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("agent.supervisor.write_json", no_room)
+    monkeypatch.setattr("agent.supervision.container.put_text", no_room)
     monkeypatch.setattr("agent.supervision.output.print", no_room, raising=False)
-    monkeypatch.setattr("agent.supervisor.time.sleep", lambda _seconds: monkeypatch.undo())
-    write_end(str(tmp_path), {"exitCode": 3})
+    monkeypatch.setattr("agent.supervision.container.time.sleep", lambda _seconds: monkeypatch.undo())
+    with closing(RedoLog(str(tmp_path), "test")) as redo:
+        write_end(redo, str(tmp_path), {"exitCode": 3})
     assert json.loads((tmp_path / "exit.json").read_text()) == {"exitCode": 3}
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import os
+import errno
 import shutil
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -379,7 +380,7 @@ async def test_a_lease_lost_during_a_slow_stop_does_not_end_the_agent_of_a_dereg
 
 
 async def test_what_cannot_be_remembered_is_not_acted_on_until_the_disk_takes_it(
-    tmp_path: Path, autojump_clock: MockClock
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with world(tmp_path) as here:
         runtime = memory_runtime()
@@ -388,15 +389,15 @@ async def test_what_cannot_be_remembered_is_not_acted_on_until_the_disk_takes_it
             await here.until_connected()
             first = await here.run_one(await here.define())
             await here.until_status(first, "RUNNING")
-            in_the_way = tmp_path / "a" / f"agent.json.{os.getpid()}.tmp"
-            in_the_way.mkdir()
+            full = OSError(errno.ENOSPC, "No space left on device")
+            monkeypatch.setattr("agent.supervision.redo.write_all", Mock(side_effect=full))
             second = await here.run_one(await here.define())
             runtime.finish(first, "main")
             await here.until_status(first, "STOPPED")
             await trio.sleep(100)
             assert (await here.now()).instances(CLUSTER)[0].connected and not agent.ended.is_set()
             assert runtime.starts == [(first, "main")]
-            in_the_way.rmdir()
+            monkeypatch.undo()
             await here.until_status(second, "RUNNING")
         assert [log["action"] for log in logs if log["event"] == "machine.refused"] == ["remember"]
 

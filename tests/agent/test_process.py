@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import sys
 from pathlib import Path
@@ -39,14 +38,6 @@ async def test_restarts_leave_two_directories_and_all_output(machine: Machine) -
         assert (await ended(runtime)).attempt == attempt
     assert sorted(path.name for path in machine.file("").glob("restart.*")) == ["restart.3", "restart.4"]
     assert machine.log().split() == list("01234")
-
-
-async def test_a_supervisor_ends_although_its_directory_is_gone(machine: Machine) -> None:
-    state = await started(machine.agent(), local_task("sleep", "600"))
-    supervisor = json.loads(machine.file("supervisor.json").read_text())["pid"]
-    shutil.rmtree(machine.folder / "tasks")
-    os.kill(int(state.runtime_id or ""), signal.SIGKILL)
-    await eventually(lambda: start_time(supervisor) is None)
 
 
 async def test_a_command_runs_and_its_exit_code_and_output_are_kept(machine: Machine) -> None:
@@ -178,30 +169,6 @@ async def test_the_log_keeps_the_newest_output_within_its_limit(machine: Machine
     assert len(machine.log()) >= 10_000
 
 
-async def test_a_killed_supervisor_leaves_the_task_running_and_says_that_its_code_is_lost(
-    machine: Machine,
-) -> None:
-    runtime = machine.agent()
-    await started(runtime, local_task("sleep", "600"))
-    state = await runtime.inspect("t1", "main")
-    supervisor = json.loads(machine.file("supervisor.json").read_text())["pid"]
-    os.kill(supervisor, signal.SIGKILL)
-    await eventually(lambda: start_time(supervisor) is None)
-    after = machine.agent()
-    with trio.fail_after(DEADLINE_S):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(after.changed, "t1", "main", state)
-            await trio.testing.wait_all_tasks_blocked()
-            assert await after.inspect("t1", "main") == state
-            assert await after.signal("t1", "main", kill=False)
-    state = await after.inspect("t1", "main")
-    assert state.phase is Phase.STOPPED
-    assert state.exit_code is None
-    assert state.reason == "ContainerVanishedError: its supervisor was killed; the exit code is unknown"
-    await started(after, local_task("sleep", "600"))
-    assert await after.inspect("t1", "main") == state, "it must not run a second time"
-
-
 async def test_after_a_restart_of_the_machine_a_pid_means_nothing(machine: Machine) -> None:
     runtime = machine.agent()
     await started(runtime, local_task("true"))
@@ -259,6 +226,7 @@ async def test_an_exit_code_waits_until_the_disk_takes_it(machine: Machine) -> N
     machine.file("exit.json").mkdir(parents=True)
     runtime = machine.agent()
     await started(runtime, local_task("sh", "-c", "exit 5"))
+    await eventually(machine.file("supervisor.log").exists)
     await eventually(lambda: "cannot be written yet" in machine.file("supervisor.log").read_text())
     assert (await machine.agent().inspect("t1", "main")).phase is Phase.RUNNING, (
         "its claim is not released yet"

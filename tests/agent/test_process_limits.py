@@ -137,7 +137,9 @@ async def test_removing_a_task_kills_what_its_supervisor_could_not(machine: Mach
     await until_logged(machine, "\n")
     escaped = int(machine.log())
     for file in ("supervisor.json", "process.json"):
-        os.kill(int(machine.file(file).read_text().partition('"pid": ')[2].partition(",")[0]), 9)
+        pid = int(machine.file(file).read_text().partition('"pid": ')[2].partition(",")[0])
+        os.kill(pid, 9)
+        await eventually(lambda pid=pid: start_time(pid) is None)
     assert (await ended(runtime)).reason is not None
     await runtime.remove(local)
     await eventually(lambda: start_time(escaped) is None)

@@ -23,7 +23,7 @@ class Wrote:
         self.folder, self.now = folder, 1_000.0
         self.container = folder / "tasks" / "t" / "main"
         self.container.mkdir(parents=True)
-        monkeypatch.setattr("agent.supervisor.time.time", lambda: self.now)
+        monkeypatch.setattr("agent.supervision.output.time.time", lambda: self.now)
         self.size, self.files = size, files
         self.restart()
 

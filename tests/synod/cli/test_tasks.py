@@ -216,24 +216,24 @@ def test_wrong_names(synod: Synod) -> None:
 def test_a_task_outlives_its_agent_and_comes_back_to_it(synod: Synod, here: LocalCluster) -> None:
     [task] = placed(synod("run", "--attributes", "rack=r1", *SLEEP))
     wait_for_output(synod, task)
-    [supervisor] = here.tasks()
+    [process] = here.tasks()
     here.kill_agent(1)
-    assert supervisor.alive
+    assert process.alive
     here.start_agent(1)
     here.wait_agents(READY_S)
     assert [row["task"] for row in tasks(synod)] == [task]
-    assert here.tasks() == [supervisor]
+    assert here.tasks() == [process]
     assert synod("stop", "--wait", task).code == 0
-    assert not supervisor.alive
+    assert not process.alive
 
 
 def test_down_stops_tasks_and_up_reports_them(synod: Synod, here: LocalCluster) -> None:
     [task] = placed(synod("run", *SLEEP))
     wait_for_output(synod, task)
-    [supervisor] = here.tasks()
+    [process] = here.tasks()
     done = synod("down")
     assert done.out.startswith("stopped 1 node, 2 agents and 1 task")
-    assert not supervisor.alive
+    assert not process.alive
     assert here.tasks() == []
     assert synod("up", "--detach").code == 0
     with synod_process("logs", task, "--follow", "--dir", str(here.folder)) as process:
