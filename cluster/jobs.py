@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 from cluster import keys
 from cluster.codec import RecordInvalid
+from cluster.feed import Feed
 from cluster.ops import ClusterError, near
 from cluster.records.jobs import Attempt
 from cluster.state import ClusterState, JobView
@@ -16,6 +17,7 @@ from journal.offers import prefix_range
 
 NAME_CHARACTERS_MAX = 128
 """Of a job's name, as far as it is part of the id."""
+PAGE_TASKS = 500
 
 
 class JobNotFound(ClusterError):
@@ -70,6 +72,24 @@ async def ended_attempts(
         start, end = (keys.attempts_of_task(cluster, job_id, step, n) for n in (indexes.start, indexes.stop))
     reply = await journal.scan(start, end, limit=limit)
     return list(_decoded(record.value for _key, record in reply.items))
+
+
+async def attempt_pages(
+    journal: Journal, feed: Feed, cluster: str, job_id: str, step: str, indexes: range
+) -> AsyncIterator[list[Attempt]]:
+    """Yield the attempts of some tasks that were placed, ended or not, by index and number."""
+    for start in range(indexes.start, indexes.stop, PAGE_TASKS):
+        page = range(start, min(start + PAGE_TASKS, indexes.stop))
+        view = feed.state.job(
+            cluster, job_id
+        )  # first: an attempt that ends meanwhile is found twice, not lost
+        still_open = [at.record for at in view.open.values() if at.record.step == step] if view else []
+        ended = await ended_attempts(journal, cluster, job_id, step, page)
+        found = {
+            (it.index, it.number): it for it in (*still_open, *ended) if it.index in page and it.instance
+        }
+        if found:
+            yield [found[key] for key in sorted(found)]
 
 
 def _decoded(values: Iterable[bytes]) -> Iterable[Attempt]:

@@ -35,6 +35,7 @@ _OF_DEFINITION = frozenset(
         *("family", "revision", "cpu", "memory", "containerDefinitions", "volumes", "placementConstraints"),
         *("requiresCompatibilities", "runtimePlatform", "executionRoleArn", "sandbox", "tags", "status"),
         *("registeredAt", "registeredBy", "deregisteredAt", "deleteRequestedAt", "erasedAt", "networkMode"),
+        *("jobDigest", "unusedSince"),
         "asked",  # how the API was told all this
     }
 )

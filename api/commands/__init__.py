@@ -26,6 +26,8 @@ OPERATIONS = {
     for module, operations in {
         "tasks": ("ListTasks", "RunCommand", "StopTasks", "WaitTasks"),
         "queue": ("ListQueue", "DequeueRuns"),
+        "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts", "CancelJob", "RetryJob"),
+        "job_logs": ("GetJobLogs",),
         "services": (
             *("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
             "WaitDeployment",

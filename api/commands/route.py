@@ -16,11 +16,13 @@ from typing import Any
 
 import trio
 
+from agent.client.logs import LogReader
 from api.auth.policy.needs import Need
 from api.aws.errors import REFUSALS, ApiError, malformed, server
 from api.commands import PATH, READS
 from api.commands.session import Json, Permissions, Session
 from api.console import wire
+from api.console.inside import access_of
 from api.console.viewer import Viewer
 from api.core.calls import Call
 from api.core.routes import Route, Visit
@@ -133,6 +135,9 @@ class _Remote(Session, AsyncIterator[bytes]):
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
         assert self.visit.invoke is not None
         return await self.visit.invoke(service, operation, params)
+
+    def log_reader(self) -> LogReader:
+        return LogReader(access=access_of(self.visit))
 
     @contextmanager
     def reading_events(self) -> Iterator[Hub]:

@@ -25,6 +25,7 @@ from cluster.ops import ClusterError, near
 from journal.client import Journal
 
 if TYPE_CHECKING:
+    from agent.client.logs import LogReader
     from api.core.calls import Call
     from api.stream.hub import Hub
     from cluster.feed import Feed
@@ -122,6 +123,10 @@ class Session(ABC):
     @abstractmethod
     def note(self, line: str) -> None:
         """Have a line printed on the command's standard error."""
+
+    @abstractmethod
+    def log_reader(self) -> LogReader:
+        """Return what asks agents for logs, under this process's identity. It checks no permissions."""
 
     def reading_events(self) -> AbstractContextManager[Hub | None]:
         """Take a place among an API process's readers of events, and enter with their hub, if any."""

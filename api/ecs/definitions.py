@@ -85,9 +85,20 @@ _MOUNT_OPTIONS = """volumes(
 )
 async def register_task_definition(call: Call) -> Mapping[str, Any]:
     """Register the next revision of a family. Its number was never used before."""
-    family = call.get("family", "")
+    first = checked_definition(call)
+
+    def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
+        record = replace(first, revision=state.next_revision(first.family))
+        return offers.register_task_definition(record, at=state.revision), record
+
+    record = await call.change(decide)
+    return {"taskDefinition": present.definition(call, record), "tags": present.tags(record.tags) or None}
+
+
+def checked_definition(call: Call) -> TaskDefinition:
+    """Return what a call of RegisterTaskDefinition describes, as revision 1. Raises ``ApiError``."""
     with translate(NameInvalid, client, "Invalid family: {}"):
-        check_name(family, "family")
+        check_name(call.get("family", ""), "family")
     fields, tags = _fields(call), tags_of(call)
     first = _record({**fields, "revision": 1}, tags)
     check_definition(first)
@@ -95,15 +106,7 @@ async def register_task_definition(call: Call) -> Mapping[str, Any]:
     shown = present.definition(call, first)
     sent = {name: value for name, value in call.params.items() if name in shown}
     changes = difference(sent, {name: shown[name] for name in sent})
-    if changes:
-        fields[present.ASKED] = changes
-
-    def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
-        record = _record({**fields, "revision": state.next_revision(family)}, tags)
-        return offers.register_task_definition(record, at=state.revision), record
-
-    record = await call.change(decide)
-    return {"taskDefinition": present.definition(call, record), "tags": present.tags(tags) or None}
+    return replace(first, extra={**first.extra, present.ASKED: changes}) if changes else first
 
 
 def _fields(call: Call) -> dict[str, Any]:

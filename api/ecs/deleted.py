@@ -7,16 +7,21 @@ instances and definitions, then the cluster. Every offer is conditional on the r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from cluster import keys, offers
 from cluster.kinds import Kind
-from cluster.records import ClusterStatus, InstanceStatus, ServiceStatus
+from cluster.offers.common import put_if
+from cluster.records import ClusterStatus, DefinitionStatus, InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
 from journal.clocks import is_future
 from journal.offers import Offer
 from journal.types import Revision
+
+JOB_DEFINITION_KEEP_S = 3_600.0
+"""How long a definition that was registered for a job stays once nothing refers to it."""
 
 
 class Unused(NamedTuple):
@@ -95,7 +100,7 @@ def definitions(state: ClusterState, before: float, now: float) -> Iterator[Offe
     highest revision of a family leaves a placeholder, so that its number is not used again. A deletion that
     a wrong clock dated in the future counts as past.
     """
-    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE):
+    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB):
         return
     named: set[str] | None = None
     for at, is_highest in state.deleted_definitions():
@@ -113,9 +118,40 @@ def definitions(state: ClusterState, before: float, now: float) -> Iterator[Offe
             yield offers.forget_task_definition(definition, at.revision)
 
 
+def job_definitions(state: ClusterState, now: float) -> Iterator[Offer]:
+    """Yield offers that mark the definitions of jobs that nothing refers to, and delete those that stayed so.
+
+    A submission that reuses a definition clears the mark, and is conditional on the record. So one of the two
+    offers is rejected, or the job is in the state from which the next step is decided.
+    """
+    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB):
+        return
+    named: set[str] | None = None
+    for at in (at for family in state.family_names() for at in state.revisions(family)):
+        old, since = at.record, at.record.unused_since
+        if not old.job_digest or old.status is DefinitionStatus.DELETE_IN_PROGRESS:
+            continue
+        if named is None:
+            named = set(_named_definitions(state))
+        if old.name in named or state.has_tasks_of(old.name):
+            new = old if since is None else replace(old, unused_since=None)
+        elif since is None or is_future(since, now):
+            new = replace(old, unused_since=now)
+        elif since < now - JOB_DEFINITION_KEEP_S:
+            deleted = DefinitionStatus.DELETE_IN_PROGRESS
+            new = replace(old, status=deleted, deregistered_at=now, delete_requested_at=now)
+        else:
+            new = old
+        if new is not old:
+            yield put_if(keys.task_definition(old.name), at.revision, new, f"collect definition {old.name}")
+
+
 def _named_definitions(state: ClusterState) -> Iterator[str]:
-    """Yield the task definitions of all services, queued runs and schedules."""
+    """Yield the task definitions of all services, jobs, queued runs and schedules."""
     for cluster in state.cluster_names():
+        yield from (
+            step.run.task_definition for at in state.jobs(cluster).values() for step in at.record.steps
+        )
         for view in state.services(cluster):
             if view.service.status is not ServiceStatus.INACTIVE:
                 yield view.service.task_definition

@@ -29,6 +29,7 @@ from cluster.records.logs import AWSLOGS
 from cluster.secrets import references
 from cluster.state import At, ClusterState
 from cluster.task_keys import role_of
+from journal.types import Revision
 
 Needs = calls.Needs[EcsArns]
 _by_action = by_action("ecs")
@@ -142,6 +143,13 @@ def to_run(
     yield from _given(ecs, at, overrides or {})
     if at is not None:
         yield from to_log(teams, ecs, at.record, ecs.read_cluster(cluster))
+
+
+def to_run_new(arns: EcsArns, cluster: str, record: TaskDefinition, teams: Collection[str]) -> Iterator[Need]:
+    """The same for a revision that is about to be registered, and has no number yet."""
+    yield Need("ecs:RunTask", arns.definition(f"{record.family}:*"), {"ecs:cluster": arns.cluster(cluster)})
+    yield from _given(arns, At(record, Revision(0)), {})
+    yield from to_log(teams, arns, record, cluster)
 
 
 def _given(arns: Arns, at: At[TaskDefinition] | None, overrides: Mapping[str, Any]) -> Iterator[Need]:

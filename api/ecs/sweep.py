@@ -6,7 +6,8 @@
 * Tasks that were to stop on a deregistered instance count as STOPPED once its agent is gone, too: perhaps
   for good, with its machine. That harms nothing if it is not: the instance cannot connect again, so nothing
   is placed there, and its agent stops what was reported STOPPED.
-* Deleted task definitions, services, instances and clusters are erased (``api.ecs.deleted``).
+* Deleted task definitions, services, instances and clusters are erased, and the definitions that jobs no
+  longer need are deleted (``api.ecs.deleted``).
 
 Tokens and tasks that a wrong clock dated in the future are kept as long, counted from when they were seen.
 """
@@ -51,7 +52,8 @@ class Sweep(Controller):
     def reconcile(self, context: Context, key: Key) -> Result:
         state, now, settings = context.state, context.now, self._settings
         if key == ("definitions",):
-            due = deleted.definitions(state, now - settings.sweep_interval_s, now)
+            erased = deleted.definitions(state, now - settings.sweep_interval_s, now)
+            due: Iterator[Offer] = chain(erased, deleted.job_definitions(state, now))
         else:
             grace = self._grace.setdefault(cluster := key[1], deleted.GracePeriod(settings.deleted_keep_s))
             keep_s = {"token_keep_s": settings.token_keep_s, "stopped_keep_s": settings.stopped_keep_s}

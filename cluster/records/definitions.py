@@ -117,6 +117,10 @@ class TaskDefinition(Record):
     execution_role_arn: str = ""
     sandbox: Sandbox | None = None
     """Not ECS's. Set it with ``cluster.sandbox.sandboxed``."""
+    job_digest: str = ""
+    """Not ECS's. Of its content, if it was registered for a job: it is deleted once nothing refers to it."""
+    unused_since: float | None = None
+    """Of such a definition: since when nothing has. Whoever reuses it clears this."""
     tags: tuple[Tag, ...] = ()
     status: DefinitionStatus = DefinitionStatus.ACTIVE
     registered_at: float = 0.0

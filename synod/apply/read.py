@@ -10,12 +10,14 @@ import json
 import operator
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import yaml
 
 from journal.text import printable
+from synod.apply.shape import join
 from synod.json_text import InputInvalid, decode, read_json
 
 FILE_BYTES_MAX = 1 << 20
@@ -25,6 +27,7 @@ VALUES_MAX = 100_000
 CHARACTERS_MAX = 4 * FILE_BYTES_MAX
 """Of one file's names and values, counted in the same way."""
 
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _NULLS = ("", "~", "null", "Null", "NULL")
 _MERGE = "<<"
 _STANDARD_TAG = "tag:yaml.org,2002:"
@@ -55,6 +58,55 @@ def read(data: bytes, source: str) -> list[Any]:
     if any(map(_is_too_deep, documents)):
         raise InputInvalid(f"{source}: it is nested too deeply")
     return documents
+
+
+def lines_of(data: bytes, source: str) -> dict[str, int]:
+    """Return the line of each name and item, by its place as errors have it: ``tasks.fetch.after[0]``.
+
+    Stops at a syntax error, which ``read`` reports. Raises ``InputInvalid`` for a name that appears twice,
+    because in JSON ``read`` does not know its line.
+    """
+    text = _FENCE.sub("", text_of(data, source))
+    if (without := _COMMENT.sub("", text)).lstrip()[:1] in ("{", "["):
+        text = without
+    lines: dict[str, int] = {}
+    levels: list[_Level] = []
+    with suppress(yaml.YAMLError):
+        for event in yaml.parse(text, Loader=_LOADER):
+            if isinstance(event, yaml.CollectionEndEvent):
+                levels.pop()
+            elif isinstance(event, yaml.NodeEvent):
+                line = cast(Any, event).start_mark.line + 1
+                where = levels[-1].take(event, f"{source}:{line}") if levels else ""
+                lines.setdefault(where, line)
+                if isinstance(event, yaml.CollectionStartEvent):
+                    levels.append(_Level(where, isinstance(event, yaml.MappingStartEvent)))
+            if len(levels) > DEPTH_MAX or len(lines) > VALUES_MAX:
+                break
+    return lines
+
+
+@dataclass(slots=True)
+class _Level:
+    """A map or list whose places are being named."""
+
+    where: str
+    is_map: bool
+    count: int = 0
+    name: str = ""
+    names: set[str] = field(default_factory=set)
+
+    def take(self, event: Any, line: str) -> str:
+        """Return the place of its next name, value or item."""
+        self.count += 1
+        if not self.is_map:
+            return f"{self.where}[{self.count - 1}]"
+        if self.count % 2:
+            self.name = getattr(event, "value", _MERGE)
+            if self.name in self.names and self.name != _MERGE:
+                raise InputInvalid(f"{line}: {join(self.where, self.name)}: it appears twice")
+            self.names.add(self.name)
+        return join(self.where, self.name)
 
 
 def text_of(data: bytes, source: str) -> str:
@@ -103,7 +155,7 @@ def _yaml(text: str, source: str) -> list[Any]:
     YAML 1.1, and its composer ends the process where a text is nested deeply enough."""
     builder = _Builder(source)
     try:
-        for event in yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
+        for event in yaml.parse(text, Loader=_LOADER):
             builder.take(event)
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1

@@ -20,6 +20,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
         "apply": ("apply", "Create or update services and task definitions from files."),
         "run": ("tasks", "Run a command as one or more tasks."),
+        "job": ("job", "Run and inspect jobs: graphs of tasks, from files."),
         "plan": ("plan", "Preview where tasks would be placed."),
         "ps": ("tasks", "List tasks."),
         "logs": ("logs_exec", "Print the logs of a task or a service."),

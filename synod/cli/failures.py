@@ -171,6 +171,7 @@ _HINTS = {
     "InstanceNotFound": "`synod instance list` lists the instances.",
     "InstanceAmbiguous": "Give a longer prefix of its id; `synod instance list` lists the instances.",
     "IdentityNotFound": "Nothing was revoked. See `synod ca list`; --unlisted revokes an unknown one.",
+    "JobNotFound": "`synod job list` lists the jobs.",
     "ServiceNotFound": "`synod service list` lists the services.",
     "LeaseNotFound": "Grant a new one with `synod lease grant TTL`.",
 }

@@ -24,6 +24,7 @@ from synod.cli.common import Target, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
 
 if TYPE_CHECKING:
+    from agent.client.logs import LogReader
     from api.core.calls import Call
 
 T = TypeVar("T")
@@ -88,6 +89,11 @@ class _Local(Session):
 
         app = App((await self.context()).api, [import_module(f"api.{service}").SERVICE])
         return await app.invoke(Request(), ROOT, service, operation, params)
+
+    def log_reader(self) -> LogReader:
+        from agent.client.fallback import FallbackReader
+
+        return FallbackReader(self.target.access())
 
     async def send(self, part: Json) -> None:
         self.on_part(part)

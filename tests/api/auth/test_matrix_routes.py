@@ -26,6 +26,7 @@ from api.stream.hub import Hub
 from api.stream.route import Stream
 from cluster.feed import share
 from journal.offers import Offer, Put
+from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import CALLERS, USERS, guarded, signed_by
@@ -42,7 +43,7 @@ OTHERWISE = {
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
-    ".*/synod/WaitTasks": READERS,
+    ".*/synod/Wait(Tasks|Job)": READERS,
     RESET: {"admin"},
 }
 FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"
@@ -105,6 +106,8 @@ def of_commands(app, task):
         "region": "r",
         "account": "1",
         "runs": ["x"],
+        "job": "x",
+        "submission": read_job(b"tasks: {a: {command: 'true'}}", "x", "/x").to_params(),
     }
     called = [
         ("synod", name, {key: given[key] for key in signature(function_of(name)).parameters if key in given})

@@ -1,0 +1,118 @@
+"""Jobs, steps and attempts as ``synod job`` shows them. A row's size does not depend on a step's count."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+
+from api.commands.session import Json
+from cluster import index_sets
+from cluster.records import LastStatus
+from cluster.records.jobs import Attempt, Job, Step
+from cluster.state import ClusterState, JobView
+from cluster.state.jobs import Tally
+
+RUNNING_SHOWN = 20
+
+
+def in_order(job: Job) -> list[Step]:
+    """Return the steps as they were written, except that each comes after those that it depends on."""
+    by_name, ordered = {step.name: step for step in job.steps}, dict[str, Step]()
+    pending = list(reversed(job.steps))
+    while pending:
+        before = [by_name[it.step] for it in pending[-1].after if not it.job and it.step not in ordered]
+        if before:
+            pending += reversed(before)
+        else:
+            step = pending.pop()
+            ordered.setdefault(step.name, step)
+    return list(ordered.values())
+
+
+def job_row(view: JobView) -> Json:
+    job, status, tasks = view.job, view.status, Counter[str]()
+    for tally in view.tallies().values():
+        tasks.update(_counts(tally))
+    return {
+        "job": view.id,
+        "name": job.name,
+        "state": str(status.state),
+        "cancelling": job.cancellation is not None and not status.state.has_ended,
+        "team": job.team,
+        "owner": job.owner,
+        "priority": job.priority,
+        "source": job.source,
+        "retries": job.retries,
+        "submitted_at": job.submitted_at,
+        "started_at": status.started_at,
+        "ended_at": status.ended_at,
+        "reason": status.reason,
+        "count": tasks.total(),
+        "tasks": dict(tasks),
+    }
+
+
+def step_rows(state: ClusterState, view: JobView) -> list[Json]:
+    tallies, waits = view.tallies(), _why_waiting(state, view)
+    return [
+        _step_row(view, step, tallies[step.name], waits.get(step.name, "")) for step in in_order(view.job)
+    ]
+
+
+def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:
+    progress, is_open = view.progress(step.name), bool(tally.waiting or tally.running)
+    has_trouble = tally.failed or tally.skipped or tally.cancelled
+    return {
+        "step": step.name,
+        "state": next(name for name in _PRECEDENCE if getattr(tally, name) or name == "succeeded").upper(),
+        "definition": step.run.task_definition,
+        "after": [f"{it.job}/{it.step}" if it.job else it.step for it in step.after],
+        "when": str(step.when),
+        "count": step.count,
+        "tasks": _counts(tally),
+        "indexes": {name: index_sets.shown(indexes) for name, indexes in tally._asdict().items() if indexes},
+        "started_at": progress.started_at,
+        "ended_at": None if is_open else progress.ended_at,
+        "waiting": waits if tally.waiting else "",
+        "reason": progress.reason if has_trouble else "",
+    }
+
+
+_PRECEDENCE = ("running", "waiting", "failed", "cancelled", "skipped", "succeeded")
+"""A step has the first of these states that one of its tasks has."""
+
+
+def _counts(tally: Tally) -> dict[str, int]:
+    return {name: indexes.bit_count() for name, indexes in tally._asdict().items()}
+
+
+def _why_waiting(state: ClusterState, view: JobView) -> dict[str, str]:
+    return {}
+
+
+def running_rows(state: ClusterState, view: JobView) -> list[Json]:
+    placed = (at.record for at in view.open.values() if at.record.instance)
+    oldest = sorted(placed, key=lambda attempt: (attempt.placed_at or 0.0, attempt.step, attempt.index))
+    return [attempt_row(state, view.cluster, attempt) for attempt in islice(oldest, RUNNING_SHOWN)]
+
+
+def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
+    """Its ``state`` is its outcome, or its task's status until it has one."""
+    shown, started_at = str(attempt.outcome or LastStatus.PENDING), attempt.started_at
+    reasons = [attempt.reason, attempt.stopped_reason]
+    if attempt.outcome is None and (task := state.task(cluster, attempt.task)):
+        shown = "STOPPING" if attempt.stopping else str(task.last_status)
+        started_at = task.status.started_at if task.status else None
+        reasons = [each.reason or "" for each in task.status.containers] if task.status else []
+    return {
+        "step": attempt.step,
+        "index": attempt.index,
+        "attempt": attempt.number,
+        "state": shown,
+        "exit_code": attempt.exit_code,
+        "task": attempt.task,
+        "instance": attempt.instance,
+        "started_at": started_at,
+        "ended_at": attempt.ended_at,
+        "reason": "; ".join(dict.fromkeys(filter(None, reasons))),
+    }

@@ -1,0 +1,224 @@
+"""The operations of ``synod job``. Policies see a job as the tasks that it runs."""
+
+from __future__ import annotations
+
+import random
+import time
+from dataclasses import replace
+from itertools import islice
+from typing import Annotated
+
+import trio
+
+from api.commands import job_rows
+from api.commands.session import Json, Misused, Rejected, Session
+from cluster import index_sets, jobs
+from cluster.offers import jobs as job_offers
+from cluster.ops import ClusterError, near
+from cluster.records.jobs import Attempt, Cancellation, Job, Outcome, Step
+from cluster.state import ClusterState, JobView
+from cluster.submission import Submission
+from cluster.transitions import IllegalTransition
+from cluster.update import change
+from journal.offers import Offer
+
+SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
+PAGE_ROWS = 200
+PROGRESS_INTERVAL_S = 0.5
+PROGRESS_CPU_SHARE = 0.02
+"""Of a process, for one waiting command: in a large cluster, finding out why tasks wait takes a while."""
+FAILURES_OF_STEP, FAILURES_MAX = 3, 12
+"""Failed tasks that a description has in detail."""
+REASON_CHARACTERS_MAX = 255
+
+
+async def submit_job(
+    session: Session, *, cluster: str, submission: Submission, owner: str = "", wait: bool = False
+) -> Json:
+    """Submit a job, and send its row as ``submitted``. With ``wait``, go on as ``wait_job``."""
+    from api.commands.submission import prepare, store
+
+    if wait:
+        await session.permissions.require_own_work(SEE, cluster)
+    prepared, rng = await prepare(session, cluster, submission, owner), random.SystemRandom()
+
+    def decide(_state: ClusterState, job: Job) -> tuple[Offer, str]:
+        job_id = jobs.new_job_id(job.name, rng)
+        return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=time.time())), job_id
+
+    return await _changed(session, cluster, await store(session, prepared, decide), wait=wait)
+
+
+async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
+    """Send a job's ``progress`` when it changes; once it has ended, return what ``describe_job`` does."""
+    job_id, feed = (await visible_job(session, cluster, job)).id, await session.feed()
+    await session.send({"resume": ("WaitJob", {"cluster": cluster, "job": job_id})})
+    sent: dict[str, Json] = {}
+
+    def has_ended(state: ClusterState) -> bool:
+        return current(state, cluster, job_id).state.has_ended
+
+    revision = None
+    while not has_ended(state := feed.state):
+        pause_s = PROGRESS_INTERVAL_S
+        if revision != state.revision:
+            revision, began = state.revision, time.monotonic()
+            view = current(state, cluster, job_id)
+            summary, steps = job_rows.job_row(view), job_rows.step_rows(state, view)
+            pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
+            if changed := [row for row in steps if sent.get(row["step"]) != row]:
+                sent |= {row["step"]: row for row in changed}
+                await session.send({"progress": {**summary, "steps": changed}})
+        with trio.move_on_after(pause_s):
+            await feed.until(has_ended)
+    return await _description(session, current(state, cluster, job_id))
+
+
+async def list_jobs(session: Session, *, cluster: str, team: str = "", active: bool = False) -> Json:
+    """Send the jobs in pages, oldest first; at least one page."""
+    await session.permissions.require_own_work(SEE, cluster)
+    await session.warn_unknown_cluster(cluster)
+    state = (await session.feed()).state
+    ids = [view.id for view in jobs.all_jobs(state, cluster) if team in ("", view.job.team)]
+    for start in range(0, len(ids) or 1, PAGE_ROWS):
+        views = filter(None, (state.job(cluster, job_id) for job_id in ids[start : start + PAGE_ROWS]))
+        shown = (view for view in views if _may(session, SEE, view) and not (active and view.state.has_ended))
+        await session.send({"revision": state.revision, "jobs": [job_rows.job_row(view) for view in shown]})
+    return {}
+
+
+async def describe_job(session: Session, *, cluster: str, job: str) -> Json:
+    """Return a job with its steps, some running attempts, and some failures with their last lines."""
+    return await _description(session, await visible_job(session, cluster, job))
+
+
+async def list_attempts(
+    session: Session,
+    *,
+    cluster: str,
+    job: str,
+    step: str = "",
+    index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+) -> Json:
+    """Send the attempts that were placed in pages, by step, index and number."""
+    view, feed = await visible_job(session, cluster, job), await session.feed()
+    await session.send({"job": view.id, "attempts": []})
+    for each, indexes in selected(view, step, index):
+        async for page in jobs.attempt_pages(session.journal, feed, cluster, view.id, each.name, indexes):
+            await session.send({"attempts": [job_rows.attempt_row(feed.state, cluster, it) for it in page]})
+    return {}
+
+
+async def cancel_job(
+    session: Session, *, cluster: str, job: str, reason: str = "", wait: bool = False
+) -> Json:
+    """Stop a job's tasks, and start no others. Nothing happens to one that has ended."""
+    view = await visible_job(session, cluster, job, TOUCH)
+    by = f" by {name}" if (name := session.permissions.who.name) else ""
+    why = Cancellation(reason=reason[:REASON_CHARACTERS_MAX] or f"cancelled{by}", requested_at=time.time())
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        return job_offers.cancel_job(current(state, cluster, view.id), why), None
+
+    await change(session.journal, await session.feed(), decide)
+    return await _changed(session, cluster, view.id, wait=wait)
+
+
+async def retry_job(session: Session, *, cluster: str, job: str, wait: bool = False) -> Json:
+    """Run again what has not succeeded. The caller needs what it would to run those tasks itself."""
+    view, feed = await visible_job(session, cluster, job, TOUCH), await session.feed()
+    tallies = view.tallies()
+    for step in (it for it in view.job.steps if tallies[it.name].succeeded.bit_count() < it.count):
+        overrides = step.run.overrides.to_map() if step.run.overrides else None
+        await session.permissions.require_run(cluster, step.run.task_definition, overrides)
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        try:
+            return job_offers.retry_job(current(state, cluster, view.id)), None
+        except IllegalTransition as error:
+            raise Rejected(str(error)) from None
+
+    await change(session.journal, feed, decide)
+    return await _changed(session, cluster, view.id, wait=wait)
+
+
+async def _changed(session: Session, cluster: str, job_id: str, *, wait: bool) -> Json:
+    """Report a change that a scheduler has to act on."""
+    view = current((await session.feed()).state, cluster, job_id)
+    resume = ("WaitJob", {"cluster": cluster, "job": job_id}) if wait else None
+    row = {"cluster": cluster, **job_rows.job_row(view)}
+    await session.send({"submitted": row, "resume": resume})
+    if not view.state.has_ended:
+        await session.warn_no_scheduler()
+    return await wait_job(session, cluster=cluster, job=job_id) if wait else row
+
+
+async def visible_job(session: Session, cluster: str, text: str, action: str = SEE) -> JobView:
+    """Return the job with this id or name, among those on which the caller may take an action."""
+    await session.permissions.require_own_work(action, cluster)
+    await session.warn_unknown_cluster(cluster)
+    return jobs.find_job(
+        (await session.feed()).state, cluster, text, lambda view: _may(session, action, view)
+    )
+
+
+def _may(session: Session, action: str, view: JobView) -> bool:
+    return session.permissions.may_work(action, view.cluster, view.job.team, view.id)
+
+
+def current(state: ClusterState, cluster: str, job_id: str) -> JobView:
+    if (view := state.job(cluster, job_id)) is None:
+        raise jobs.JobNotFound(f"job {job_id} has expired, and its outcome is no longer known")
+    return view
+
+
+def selected(view: JobView, step: str, index: int | None) -> list[tuple[Step, range]]:
+    """Return the steps that a command means, in the order of the graph, each with its tasks."""
+    steps = job_rows.in_order(view.job)
+    if step:
+        if (only := view.job.step(step)) is None:
+            raise ClusterError(
+                f"job {view.id} has no step {step[:300]}{near(step, (it.name for it in steps))}"
+            )
+        steps = [only]
+    if index is None:
+        return [(each, range(each.count)) for each in steps]
+    if index >= (count := max(each.count for each in steps)):
+        raise Misused(f"--index: expected 0 to {count - 1}, got {index}")
+    return [(each, range(index, index + 1)) for each in steps if index < each.count]
+
+
+async def _description(session: Session, view: JobView) -> Json:
+    state, cluster = (await session.feed()).state, view.cluster
+    view = state.job(cluster, view.id) or view
+    document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
+    document["steps"] = job_rows.step_rows(state, view)
+    document["running"] = job_rows.running_rows(state, view)
+    failed = await _failures(session, view)
+    document["failures"] = [job_rows.attempt_row(state, cluster, attempt) for attempt in failed]
+    if failed:
+        from api.commands.job_logs import last_lines
+
+        for row, more in zip(document["failures"], await last_lines(session, view, failed), strict=True):
+            row.update(more)
+    return document
+
+
+async def _failures(session: Session, view: JobView) -> list[Attempt]:
+    """Return the latest failed attempt of some tasks that have failed, or wait for a retry."""
+    tasks = {name: tally.failed for name, tally in view.tallies().items()}
+    for attempt in (at.record for at in view.open.values() if at.record.failures):
+        tasks[attempt.step] = tasks.get(attempt.step, 0) | 1 << attempt.index
+    failures: list[Attempt] = []
+    for step in job_rows.in_order(view.job):
+        # Of a gang, any task may be the one that failed.
+        looked_at, found = step.count if step.gang else FAILURES_OF_STEP, 0
+        for index in islice(index_sets.members(tasks[step.name]), looked_at):
+            if found == FAILURES_OF_STEP or len(failures) == FAILURES_MAX:
+                break
+            task = view.cluster, view.id, step.name, range(index, index + 1)
+            ended = await jobs.ended_attempts(session.journal, *task)
+            if ended and ended[-1].outcome not in (Outcome.SUCCEEDED, Outcome.ABORTED):
+                failures.append(ended[-1])
+                found += 1
+    return failures

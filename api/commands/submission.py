@@ -1,0 +1,345 @@
+"""Turns a ``Submission`` into a ``Job`` and its task definitions, for whatever runs it: now, or later.
+
+``prepare`` checks and authorizes all of it, as RegisterTaskDefinition and RunTask would, and writes nothing.
+``store`` registers the definitions that do not exist yet, and commits the caller's offer: with them if they
+fit into one offer, otherwise after them. Definitions that nothing refers to are deleted
+(``api.ecs.deleted``), so a submission that is interrupted leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar
+
+import trio
+
+from api.auth.policy.charging import CHARGE_ANY, Payer
+from api.auth.policy.needs import Need
+from api.aws import model, shapes
+from api.aws.errors import DENIED, ApiError
+from api.aws.parameters import check_declared
+from api.commands.session import Misused, Rejected, Session, validating
+from api.ecs import definitions, rights, run_task
+from api.ecs.arns import EcsArns
+from api.ecs.calls import Call
+from api.ecs.find import definition_of, tags_of
+from cluster import keys, offers, sandbox
+from cluster.keys import DEFAULT_CLUSTER, check_name
+from cluster.offers.common import put_if
+from cluster.offers.shares import set_share
+from cluster.ops import ClusterNotFound, find_cluster
+from cluster.records import (
+    ClusterStatus,
+    ConstraintType,
+    DefinitionStatus,
+    PlacementConstraint,
+    QueuedRun,
+    TaskDefinition,
+)
+from cluster.records.jobs import Job, Step
+from cluster.records.shares import Share
+from cluster.state import At, ClusterState
+from cluster.submission import MAIN, Submission, SubmittedStep
+from cluster.update import change
+from cluster.volumes import DOCKER, PROCESS, RUNTIME
+from journal.limits import Limits
+from journal.offers import Offer
+from journal.types import Revision
+from schedulers.placement.place import registered
+
+T = TypeVar("T")
+
+JOB_BYTES_MAX = 480 * 1024
+"""Of a job's record. The journal's limit for a value leaves room for a cancellation."""
+DEFINITION_BYTES_MAX = 256 * 1024
+BATCH_DEFINITIONS, BATCH_BYTES = 200, 256 * 1024
+"""Definitions that one offer writes. The last one may exceed the bytes."""
+CPU_UNITS_SUSPECT = 16
+"""A limit of up to this many was probably meant in cores."""
+_CONDITIONS_MAX = Limits().offer_operations_max - 20
+_NO_IMAGE = "-"
+"""ECS requires an image, so a process has this one while it is checked."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A job that its caller may run."""
+
+    cluster: str
+    job: Job
+    """Its steps name their definitions only once it is stored."""
+    definitions: Mapping[str, TaskDefinition]
+    """By step. One that the job brings along has revision 0."""
+    needs_share: bool
+    """Whether an operator named a team that has none yet."""
+
+
+async def prepare(session: Session, cluster: str, submission: Submission, owner: str = "") -> Prepared:
+    """Check a submission. ``owner`` counts only for a caller without a name of its own.
+
+    Raises ``Misused`` or ``ApiError``, which begin with the place in the job's file, or ``ClusterNotFound``.
+    """
+    permissions, state = session.permissions, (await session.feed()).state
+    with validating():
+        check_name(cluster, "cluster")
+        check_name(submission.name, "job")
+    team = submission.team
+    needs_share = team not in ("", cluster, *state.shares(cluster)) and permissions.allows(Need(CHARGE_ANY))
+    payer = Payer(team) if needs_share else permissions.payer(state, cluster, team)
+    family = _family(session, cluster, payer.team, submission.name)
+    checker = _Checker(session, await session.context(), cluster, payer, family)
+    steps, used = [], {}
+    for given in submission.steps:
+        with _at(given.place or f"step {given.step.name}"):
+            step, used[step.name] = await checker.step(given)
+        steps.append(step)
+        await trio.lowlevel.checkpoint()
+    _check_cluster(session, state, cluster)
+    _warn(session, state, cluster, submission, used)
+    job = replace(
+        submission.job(), steps=tuple(steps), team=payer.team, owner=permissions.who.name or owner[:255]
+    )
+    return Prepared(cluster, job, used, needs_share)
+
+
+async def store(
+    session: Session, prepared: Prepared, decide: Callable[[ClusterState, Job], tuple[Offer, T]]
+) -> T:
+    """Commit the offer that ``decide`` makes of the finished job, and return its other value.
+
+    The offer may have 10 conditions and mutations. Raises ``Misused`` and what ``change`` raises.
+    """
+    cluster, team = prepared.cluster, prepared.job.team
+
+    def next_offer(state: ClusterState) -> tuple[Offer, list[T]]:
+        names, writes, unchanged = _resolve(state, prepared.definitions)
+        steps = (
+            replace(it, run=replace(it.run, task_definition=names[it.name])) for it in prepared.job.steps
+        )
+        job = replace(prepared.job, steps=tuple(steps))
+        if (size := len(job.pack())) > JOB_BYTES_MAX:
+            raise Misused(f"the job takes {size >> 10} KiB, and at most {JOB_BYTES_MAX >> 10} can be stored")
+        batch = list(_first_batch(state, writes))
+        is_small = sum(len(record.pack()) for record, _ in writes[: len(batch)]) <= BATCH_BYTES
+        if len(batch) < len(writes) or not is_small or 2 * len(batch) + len(unchanged) > _CONDITIONS_MAX:
+            return offers.together(*batch, label=f"register the definitions of job {job.name}"), []
+        offer, value = decide(state, job)
+        if prepared.needs_share and team not in state.shares(cluster):
+            batch.append(set_share(state, cluster, team, Share()))
+        return offers.together(offer, *batch, Offer((), expect=tuple(unchanged))), [value]
+
+    feed = await session.feed()
+    while not (done := await change(session.journal, feed, next_offer)):
+        pass
+    if prepared.needs_share:
+        how = "its members can now run tasks there; see `synod quota set`"
+        session.note(f"synod: team {team} had no share of cluster {cluster}, and got a default one: {how}")
+    return done[0]
+
+
+# -- checking -------------------------------------------------------------------------
+
+
+class _Checker:
+    """Checks the steps of one job, and asks for each permission once."""
+
+    def __init__(self, session: Session, context: Call, cluster: str, payer: Payer, family: str) -> None:
+        self._session, self._cluster, self._payer, self._family = session, cluster, payer, family
+        self._context = replace(context, arns=EcsArns(context.arns.region, context.arns.account))
+        self._teams = context.api.teams.names()
+        self._allowed: set[str] = set()
+        self._warned: set[str] = set()
+
+    async def step(self, given: SubmittedStep) -> tuple[Step, TaskDefinition]:
+        call = self._call("RunTask", run_task.run_task, {"taskDefinition": self._family, **given.run})
+        if others := given.run.keys() - {*_OF_RUN, *(() if given.definition else _OF_EXISTING)}:
+            raise Misused(f"a job's task cannot have {min(others)[:60]}")
+        if given.definition:
+            definition, overrides = await self._new(given), None
+        elif given.sandbox is not None:
+            raise Misused("an existing task definition cannot be put in a sandbox")
+        else:
+            name, changes = call.get("taskDefinition"), call.get("overrides")
+            await self._require(
+                rights.to_run(call.state, call.arns, self._cluster, name, changes, self._teams)
+            )
+            definition = definition_of(call.state, call.arns, name)
+            overrides = run_task.overrides_of(_of_main(changes, definition), definition)
+            if why := definition.sandbox and sandbox.refusal(definition, overrides):
+                raise Misused(why)
+        run = QueuedRun(
+            task_definition="",
+            count=given.step.count,
+            priority=given.step.run.priority,
+            overrides=overrides,
+            placement_constraints=run_task.constraints_of(call),
+            placement_strategy=run_task.strategy_of(call),
+            tags=tags_of(call),
+        )
+        if problem := run.problem():
+            raise Misused(problem)
+        return replace(given.step, run=self._payer.run(run, definition), variables={}, extra={}), definition
+
+    async def _new(self, given: SubmittedStep) -> TaskDefinition:
+        containers = given.definition.get("containerDefinitions")
+        if not isinstance(containers, list) or not all(isinstance(each, dict) for each in containers):
+            raise Misused("containerDefinitions: expected a list of containers")
+        runtimes = {DOCKER if each.get("image") else PROCESS for each in containers}
+        if len(runtimes) > 1:
+            raise Misused("some of its containers have an image, and some do not: no agent runs both")
+        containers = [{**each, "image": each.get("image") or _NO_IMAGE} for each in containers]
+        params = {**given.definition, "family": self._family, "containerDefinitions": containers}
+        call = self._call("RegisterTaskDefinition", definitions.register_task_definition, params)
+        await self._require(rights.RIGHTS[call.operation](call))
+        record = definitions.checked_definition(call)
+        if runtimes == {PROCESS}:
+            processes = tuple(replace(each, image="") for each in record.container_definitions)
+            record = replace(record, container_definitions=processes)
+        constraints = (*record.placement_constraints, _runs_on(runtimes.pop()))
+        record = replace(record, placement_constraints=constraints)
+        if given.sandbox is not None:
+            record = sandbox.sandboxed(record, given.sandbox)
+        await self._require(rights.to_run_new(call.arns, self._cluster, record, self._teams))
+        if len(content := _content(record).pack()) > DEFINITION_BYTES_MAX:
+            raise Misused(f"its definition has more than {DEFINITION_BYTES_MAX >> 10} KiB")
+        return replace(record, revision=0, job_digest=hashlib.sha256(content).hexdigest()[:32])
+
+    def _call(self, operation: str, handler: Callable[..., Any], params: Mapping[str, Any]) -> Call:
+        shape = model.load("ecs").operations[operation].input
+        shapes.check(shape, params)
+        if unknown := params.keys() - shape.members.keys():
+            raise Misused(f"unknown field {min(unknown)[:60]}")
+        for path, warning in check_declared(handler, shape, params).items():
+            if path not in self._warned:
+                self._warned.add(path)
+                self._session.note(f"synod: {path} {warning}")
+        return replace(self._context, operation=operation, params=params, service="ecs")
+
+    async def _require(self, needs: Iterable[Need]) -> None:
+        if new := {key: need for need in needs if (key := repr(need)) not in self._allowed}:
+            await self._session.permissions.require_all(new.values())
+            self._allowed.update(new)
+
+
+_OF_RUN = ("placementConstraints", "placementStrategy", "tags")
+_OF_EXISTING = ("taskDefinition", "overrides")
+
+
+@contextmanager
+def _at(place: str) -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        if error.code == DENIED or error.status >= 500:
+            raise ApiError(error.code, f"{place[:400]}: {error.message}", status=error.status) from None
+        raise Misused(f"{place[:400]}: {error.message}") from None
+    except (Misused, ValueError) as error:
+        raise Misused(f"{place[:400]}: {error}") from None
+
+
+def _family(session: Session, cluster: str, team: str, name: str) -> str:
+    """Return ``job-NAME``; for a team, which owns only what is named after it, ``TEAM-job-NAME``."""
+    family = f"job-{name}"
+    if team or not session.permissions.may("ecs:RegisterTaskDefinition", f"task-definition/{family}:*"):
+        family = f"{team or cluster}-{family}"
+    return family[:255]
+
+
+def _runs_on(runtime: str) -> PlacementConstraint:
+    return PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=f"attribute:{RUNTIME} == {runtime}")
+
+
+def _of_main(overrides: Mapping[str, Any] | None, definition: TaskDefinition) -> Mapping[str, Any] | None:
+    """Return overrides with the name of the container that ``MAIN`` stands for."""
+    names = [each.name for each in definition.container_definitions if each.essential]
+    if not overrides or not overrides.get("containerOverrides") or MAIN in names:
+        return overrides
+    named = [
+        {**it, "name": names[0]} if it.get("name") == MAIN else it for it in overrides["containerOverrides"]
+    ]
+    return {**overrides, "containerOverrides": named}
+
+
+def _check_cluster(session: Session, state: ClusterState, cluster: str) -> None:
+    """``default`` is created by its first agent."""
+    if cluster != DEFAULT_CLUSTER:
+        with session.suggesting("ecs:ListClusters"):
+            find_cluster(state, cluster)
+    if (at := state.cluster(cluster)) and at.record.status is ClusterStatus.INACTIVE:
+        raise ClusterNotFound(f"cluster {cluster} has been deleted")
+
+
+def _warn(
+    session: Session,
+    state: ClusterState,
+    cluster: str,
+    submission: Submission,
+    used: Mapping[str, TaskDefinition],
+) -> None:
+    """Say what is allowed, and probably not meant. Each kind of warning names its first step."""
+    runtimes = {view.attributes.get(RUNTIME, DOCKER) for view in registered(state, cluster)}
+    notes: dict[str, str] = {}
+    for given in submission.steps:
+        definition, why = used[given.step.name], []
+        has_image = any(each.image for each in definition.container_definitions)
+        if not given.definition:
+            if has_image and PROCESS in runtimes:
+                why.append("agents that run processes ignore the image of an existing definition")
+        elif runtimes and (runtime := DOCKER if has_image else PROCESS) not in runtimes:
+            has = "an image" if has_image else "no image"
+            why.append(f"it has {has}, so it waits for an agent with --runtime {runtime}, and there is none")
+        if given.definition and 0 < (definition.cpu or 0) <= CPU_UNITS_SUSPECT:
+            why.append("cpu is in units of 1/1024 of a core; for cores, write '2 vCPU'")
+        for each in why:
+            notes.setdefault(each, given.place[:400])
+    for each, place in notes.items():
+        session.note(f"synod: {place}: {each}")
+
+
+# -- storing --------------------------------------------------------------------------
+
+
+def _content(definition: TaskDefinition) -> TaskDefinition:
+    """Return a definition without what differs between two registrations of the same one."""
+    return replace(definition, revision=0, registered_at=0.0, registered_by="", unused_since=None)
+
+
+def _resolve(
+    state: ClusterState, wanted: Mapping[str, TaskDefinition]
+) -> tuple[dict[str, str], list[tuple[TaskDefinition, int]], list[tuple[bytes, Any]]]:
+    """Return each step's ``family:revision``; the records to write, each with the revision of its key; and
+    the conditions that the others are unchanged."""
+    family = next((each.family for each in wanted.values() if not each.revision), "")
+    active = (at for at in state.revisions(family) if at.record.status is DefinitionStatus.ACTIVE)
+    equal = {at.record.job_digest: at for at in active}
+    number = state.next_revision(family) if family else 0
+    names, writes, unchanged = {}, {}, {}
+    for step, definition in wanted.items():
+        at: At[TaskDefinition] | None
+        if definition.revision:
+            at = state.definition(definition.name)
+            if at is None or at.record.status is not DefinitionStatus.ACTIVE:
+                raise Rejected(f"task definition {definition.name} has just been deregistered")
+        elif (at := equal.get(definition.job_digest)) is None or _content(at.record) != _content(definition):
+            at = equal[definition.job_digest] = At(replace(definition, revision=number), Revision(0))
+            number += 1
+        names[step] = name = at.record.name
+        if not at.revision or at.record.unused_since is not None:
+            writes[name] = replace(at.record, unused_since=None), int(at.revision)
+        else:
+            unchanged[keys.task_definition(name)] = at.revision
+    return names, list(writes.values()), list(unchanged.items())
+
+
+def _first_batch(state: ClusterState, writes: list[tuple[TaskDefinition, int]]) -> Iterator[Offer]:
+    size = 0
+    for record, revision in writes[:BATCH_DEFINITIONS]:
+        if revision:
+            yield put_if(keys.task_definition(record.name), revision, record, f"reuse {record.name}")
+        else:
+            yield offers.register_task_definition(record, at=state.revision)
+        if (size := size + len(record.pack())) > BATCH_BYTES:
+            return

@@ -1,0 +1,63 @@
+"""A job as a command submits it: its task definitions are not registered yet. PURE.
+
+``synod.jobs`` makes one of a file, and ``api.commands.submission`` turns it into a ``Job`` and definitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.codec import Record, empty_map
+from cluster.records import QueuedRun, Sandbox
+from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
+
+MAIN = "main"
+"""The name of a task's own container. In overrides it stands for a definition's first essential one."""
+NAME_CHARACTERS_MAX = 128
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SubmittedStep(Record):
+    step: Step
+    """Of its ``run``, only ``count`` and ``priority`` are read."""
+    place: str = ""
+    """Where it was written, to begin an error with: ``job.yaml:7: tasks.fetch``."""
+    definition: Mapping[str, Any] = empty_map()
+    """Parameters of RegisterTaskDefinition, without the family. A process has no image."""
+    sandbox: Sandbox | None = None
+    run: Mapping[str, Any] = empty_map()
+    """Parameters of RunTask: placement and tags; or an existing ``taskDefinition``, and ``overrides``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Submission(Record):
+    name: str
+    steps: tuple[SubmittedStep, ...]
+    team: str = ""
+    priority: int = 0
+    keep_s: float = KEEP_S_DEFAULT
+
+    def job(self) -> Job:
+        """Return the job, whose steps name no definitions yet."""
+        steps = tuple(each.step for each in self.steps)
+        return Job(name=self.name, steps=steps, team=self.team, priority=self.priority, keep_s=self.keep_s)
+
+    def to_params(self) -> dict[str, Any]:
+        """Return ``to_map`` without the steps' defaults, which would take half of a request's size."""
+        usual = Step(name="", run=QueuedRun(task_definition="", count=0)).to_map()
+        params = self.to_map()
+        for each in params["steps"]:
+            each["step"] = {name: value for name, value in each["step"].items() if value != usual.get(name)}
+            each["step"]["run"] = {
+                name: each["step"]["run"][name] for name in ("taskDefinition", "count", "priority")
+            }
+        return params
+
+    def problem(self) -> str | None:
+        if not 0 < len(self.name) <= NAME_CHARACTERS_MAX:
+            return f"a job's name has 1 to {NAME_CHARACTERS_MAX} characters"
+        if any(other.job for each in self.steps for other in each.step.after):
+            return "a step can only be after steps of its own job"
+        return self.job().problem()

@@ -1,0 +1,264 @@
+"""``synod job``: submit a job from a file, and follow, inspect, cancel or retry it."""
+
+from __future__ import annotations
+
+import getpass
+from collections import Counter
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from journal.text import printable
+from synod.cli import job_text
+from synod.cli.api_client import workload_options
+from synod.cli.client import AnyTarget, Json, call
+from synod.cli.common import read_input, until_interrupted
+from synod.cli.failures import (
+    DONE,
+    FAILED,
+    INTERRUPTED,
+    UNAVAILABLE,
+    CommandFailed,
+    unwrap,
+    validating,
+)
+from synod.cli.options import examples, option
+from synod.cli.output import Listing, emit_bytes, emit_json, warn
+
+if TYPE_CHECKING:
+    from cluster.submission import Submission
+
+TROUBLES_SHOWN = 10
+
+job_argument = click.argument("name", metavar="JOB")
+step_argument = click.argument("step", default="", required=False)
+index_option = option("--index", type=click.IntRange(0), metavar="N", help="Only this task of an array.")
+wait_option = option("--wait", is_flag=True, help="Show progress until the job has ended.")
+
+
+@click.group(epilog=examples("synod job run nightly.yaml --wait", "synod job show nightly"))
+def job() -> None:
+    """Run and inspect jobs: graphs of tasks, from files.
+
+    JOB is a job's id, or a name, which means the newest job of that name.
+    """
+
+
+def load_job(file: str) -> Submission:
+    """Return the job in a file ("-": standard input), or raise a usage error with its line."""
+    from synod.apply.read import FILE_BYTES_MAX
+    from synod.jobs.file import read_job
+
+    data, source = read_input(file, FILE_BYTES_MAX + 1)
+    path = Path("job" if file == "-" or file.startswith("/dev/") else file)
+    with validating():
+        return read_job(data, source, str(path.parent.resolve() / path.name))
+
+
+def user_name() -> str:
+    with suppress(KeyError, OSError):
+        return getpass.getuser()
+    return ""
+
+
+@job.command(
+    "run",
+    epilog=examples(
+        "synod job run nightly.yaml --wait      exit code 0 only if the job succeeded",
+        "synod job run train.sh                 a script, with lines such as #SYNOD count=8 cpu=512",
+    ),
+)
+@workload_options
+@click.argument("file")
+@wait_option
+@option("--name", help="The job's name, in place of the file's.")
+@option("--team", help="The team to charge, in place of the file's.")
+@option("--priority", type=click.IntRange(0, 9_999), help="The priority, in place of the file's.")
+def run_job(target: AnyTarget, file: str, wait: bool, cluster_name: str, **changes: Any) -> int:
+    """Submit a job from a YAML or JSON file, or a script.
+
+    It is submitted whole, or refused with the line and the cause. Ctrl-C leaves it running.
+    """
+    submission = replace(load_job(file), **{key: it for key, it in changes.items() if it is not None})
+    params = {"submission": submission.to_params(), "owner": user_name(), "wait": wait}
+    return _run(target, "SubmitJob", cluster_name, params, "was submitted")
+
+
+@job.command("wait", epilog=examples("synod job wait nightly && echo done"))
+@workload_options
+@job_argument
+def wait_job(target: AnyTarget, name: str, cluster_name: str) -> int:
+    """Show a job's progress until it has ended.
+
+    Exit code 0 only if it succeeded.
+    """
+    return _run(target, "WaitJob", cluster_name, {"job": name})
+
+
+@job.command("cancel", epilog=examples("synod job cancel nightly --wait"))
+@workload_options
+@job_argument
+@option("--reason", default="", help="Reason to record with the job.")
+@wait_option
+def cancel_job(target: AnyTarget, name: str, reason: str, wait: bool, cluster_name: str) -> None:
+    """Stop a job's tasks, and start no others."""
+    _run(
+        target, "CancelJob", cluster_name, {"job": name, "reason": reason, "wait": wait}, "is being cancelled"
+    )
+
+
+@job.command("retry", epilog=examples("synod job retry nightly --wait"))
+@workload_options
+@job_argument
+@wait_option
+def retry_job(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
+    """Run again the tasks of a job that did not succeed.
+
+    The job is run as it was submitted: its file is not read again.
+    """
+    return _run(target, "RetryJob", cluster_name, {"job": name, "wait": wait}, "is being retried")
+
+
+def _run(target: AnyTarget, operation: str, cluster: str, params: Json, done: str = "") -> int:
+    """Call an operation that changes a job, waits for it, or both."""
+    waits, job_id = params.get("wait", True), params.get("job", "")
+    progress = job_text.Progress(is_quiet=target.as_json)
+
+    def on_part(part: Json) -> None:
+        nonlocal job_id
+        row = part.get("submitted") or part["progress"]
+        job_id = row["job"]
+        if "progress" in part:
+            progress.update(row)
+        elif not target.as_json:
+            has_ended = row["ended_at"] is not None and operation == "CancelJob"
+            click.echo(f"{job_id} {f'''had already ended: {row['state']}''' if has_ended else done}")
+
+    try:
+        with progress:
+            result = call(
+                target, "synod", operation, {"cluster": cluster, **params}, waits=waits, on_part=on_part
+            )
+    except BaseException as error:
+        if not isinstance(unwrap(error), KeyboardInterrupt):
+            raise
+        if not job_id:
+            hint = "The job may have been submitted: see `synod job list`."
+            raise CommandFailed("interrupted", code=INTERRUPTED, hint=hint) from None
+        hint = f"`synod job wait {job_id}` follows it again; `synod job cancel {job_id}` stops it."
+        raise CommandFailed(f"interrupted; job {job_id} goes on", code=INTERRUPTED, hint=hint) from None
+    if target.as_json:
+        emit_json(result)
+    elif waits:
+        job_text.show(result)
+    return FAILED if waits and result["state"] != "SUCCEEDED" else DONE
+
+
+@job.command(
+    "list", epilog=examples("synod job list --active", "synod job list --json | jq -r '.jobs[].job'")
+)
+@workload_options
+@option("--active", is_flag=True, help="Only jobs that have not ended.")
+@option("--team", default="", help="Only this team's jobs.")
+def list_jobs(target: AnyTarget, active: bool, team: str, cluster_name: str) -> None:
+    """List jobs, oldest first."""
+    head = {"cluster": cluster_name}
+
+    def on_page(page: Json) -> None:
+        head["revision"] = page["revision"]
+        add(page["jobs"])
+
+    listing = Listing[Json]("jobs", dict, job_text.JOB_COLUMNS, job_text.job_cells, ("priority",))
+    with listing.open(target.as_json, head) as add:
+        params = {"cluster": cluster_name, "team": team, "active": active}
+        call(target, "synod", "ListJobs", params, on_part=on_page, prints=True)
+
+
+@job.command("show", epilog=examples("synod job show nightly", "synod job show nightly-3f2a91 --json"))
+@workload_options
+@job_argument
+def show_job(target: AnyTarget, name: str, cluster_name: str) -> None:
+    """Show a job's steps: what runs, what waits and why, and what failed."""
+    result = call(target, "synod", "DescribeJob", {"cluster": cluster_name, "job": name})
+    if target.as_json:
+        emit_json(result)
+    else:
+        job_text.show(result)
+
+
+@job.command("attempts", epilog=examples("synod job attempts nightly crunch --index 17"))
+@workload_options
+@job_argument
+@step_argument
+@index_option
+def list_attempts(target: AnyTarget, name: str, step: str, index: int | None, cluster_name: str) -> None:
+    """List a job's attempts, with their outcomes and exit codes."""
+    head = {"cluster": cluster_name}
+
+    def on_page(page: Json) -> None:
+        attempts = page.pop("attempts")
+        head.update(page)
+        add(attempts)
+
+    listing = Listing[Json](
+        "attempts", dict, job_text.ATTEMPT_COLUMNS, job_text.attempt_cells, job_text.NUMBERS
+    )
+    with listing.open(target.as_json, head) as add:
+        params = {"cluster": cluster_name, "job": name, "step": step, "index": index}
+        call(target, "synod", "ListAttempts", params, on_part=on_page, prints=True)
+
+
+@job.command(
+    "logs",
+    epilog=examples(
+        "synod job logs nightly -f                     all tasks, until the job has ended",
+        "synod job logs nightly crunch --index 17 --attempt 2",
+    ),
+)
+@workload_options
+@job_argument
+@step_argument
+@index_option
+@option("--attempt", type=click.IntRange(1), metavar="N", help="Only this attempt.  [default: all]")
+@option("--follow", "-f", is_flag=True, help="Follow until the tasks have ended.")
+@option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each attempt.")
+def job_logs(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> int:
+    """Print what a job's tasks have written.
+
+    A line begins with STEP[INDEX]#ATTEMPT, unless one attempt of one task is selected. Exit code 1 if a log
+    has expired, 3 if an agent does not answer.
+    """
+    seen = Counter[str]()
+
+    def on_part(part: Json) -> None:
+        if "tasks" in part:
+            seen["tasks"] = part["tasks"]
+        elif "trouble" in part:
+            seen["troubles"] += 1
+            if seen["troubles"] <= TROUBLES_SHOWN:
+                warn(printable(f"{job_text.label(part)}: {part['trouble']}"))
+        elif target.as_json:
+            for line in part.pop("lines"):
+                emit_json({**part, "line": line.encode("latin-1").decode(errors="replace")})
+        else:
+            prefix = "" if seen["tasks"] == 1 and params["attempt"] else f"{job_text.label(part)} | "
+            emit_bytes("".join(f"{prefix}{line}\n" for line in part["lines"]).encode("latin-1"))
+
+    with until_interrupted(params["follow"]):
+        given = {"cluster": cluster_name, "job": name, **params}
+        counts = call(target, "synod", "GetJobLogs", given, on_part=on_part, prints=True)
+        if not counts["attempts"]:
+            warn("no such attempt has started" if params["attempt"] else "no such task has started")
+            return FAILED if params["attempt"] else DONE
+        of = f"of {counts['attempts']} logs"
+        if counts["unreachable"]:
+            raise CommandFailed(f"{counts['unreachable']} {of} could not be read", code=UNAVAILABLE)
+        if counts["expired"]:
+            hint = (
+                "Agents keep a stopped task's log for 3 hours (--keep-stopped-hours), or longer with awslogs."
+            )
+            raise CommandFailed(f"{counts['expired']} {of} have expired", hint=hint)
+    return DONE

@@ -1,0 +1,228 @@
+"""What a task of a job file runs, as parameters of RegisterTaskDefinition or RunTask. PURE.
+
+The API checks them further, as it does for those calls. Every function raises ``Unfit``.
+"""
+
+from __future__ import annotations
+
+import math
+import posixpath
+from typing import Any
+
+from cluster.records import Sandbox
+from cluster.records.definitions import PINNED, YES
+from cluster.sandbox import MEMORY_MIB_DEFAULT
+from cluster.submission import MAIN
+from synod.apply.compose_values import pairs
+from synod.apply.shape import Unfit, as_map, flag, items, join, said, structure
+from synod.jobs import launch, values
+from synod.jobs.launch import Script
+from synod.jobs.values import Fields, between, string
+
+Json = dict[str, Any]
+
+OVERRIDABLE = ("command", "environment", "cpu", "memory", "gpus", "role")
+_OF_CONTAINER = ("image", "entry_point", "secrets", "working_directory", "user", "stop_timeout", "container")
+KEYS = (*OVERRIDABLE, *_OF_CONTAINER, "volumes", "sandbox", "definition", "task_definition")
+
+CPU_DEFAULT, MEMORY_MIB_RESERVED = 128, 64
+"""Reserved for a task that does not say what it needs. They are no limits."""
+ARGUMENT_BYTES_MAX = 64 * 1024
+"""Of a script, a command or a variable. Linux passes a process at most twice as much in one string."""
+
+
+def of_existing(task: Fields) -> Json:
+    """Return RunTask's parameters for a task that names a ``task_definition``."""
+    why = f"only {', '.join(OVERRIDABLE)} can override a task_definition"
+    task.refuse({*KEYS} - {*OVERRIDABLE, "task_definition"}, why)
+    container, command = _overridable(task), task.get("command", _command, [])
+    if command:
+        container["command"] = [*launch.SHELL, command] if isinstance(command, str) else command
+    overrides = _of_task(task) | ({"containerOverrides": [{"name": MAIN, **container}]} if container else {})
+    return _given(taskDefinition=task.get("task_definition", string, "").strip(), overrides=overrides)
+
+
+def sandbox_of(task: Fields) -> Sandbox | None:
+    """Return the limits of ``sandbox: true``, or of a mapping of them. A task's ``timeout`` is one too."""
+
+    def read(value: Any, where: str) -> Sandbox | None:
+        if not isinstance(value, dict) and not flag(value, where):
+            return None
+        given = Fields(value if isinstance(value, dict) else {}, where, ("processes", "output", "scratch"))
+        limits = given.read(processes=between(1, values.AMOUNT_MAX), output=values.size, scratch=values.mib)
+        if "timeout" in task:
+            limits["timeout"] = math.ceil(task.get("timeout", values.timeout, 0.0))
+        sandbox = Sandbox(**limits)
+        if problem := sandbox.problem():
+            raise Unfit(f"{where}: {problem}")
+        return sandbox
+
+    return task.get("sandbox", read, None)
+
+
+def of_new(task: Fields, directory: str, script: Script | None, *, is_sandboxed: bool) -> Json:
+    """Return RegisterTaskDefinition's parameters, but for the family. ``directory``: of the job's file."""
+    raw, raw_container = (
+        task.get("definition", _raw_definition, {}),
+        task.get("container", _raw_container, {}),
+    )
+    definition = _of_task(task)
+    if script or "command" in task or "image" in task or "container" in task:
+        container = {"name": MAIN, **_overridable(task), **_of_container(task)}
+        has_image = "image" in task or "image" in raw_container
+        container |= _launch(task, directory, script, has_own_root=has_image or is_sandboxed)
+        volumes = task.get("volumes", lambda value, where: _volumes(value, where, directory), [])
+        container |= _given(mountPoints=[mount for _volume, mount in volumes])
+        container = _merged(container, raw_container, task.place("container"))
+        if not (has_image or container.get("command") or container.get("entryPoint")):
+            raise Unfit(f"{task.where}: a task without an image needs a command")
+        sized = {*definition, *raw, *container}
+        if "cpu" not in sized:
+            container["cpu"] = CPU_DEFAULT
+        if not sized & {"memory", "memoryReservation"}:
+            container["memoryReservation"] = MEMORY_MIB_DEFAULT if is_sandboxed else MEMORY_MIB_RESERVED
+        definition |= _given(containerDefinitions=[container], volumes=[volume for volume, _mount in volumes])
+    elif raw.get("containerDefinitions"):
+        task.refuse({*_OF_CONTAINER, "environment", "gpus", "volumes"}, "it needs a command or an image")
+    else:
+        raise Unfit(f"{task.where}: expected a command, an image or a task_definition")
+    return _merged(definition, raw, task.place("definition"))
+
+
+def _of_task(task: Fields) -> Json:
+    amounts = {name: str(amount) for name, amount in task.read(cpu=values.cpu, memory=values.mib).items()}
+    return amounts | _given(taskRoleArn=task.get("role", string, ""))
+
+
+def _overridable(task: Fields) -> Json:
+    gpus, environment = task.get("gpus", _gpus, ""), task.get("environment", variables, {})
+    return _given(
+        environment=[{"name": name, "value": value} for name, value in environment.items()],
+        resourceRequirements=gpus and [{"type": "GPU", "value": gpus}],
+    )
+
+
+def _of_container(task: Fields) -> Json:
+    image, secrets = task.get("image", string, "").strip(), task.get("secrets", variables, {})
+    if "image" in task and not image:
+        raise Unfit(f"{task.place('image')}: it is empty")
+    return _given(
+        image=image,
+        secrets=[{"name": name, "valueFrom": source} for name, source in secrets.items()],
+        user=task.get("user", string, ""),
+        stopTimeout=task.get("stop_timeout", values.whole_seconds, 0),
+    )
+
+
+def _launch(task: Fields, directory: str, script: Script | None, *, has_own_root: bool) -> Json:
+    command, entry_point = task.get("command", _command, []), task.get("entry_point", _arguments, [])
+    working_directory, prelude = task.get("working_directory", string, ""), ""
+    if has_own_root:
+        if working_directory and not posixpath.isabs(working_directory):
+            raise Unfit(f"{task.place('working_directory')}: in a container or a sandbox it must be absolute")
+    elif working_directory or "working_directory" not in task:
+        path = posixpath.normpath(posixpath.join(directory, working_directory))
+        working_directory, prelude = "", launch.enter(path, is_required=bool(working_directory))
+    if script is not None:
+        task.refuse(("command", "entry_point"), "the script is the command")
+        entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root)
+    elif isinstance(command, str):
+        task.refuse(("entry_point",), "a command that is a string runs in a shell: give it as a list")
+        entry_point, command = launch.of_command(command, prelude)
+    elif command or entry_point:
+        entry_point = launch.of_command(command, prelude)[0] + entry_point
+    return _given(entryPoint=entry_point, command=command, workingDirectory=working_directory)
+
+
+def _command(value: Any, where: str) -> str | list[str]:
+    if isinstance(value, dict):
+        raise Unfit(
+            f"{where}: expected a string or a list, got a mapping; quote a command that has ': ' in it"
+        )
+    command = _arguments(value, where) if isinstance(value, list) else _argument(value, where)
+    if not (command.strip() if isinstance(command, str) else command and command[0]):
+        raise Unfit(f"{where}: it is empty")
+    return command
+
+
+def _arguments(value: Any, where: str) -> list[str]:
+    return [_argument(item, place) for place, item in items(value, where)]
+
+
+def _argument(value: Any, where: str) -> str:
+    if len((given := string(value, where)).encode()) > ARGUMENT_BYTES_MAX:
+        raise Unfit(f"{where}: it has more than {ARGUMENT_BYTES_MAX >> 10} KiB")
+    return given
+
+
+def variables(value: Any, where: str) -> dict[str, str]:
+    """Return what is written as ``NAME: value``, or as a list of ``NAME=value``."""
+    given = pairs(value, where)
+    if isinstance(value, list) and len(given) < len(value):
+        raise Unfit(f"{where}: a name appears twice")
+    for name, item in given.items():
+        if not string(name, where) or "=" in name:
+            raise Unfit(f"{where}: {said(name)} is not a valid name")
+        if item is None:
+            raise Unfit(f"{join(where, name)}: it has no value; write '' for an empty one")
+    return {name: _argument(given[name], join(where, name)) for name in sorted(given)}
+
+
+def _gpus(value: Any, where: str) -> str:
+    if isinstance(value, str) and value.strip().lower() == "all":
+        return "ALL"
+    return str(between(0, 1_024)(value, where) or "")
+
+
+def _volumes(value: Any, where: str, directory: str) -> list[tuple[Json, Json]]:
+    """Return each volume with its mount point."""
+    volumes = []
+    for name, item in as_map(value, where).items():
+        place = join(where, name)
+        given = Fields(
+            {} if item is None else item, place, ("path", "read_only", "host", "file_system", "pinned")
+        )
+        volume: Json = {"name": values.name(name, place)}
+        if host := given.get("host", string, ""):
+            volume["host"] = {"sourcePath": posixpath.normpath(posixpath.join(directory, host))}
+        if file_system := given.get("file_system", string, ""):
+            volume["efsVolumeConfiguration"] = {"fileSystemId": file_system}
+        if given.get("pinned", flag, False):
+            labels = {PINNED: YES}
+            volume["dockerVolumeConfiguration"] = {"scope": "shared", "autoprovision": True, "labels": labels}
+        if len(volume) > 2:
+            raise Unfit(f"{place}: expected at most one of host, file_system and pinned")
+        mount = {"sourceVolume": volume["name"], "containerPath": given.get("path", string, f"/mnt/{name}")}
+        volumes.append((volume, mount | _given(readOnly=given.get("read_only", flag, False))))
+    return volumes
+
+
+def _members() -> Json:
+    from api.aws import model
+
+    return dict(model.load("ecs").operations["RegisterTaskDefinition"].input.members)
+
+
+def _raw_definition(value: Any, where: str) -> Json:
+    raw = structure(_members(), value, where)
+    if "family" in raw:
+        raise Unfit(f"{join(where, 'family')}: a job's definitions are named after the job")
+    return raw
+
+
+def _raw_container(value: Any, where: str) -> Json:
+    return structure(_members()["containerDefinitions"].member.members, value, where)
+
+
+def _merged(own: Json, raw: Json, where: str) -> Json:
+    """Return both; lists are joined. Neither may silently replace what the other says."""
+    merged = dict(own)
+    for name, value in raw.items():
+        if name in own and (name in ("command", "entryPoint") or not isinstance(value, list)):
+            raise Unfit(f"{join(where, name)}: it is already set by the task's other keys")
+        merged[name] = own[name] + value if name in own else value
+    return merged
+
+
+def _given(**fields: Any) -> Json:
+    return {name: value for name, value in fields.items() if value}

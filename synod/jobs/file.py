@@ -1,0 +1,121 @@
+"""Reads a job from a file: YAML, JSON or a script. PURE."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from graphlib import CycleError
+from typing import Any
+
+from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
+from cluster.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
+from journal.text import printable
+from synod.apply.read import lines_of, read, text_of
+from synod.apply.shape import Unfit, as_map, join, said
+from synod.jobs import step, values
+from synod.jobs.script import is_script, read_script
+from synod.jobs.values import Fields
+from synod.json_text import InputInvalid
+
+KEYS = ("name", "team", "priority", "keep")
+CYCLE_SHOWN = 12
+
+
+def read_job(data: bytes, source: str, path: str) -> Submission:
+    """Return the job of a file. Raises ``InputInvalid``, which begins with ``source`` and the line.
+
+    ``path`` is absolute. Its name is the job's default one, and its directory is where processes start.
+    """
+    if re.search("[\ud800-\udfff]", path):
+        raise InputInvalid(f"{source}: its path is not valid UTF-8")
+    directory, file_name = posixpath.split(path)
+    text = text_of(data, source)
+    stem = re.sub("[^A-Za-z0-9_-]", "_", posixpath.splitext(file_name)[0])[:NAME_CHARACTERS_MAX] or "job"
+    if is_script(text, file_name):
+        script, given, lines = read_script(text, source, file_name)
+        with _placed(source, lines):
+            fields = Fields(given, "", (*KEYS, *step.KEYS), step.ELSEWHERE)
+            fields.refuse(("after", "after_each", "when"), "a script is a job of one step: use a job file")
+            only = step.read_step("main", fields, (), directory, script)
+            return _submission(fields, stem, [replace(only, place=source)])
+    lines = lines_of(data, source)
+    documents = read(data, source)
+    if len(documents) != 1:
+        raise InputInvalid(f"{source}: expected one job, got {len(documents)} documents")
+    with _placed(source, lines):
+        return _of_document(documents[0], stem, directory, partial(_place, source, lines))
+
+
+def _of_document(document: Any, stem: str, directory: str, place: partial[str]) -> Submission:
+    if not isinstance(document, dict):
+        raise Unfit(f"expected a mapping with tasks, or a script that begins with #!, got {said(document)}")
+    fields = Fields(document, "", (*KEYS, "tasks"), step.ELSEWHERE)
+    given, where = fields.get("tasks", as_map, {}), fields.place("tasks") or "tasks"
+    if not 1 <= len(given) <= STEPS_MAX:
+        raise Unfit(
+            f"{where}: expected 1 to {STEPS_MAX} tasks, got {len(given)}; count makes an array of one"
+        )
+    tasks: dict[str, Fields] = {}
+    for written, task in given.items():
+        if (name := values.name(written, join(where, written))) in tasks:
+            raise Unfit(f"{join(where, written)}: it appears twice")
+        tasks[name] = Fields(task, join(where, written), step.KEYS, step.ELSEWHERE)
+    steps = [
+        replace(step.read_step(name, task, tasks, directory, None), place=place(task.where))
+        for name, task in tasks.items()
+    ]
+    submission = _submission(fields, stem, steps)
+    _check_graph(submission, tasks, where)
+    return submission
+
+
+def _submission(fields: Fields, stem: str, steps: list[SubmittedStep]) -> Submission:
+    return Submission(
+        name=fields.get("name", partial(values.name, most=NAME_CHARACTERS_MAX), stem),
+        team=fields.get("team", values.name, ""),
+        priority=fields.get("priority", step.read_priority, 0),
+        keep_s=fields.get("keep", values.duration, float(KEEP_S_DEFAULT)),
+        steps=tuple(steps),
+    )
+
+
+def _check_graph(submission: Submission, tasks: Mapping[str, Fields], where: str) -> None:
+    job = submission.job()
+    if (total := sum(len(each.after) for each in job.steps)) > DEPENDENCIES_MAX:
+        raise Unfit(f"{where}: expected at most {DEPENDENCIES_MAX} dependencies, got {total}")
+    counts = {each.name: each.count for each in job.steps}
+    for name, task in tasks.items():
+        for place, other in step.named(task, "after_each"):
+            if counts[other] != counts[name]:
+                raise Unfit(f"{place}: {other} has count {counts[other]}, but {name} has {counts[name]}")
+    try:
+        job.ordered_steps()
+    except CycleError as error:
+        cycle = error.args[1][::-1]
+        task = tasks[cycle[0]]
+        edges = (*step.named(task, "after"), *step.named(task, "after_each"))
+        place = next(place for place, other in edges if other == cycle[1])
+        shown = cycle if len(cycle) <= CYCLE_SHOWN else [*cycle[: CYCLE_SHOWN - 2], "…", cycle[-1]]
+        raise Unfit(f"{place}: the tasks form a cycle: {' after '.join(shown)}") from None
+
+
+@contextmanager
+def _placed(source: str, lines: Mapping[str, int]) -> Iterator[None]:
+    try:
+        yield
+    except Unfit as error:
+        raise InputInvalid(printable(_place(source, lines, str(error)))) from None
+
+
+def _place(source: str, lines: Mapping[str, int], message: str) -> str:
+    """Put file and line before a message that begins with a place. What an alias brought in has its line."""
+    ends = [found.start() for found in re.finditer(r"[.:\[]|$", message[:1_000])]
+    known = next((message[:end] for end in reversed(ends) if message[:end] in lines), None)
+    if known is None:  # such as `volumes.data` of a script, which has only `volumes.data.path`
+        start = message.partition(": ")[0]
+        known = next((where for where in lines if where.startswith((f"{start}.", f"{start}["))), "")
+    return f"{source}:{lines.get(known, 1)}: {message}"

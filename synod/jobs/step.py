@@ -1,0 +1,148 @@
+"""One entry under ``tasks:``: when, where and how often it runs. Every function raises ``Unfit``. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from cluster.index_sets import COUNT_MAX
+from cluster.keys import PRIORITY_MAX
+from cluster.ops import near
+from cluster.query import QueryInvalid, compiled
+from cluster.records import QueuedRun
+from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
+from cluster.submission import SubmittedStep
+from synod.apply.shape import Unfit, flag, said, text
+from synod.jobs import definition, values
+from synod.jobs.launch import Script
+from synod.jobs.values import Fields, between, several, string
+
+KEYS = (
+    *definition.KEYS,
+    *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
+    *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "constraints", "strategy", "tags"),
+)
+ELSEWHERE = {
+    written: key
+    for key, others in {
+        "command": "cmd run script args",
+        "environment": "env",
+        "memory": "mem",
+        "count": "replicas completions array ntasks",
+        "after": "dependson depends dependencies needs requires",
+        "attempts": "retries retry maxretries",
+        "timeout": "time",
+        "working_directory": "cwd workdir chdir",
+        "tasks": "steps jobs",
+        "name": "jobname",
+    }.items()
+    for written in others.split()
+}
+"""What other tools call the keys."""
+EXIT_CODES_MAX = 32
+
+
+def read_step(
+    name: str, task: Fields, names: Collection[str], directory: str, script: Script | None
+) -> SubmittedStep:
+    """``names``: of all tasks of the job."""
+    count, priority = task.get("count", between(1, COUNT_MAX), 1), task.get("priority", read_priority, 0)
+    step = Step(
+        name=name,
+        run=QueuedRun(task_definition="", count=count, priority=priority),
+        after=_dependencies(task, names),
+        retry_rules=_retry_rules(task),
+        retry_delay_s=task.get("retry_delay", values.duration, 1.0),
+        timeout_s=task.get("timeout", values.timeout, None),
+        directories=True,
+        **task.read(when=values.one_of(When), attempts=between(1, ATTEMPTS_MAX), gang=flag, sequential=flag),
+        **task.read(parallel=between(0, COUNT_MAX), preemptible=flag),
+    )
+    if problem := step.problem():
+        raise Unfit(f"{task.place('gang')}: {problem}")
+    if step.when is not When.SUCCESS and not step.after:
+        raise Unfit(f"{task.place('when')}: it needs after, to say which tasks it is about")
+    if step.attempts == 1:
+        task.refuse(("retry_on", "no_retry_on", "retry_delay"), "it has no effect unless attempts is above 1")
+    tags = [{"key": key, "value": value} for key, value in task.get("tags", definition.variables, {}).items()]
+    run: dict[str, Any] = {
+        "placementConstraints": task.get("constraints", _constraints, []),
+        "placementStrategy": task.get("strategy", _strategy, []),
+        "tags": tags,
+    }
+    run = {key: value for key, value in run.items() if value}
+    if "task_definition" in task:
+        if script is not None:
+            raise Unfit(f"{task.place('task_definition')}: a script cannot run in an existing definition")
+        return SubmittedStep(step=step, run=run | definition.of_existing(task))
+    sandbox = definition.sandbox_of(task)
+    params = definition.of_new(task, directory, script, is_sandboxed=sandbox is not None)
+    return SubmittedStep(step=step, run=run, definition=params, sandbox=sandbox)
+
+
+read_priority = between(0, PRIORITY_MAX)
+
+
+def named(task: Fields, key: str) -> list[tuple[str, str]]:
+    """Return the tasks that ``after`` or ``after_each`` names, each after its place."""
+    return [(place, text(item, place).strip()) for place, item in task.get(key, several, [])]
+
+
+def _dependencies(task: Fields, names: Collection[str]) -> tuple[Dependency, ...]:
+    dependencies: dict[str, Dependency] = {}
+    for key in ("after", "after_each"):
+        for place, other in named(task, key):
+            if other not in names:
+                raise Unfit(f"{place}: there is no task {said(other)}{near(other[:300], names)}")
+            if other in dependencies:
+                raise Unfit(f"{place}: {other} is named twice")
+            dependencies[other] = Dependency(step=other, each=key == "after_each")
+    return tuple(dependencies.values())
+
+
+def _retry_rules(task: Fields) -> tuple[RetryRule, ...]:
+    if "retry_on" not in task:
+        return task.get("no_retry_on", lambda value, where: _rules(value, where, retry=False), ())
+    task.refuse(("no_retry_on",), "it cannot be combined with retry_on")
+    return *task.get("retry_on", lambda value, where: _rules(value, where, retry=True), ()), RetryRule(
+        retry=False
+    )
+
+
+def _rules(value: Any, where: str, *, retry: bool) -> tuple[RetryRule, ...]:
+    """Return a rule for each exit code, and for the word ``timeout``."""
+    if len(given := several(value, where)) > EXIT_CODES_MAX:
+        raise Unfit(f"{where}: expected at most {EXIT_CODES_MAX} exit codes, got {len(given)}")
+    return tuple(
+        RetryRule(retry=retry, outcome=Outcome.TIMED_OUT)
+        if text(item, place).strip().lower() == "timeout"
+        else RetryRule(retry=retry, outcome=Outcome.FAILED, exit_code=str(between(1, 255)(item, place)))
+        for place, item in given
+    )
+
+
+def _constraints(value: Any, where: str) -> list[Mapping[str, str]]:
+    constraints: list[Mapping[str, str]] = []
+    for place, item in several(value, where):
+        expression = string(item, place).strip()
+        if values.folded(expression) == "distinctinstance":
+            constraints.append({"type": "distinctInstance"})
+            continue
+        try:
+            compiled(expression)
+        except QueryInvalid as error:
+            raise Unfit(f"{place}: {error}") from None
+        constraints.append({"type": "memberOf", "expression": expression})
+    return constraints
+
+
+def _strategy(value: Any, where: str) -> list[Mapping[str, str]]:
+    from schedulers.placement import StrategyInvalid, strategy_of
+
+    strategies: list[Mapping[str, str]] = []
+    for place, item in several(value, where):
+        try:
+            strategies.append(strategy_of(string(item, place).strip()).to_map())
+        except StrategyInvalid as error:
+            raise Unfit(f"{place}: {error}") from None
+    return strategies

@@ -1,0 +1,180 @@
+"""The keys and values of a job file. Every function raises ``Unfit``, which begins with the place. PURE."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Collection, Mapping
+from enum import StrEnum
+from typing import Any, TypeVar
+
+from synod.apply.shape import Unfit, as_map, integer, items, join, said, text, unknown
+
+T = TypeVar("T")
+E = TypeVar("E", bound=StrEnum)
+Reader = Callable[[Any, str], T]
+
+DURATION_S_MAX = 365 * 86_400
+AMOUNT_MAX = 2**31 - 1
+
+_NUMBER = r"([0-9]{1,12}(?:\.[0-9]{0,9})?|\.[0-9]{1,9})"
+_AMOUNT = re.compile(rf"{_NUMBER}\s*([a-z]*)\s*")
+_SECONDS = {
+    unit: seconds
+    for units, seconds in {
+        "ms": 0.001,
+        "s sec secs second seconds": 1,
+        "m min mins minute minutes": 60,
+        "h hr hour hours": 3_600,
+        "d day days": 86_400,
+    }.items()
+    for unit in units.split()
+}
+_BYTES = {"b": 1} | {
+    prefix + ending: 1 << 10 * power
+    for power, prefix in enumerate("kmgt", 1)
+    for ending in ("", "b", "i", "ib")
+}
+_CPU_UNITS = {"": 1, **dict.fromkeys(("vcpu", "vcpus", "core", "cores"), 1_024)}
+
+
+class Fields:
+    """A mapping with known keys, in any case and with any separator: ``stop_timeout``, ``stopTimeout``.
+
+    A key without a value counts as absent. Keys that begin with ``x-`` hold anchors, and are skipped.
+    """
+
+    def __init__(
+        self, value: Any, where: str, known: Collection[str], elsewhere: Mapping[str, str] | None = None
+    ) -> None:
+        """``elsewhere``: what other tools call some of the keys, for suggestions."""
+        self.where = where
+        self._given: dict[str, tuple[Any, str]] = {}
+        names, seen = {folded(name): name for name in known}, set()
+        for written, item in as_map(value, where).items():
+            if written.lower().startswith("x-"):
+                continue
+            name, place = names.get(folded(written)), join(where, written)
+            if name is None:
+                meant = (elsewhere or {}).get(folded(written))
+                if meant in known:
+                    raise Unfit(f"{place}: unknown field; did you mean {meant}?")
+                raise unknown(written, known, where)
+            if name in seen:
+                raise Unfit(f"{place}: {name} appears twice")
+            seen.add(name)
+            if item is not None:
+                self._given[name] = item, place
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._given
+
+    def get(self, name: str, read: Reader[T], default: Any) -> T:
+        value: T = read(*self._given[name]) if name in self._given else default
+        return value
+
+    def read(self, **readers: Reader[Any]) -> dict[str, Any]:
+        """Return those of these keys that are given."""
+        return {name: read(*self._given[name]) for name, read in readers.items() if name in self._given}
+
+    def place(self, name: str) -> str:
+        return self._given[name][1] if name in self._given else self.where
+
+    def refuse(self, names: Collection[str], why: str) -> None:
+        for name in self._given:
+            if name in names:
+                raise Unfit(f"{self.place(name)}: {why}")
+
+
+def folded(key: str) -> str:
+    return re.sub("[-_ ]", "", key).lower()
+
+
+def several(value: Any, where: str) -> list[tuple[str, Any]]:
+    """Return the items of a list after their places. A single value counts as a list of one."""
+    return items(value, where) if isinstance(value, list) else [(where, value)]
+
+
+def string(value: Any, where: str) -> str:
+    """Return a text that a process can be given."""
+    given = text(value, where)
+    if re.search("[\0\ud800-\udfff]", given):
+        raise Unfit(f"{where}: it has a NUL or an unpaired surrogate")
+    return given
+
+
+def name(value: Any, where: str, most: int = 255) -> str:
+    given = text(value, where).strip()
+    if not re.fullmatch(rf"[A-Za-z0-9_-]{{1,{most}}}", given):
+        raise Unfit(
+            f"{where}: expected 1 to {most} letters, digits, hyphens and underscores, got {said(value)}"
+        )
+    return given
+
+
+def between(least: int, most: int) -> Reader[int]:
+    def read(value: Any, where: str) -> int:
+        if not least <= (number := integer(value, where)) <= most:
+            raise Unfit(f"{where}: expected {least} to {most}, got {number}")
+        return number
+
+    return read
+
+
+def one_of(choices: type[E]) -> Reader[E]:
+    def read(value: Any, where: str) -> E:
+        try:
+            return choices(text(value, where).strip().lower())
+        except ValueError:
+            raise Unfit(f"{where}: expected one of {', '.join(choices)}, got {said(value)}") from None
+
+    return read
+
+
+def duration(value: Any, where: str) -> float:
+    """Return the seconds of ``90``, ``10m`` or ``1h30m``."""
+    given = text(value, where).strip().lower()
+    if re.fullmatch(_NUMBER, given):
+        given += "s"
+    seconds, position = 0.0, 0
+    while position < len(given) or not position:
+        part = _AMOUNT.match(given, position)
+        if part is None or part[2] not in _SECONDS:
+            raise Unfit(f"{where}: expected a duration such as 30s, 10m or 1h30m, got {said(value)}")
+        seconds, position = seconds + float(part[1]) * _SECONDS[part[2]], part.end()
+    if seconds > DURATION_S_MAX:
+        raise Unfit(f"{where}: expected at most {DURATION_S_MAX // 86_400} days, got {said(value)}")
+    return seconds
+
+
+def timeout(value: Any, where: str) -> float:
+    if (seconds := duration(value, where)) <= 0:
+        raise Unfit(f"{where}: expected a duration above 0, got {said(value)}")
+    return seconds
+
+
+def whole_seconds(value: Any, where: str) -> int:
+    return math.ceil(timeout(value, where))
+
+
+def mib(value: Any, where: str) -> int:
+    units = {"": 1.0} | {unit: size / (1 << 20) for unit, size in _BYTES.items()}
+    return _amount(value, where, units, "MiB, or a size such as 512M or 2G")
+
+
+def size(value: Any, where: str) -> int:
+    return _amount(value, where, {"": 1, **_BYTES}, "bytes, or a size such as 64K or 2M")
+
+
+def cpu(value: Any, where: str) -> int:
+    return _amount(value, where, _CPU_UNITS, "CPU units (1024 is one core), or a value such as '0.5 vCPU'")
+
+
+def _amount(value: Any, where: str, units: Mapping[str, float], expected: str) -> int:
+    """Return an amount, rounded up. A fraction needs a unit: ``cpu: 0.5`` is not meant in CPU units."""
+    found = _AMOUNT.fullmatch(text(value, where).strip().lower())
+    if found is None or found[2] not in units or not (found[2] or float(found[1]).is_integer()):
+        raise Unfit(f"{where}: expected {expected}, got {said(value)}")
+    if not 0 < (amount := math.ceil(float(found[1]) * units[found[2]])) <= AMOUNT_MAX:
+        raise Unfit(f"{where}: expected 1 to {AMOUNT_MAX} {expected.partition(',')[0]}, got {said(value)}")
+    return amount
