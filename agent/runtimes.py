@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.control.presence import AgentError
@@ -24,6 +25,7 @@ from agent.options import AgentOptions, RuntimeKind
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.runtime import Runtime
+from agent.sandbox.process import probe
 from cluster.demands import LINUX
 
 
@@ -67,7 +69,11 @@ async def open_runtime(
         return (
             runtime,
             measure(own_group=cgroups is None or cgroups.is_delegated),
-            {**machine_attributes(), **dict.fromkeys(able, "")},
+            {
+                **machine_attributes(),
+                **dict.fromkeys(able, ""),
+                **await trio.to_thread.run_sync(probe, cgroups),
+            },
         )
     api = await stack.enter_async_context(DockerApi(options.docker_socket))
     try:
@@ -107,4 +113,7 @@ async def open_runtime(
     able = docker_capabilities(
         engine, info, has_file_systems=bool(options.file_systems), is_confined=options.confine
     )
+    known |= await at_docker.sandboxes.probe(info, instance)
+    if error := at_docker.sandboxes.gvisor_error:
+        log.warning("sandbox.no_gvisor", reason=error, why="sandboxes use the engine's default runtime")
     return at_docker, size, {**known, **dict.fromkeys(able, "")}

@@ -17,11 +17,13 @@ from cluster.records import (
     DesiredStatus,
     InstanceStatus,
     LastStatus,
+    Sandbox,
     ServiceStatus,
     StopCode,
     Task,
     TaskDefinition,
 )
+from cluster.sandbox import sandboxed
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.transitions import INSTANCE, check
 from cluster.update import R, Table, change, transact
@@ -295,10 +297,11 @@ async def ensure_definition(
     memory: int,
     containers: Sequence[ContainerDefinition],
     now: float,
+    sandbox: Sandbox | None = None,
 ) -> TaskDefinition:
     """Return a revision of a family that says exactly this: an ACTIVE one that exists, or a new one.
 
-    Raises ``RecordInvalid`` for a definition that cannot run.
+    Raises ``RecordInvalid`` for a definition that cannot run, and ``SandboxRefused``.
     """
 
     def decide(state: ClusterState) -> tuple[Offer | None, TaskDefinition]:
@@ -311,6 +314,8 @@ async def ensure_definition(
             container_definitions=tuple(containers),
             registered_at=now,
         )
+        if sandbox is not None:
+            wanted = sandboxed(wanted, sandbox)
         TaskDefinition.from_map(wanted.to_map())  # what would be refused by its readers is refused here
         for known in reversed(revisions):
             same = replace(wanted, revision=known.revision, registered_at=known.registered_at)

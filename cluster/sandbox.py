@@ -9,9 +9,10 @@ Fields are matched against lists of what is known to be safe: one that is added 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from cluster.codec import RecordInvalid
 from cluster.records import (
     ConstraintType,
     ContainerDefinition,
@@ -21,6 +22,7 @@ from cluster.records import (
     TaskDefinition,
     TaskOverride,
 )
+from cluster.records.sandboxes import RANGES
 
 ATTRIBUTE = "synod.sandbox"
 """Of an instance whose agent provides sandboxes. Its value says how: bubblewrap, docker or gvisor."""
@@ -78,6 +80,16 @@ def sandboxed(definition: TaskDefinition, limits: Sandbox | None = None) -> Task
         container_definitions=(container,),
         placement_constraints=(*others, CONSTRAINT),
     )
+
+
+def limits_of(given: Mapping[str, int]) -> Sandbox:
+    """Return the default limits, with those that are given by name. Raises ``SandboxRefused``."""
+    if unknown := sorted(given.keys() - RANGES.keys()):
+        raise SandboxRefused(f"sandbox: unknown limit {unknown[0][:60]!r}; expected {', '.join(RANGES)}")
+    try:
+        return Sandbox.from_map(dict(given), "sandbox")
+    except RecordInvalid as error:
+        raise SandboxRefused(str(error)) from None
 
 
 def refusal(definition: TaskDefinition, overrides: TaskOverride | None = None) -> str | None:

@@ -25,6 +25,7 @@ from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
     PortMapping,
+    Sandbox,
     TaskDefinition,
     TaskOverride,
     task_of,
@@ -177,6 +178,7 @@ async def define_command(
     memory: int,
     wall: Callable[[], float],
     family: str = "",
+    sandbox: Sandbox | None = None,
     **container_options: Any,
 ) -> TaskDefinition:
     """Register a command's ad-hoc definition, or take the one there is.
@@ -187,7 +189,7 @@ async def define_command(
     family = family or family_of_command(command)
     containers = [definition_of_command(command, **container_options)]
     return await ensure_definition(
-        journal, feed, family, cpu=cpu, memory=memory, containers=containers, now=wall()
+        journal, feed, family, cpu=cpu, memory=memory, containers=containers, now=wall(), sandbox=sandbox
     )
 
 

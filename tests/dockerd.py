@@ -8,6 +8,7 @@ busybox: nothing is pulled.
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 import subprocess
@@ -27,6 +28,8 @@ IMAGE = "synod-test:1"
 START_S_MAX = 60.0
 STOP_S_MAX = 30.0
 BUSYBOX = Path("/bin/busybox")
+GVISOR = {"path": "runsc", "runtimeArgs": ["--network=none"]}
+"""Only sandboxes use it. Debian 12's cannot set up a network on recent kernels."""
 
 
 class Dockerd:
@@ -46,7 +49,7 @@ class Dockerd:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        (self.folder / "daemon.json").write_text("{}")
+        (self.folder / "daemon.json").write_text(json.dumps({"runtimes": {"runsc": GVISOR}}))
         with (self.folder / "dockerd.log").open("ab") as log:
             self._process = subprocess.Popen(
                 [

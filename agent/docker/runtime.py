@@ -39,6 +39,7 @@ from agent.docker.log_driver import LogDefaults
 from agent.docker.network import JOINED
 from agent.docker.pause import Pauses
 from agent.docker.ports import pick_ports, pick_ranges
+from agent.docker.sandbox import Sandboxes
 from agent.docker.spec import Image
 from agent.host.cgroups import Cgroups
 from agent.host.folder import container_folder
@@ -128,6 +129,7 @@ class DockerRuntime:
         self._is_confined = is_confined
         self._logs = logs
         self.images = Images(api, self._folder, wall=wall, log=log)
+        self.sandboxes = Sandboxes(api, cgroups)
         self._giving_gpus = trio.Lock()
         self.pauses = Pauses(api, instance, None if network is None else self._connect)
         self._watched: dict[tuple[str, str], trio.Event] = {}
@@ -191,6 +193,8 @@ class DockerRuntime:
             )
         state = replace(state_of(found), attempt=attempt, **_pull_times(note))
         state = replace(state, image_digest=note.get("imageDigest", state.image_digest))
+        with _faults_as_oserror():
+            state = await self.sandboxes.judged(state, container_folder(self._folder, task, container))
         if state.phase is Phase.STOPPED and note.get("after") == found["State"]["FinishedAt"]:
             return ContainerState(attempt=attempt, runtime_id=state.runtime_id)  # prepared, not started yet
         _, joined, other = found["HostConfig"]["NetworkMode"].partition(JOINED)
@@ -283,6 +287,8 @@ class DockerRuntime:
                 else:
                     made = await self._make(local, name, held)
                 await self._announce(local, name)
+                if made is not None and local.definition.sandbox is not None:
+                    await self.sandboxes.guard(local, container_folder(self._folder, local.id, name), made)
             except Unfit as unfit:
                 raise _Failed(f"CannotCreateContainerError: {unfit}") from None
             finally:
@@ -379,6 +385,8 @@ class DockerRuntime:
         if self._is_confined:
             config = await confined(config, self._api)
         config["Image"] = image
+        if local.definition.sandbox is not None:
+            config = await self.sandboxes.configured(config, local)
         for volume_name in spec.expected_volumes(local):
             if await self._api.volume(volume_name) is None:
                 raise Unfit(f"volume {volume_name} does not exist, and autoprovision is not set")

@@ -25,6 +25,7 @@ from pathlib import Path
 from agent.decide.model import LocalTask
 from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
 from cluster.records import ContainerDefinition
+from cluster.sandbox import memory_mib
 
 PARENT_DEFAULT = "synod"
 MEMORY_MIB_MIN = 6
@@ -39,6 +40,8 @@ UNLIMITED_V1 = 1 << 60
 """Version 1 has no word for "unlimited", but a number that no machine has."""
 EMPTY_S_MAX = 2.0
 """How long killed processes may take to leave a group."""
+BWRAP_PROCESSES = 2
+"""They are in a sandbox's group, and do not count toward its limit."""
 _RETRY_S = 0.01
 
 
@@ -50,6 +53,8 @@ class Group:
     """Files that a process writes itself into."""
     events: str | None
     """The file that counts what was killed for memory (a line ``oom_kill N``)."""
+    process_events: str | None = None
+    """Of a sandbox: the file that counts the processes that it was refused (a line ``max N``)."""
 
 
 class Cgroups:
@@ -67,6 +72,7 @@ class Cgroups:
         """Mount points by controller; version 2 has one, under both names."""
         self._others = others
         """Further mount points, where Docker makes groups of the same path."""
+        self._pids = roots["memory"] if version == 2 else next((p for p in others if p.name == "pids"), None)
 
     @classmethod
     def find(
@@ -139,12 +145,41 @@ class Cgroups:
         if linux is not None and linux.max_swap is not None:
             self._set_swap(group, linux.max_swap)
         self._set_shares(group, container.cpu)
+        if (sandbox := local.definition.sandbox) is not None:
+            memory = memory_mib(local.definition, local.task.overrides)
+            return self.make_sandbox(local.id, container.name, memory_mib=memory, processes=sandbox.processes)
         folders = sorted({root / group for root in self._roots.values()})
         events = "memory.oom_control" if self.version == 1 else "memory.events"
         return Group(
             procs=tuple(str(folder / "cgroup.procs") for folder in folders),
             events=str(self._roots["memory"] / group / events),
         )
+
+    def make_sandbox(self, task: str, container: str, *, memory_mib: int, processes: int) -> Group:
+        """Give a container's group, which may exist, a sandbox's limits. Raises ``OSError``."""
+        if self._pids is None:
+            raise OSError("the kernel offers no pids controller here")
+        group = f"{self.base}/{task}/{container}"
+        self._make(group, is_leaf=True)
+        self._set_memory(group, memory_mib)
+        self._set_swap(group, 0)
+        (self._pids / group).mkdir(parents=True, exist_ok=True)
+        if self.version == 2:
+            for above in reversed(Path(group).relative_to(self._top).parents):
+                _enable(self._pids / self._top / above, ("pids",))
+        _write(self._pids / group / "pids.max", processes + BWRAP_PROCESSES)
+        events = "memory.oom_control" if self.version == 1 else "memory.events"
+        return Group(
+            procs=tuple(
+                sorted({str(root / group / "cgroup.procs") for root in (*self._roots.values(), self._pids)})
+            ),
+            events=str(self._roots["memory"] / group / events),
+            process_events=str(self._pids / group / "pids.events"),
+        )
+
+    def process_peak(self, task: str) -> str | None:
+        """Return the file that has the most processes that a task had at one time, from Linux 6.1."""
+        return None if self._pids is None else str(self._pids / self.base / task / "pids.peak")
 
     def remove(self, task: str, containers: Iterable[str] = ()) -> None:
         """Kill what is left in a task's groups, and remove them."""
@@ -251,10 +286,10 @@ def _groups(folder: Path) -> list[Path]:
         return []
 
 
-def _enable(folder: Path) -> None:
+def _enable(folder: Path, controllers: tuple[str, ...] = ("cpu", "memory")) -> None:
     """Let groups below ``folder`` have the controllers (version 2)."""
     have = read_or_empty(folder / "cgroup.subtree_control").split()
-    missing = [name for name in ("cpu", "memory") if name not in have]
+    missing = [name for name in controllers if name not in have]
     if missing:
         _write(folder / "cgroup.subtree_control", " ".join(f"+{name}" for name in missing))
 

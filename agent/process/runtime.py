@@ -36,6 +36,7 @@ from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
 from agent.process.spec import LogLimits, bind_ports, given_to, make_spec
 from agent.process.supervisors import Supervisors
+from agent.sandbox.limits import read_verdict
 from agent.supervision.container import SUPERVISOR_KILLED
 from agent.supervision.isolation import hold_variables
 from agent.supervision.state import put_text
@@ -359,6 +360,8 @@ def _ended(folder: Path) -> ContainerState | None:
     end = read_json(folder / "exit.json")
     if end is None:
         return None
+    if end.get("exitCode"):
+        end |= read_verdict(folder) or {}
     process = read_json(folder / "process.json")
     return ContainerState(
         phase=Phase.STOPPED,

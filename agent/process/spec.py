@@ -26,6 +26,7 @@ from agent.net.ports import pick_port, pick_range
 from agent.process.accounts import volume_group
 from agent.process.files import attempt_folder, is_alive, read_json
 from agent.process.names import resolver_files
+from agent.sandbox.process import for_guard, guarded
 from agent.supervisor import SPOOL
 from cluster.records import ContainerDefinition, NetworkBinding, NetworkMode, Protocol, Volume
 from cluster.records.logs import group_of
@@ -78,7 +79,9 @@ def make_spec(
 ) -> dict[str, Any]:
     """Return what a supervisor needs to know. ``base``: the container's folder. ``has_network``: its task has
     one of its own. ``account``: on a confined agent, its family's user id. Raises ``Unfit``."""
-    check_fit(container)
+    is_sandbox = local.definition.sandbox is not None
+    check_fit(container, is_sandbox=is_sandbox)
+    account = None if is_sandbox else account  # it has a user of its own
     user = resolve_user(container.user) if account is None else _confined_user(container.user, account)
     if account is not None:
         environment = {
@@ -94,7 +97,7 @@ def make_spec(
     groups = _open_pinned(local, container, base.parent.parent.parent, user, is_confined=account is not None)
     if user is not None:
         user = (user[0], user[1], [*user[2], *groups])
-    return {
+    spec = {
         "argv": list(container.argv),
         "cwd": container.working_directory or str(_own_folder(base / "work", user)),
         "isOwnCwd": not container.working_directory,
@@ -113,20 +116,28 @@ def make_spec(
         "files": resolver_files(container, base) if has_network or has_resolver else {},
         "healthCheck": health.to_map() if health else None,
     }
+    if not is_sandbox:
+        return spec
+    inside = {mount.source_volume: Path(mount.container_path) for mount in container.mount_points}
+    spec["env"] = _environment(local, container, environment, (), inside, inherited=())
+    mounts = [(str(volumes[name]), str(target), False) for name, target in inside.items()]
+    return guarded(spec, local, container, base, group, mounts)
 
 
 def given_to(local: LocalTask, name: str, spec: Mapping[str, Any]) -> dict[str, str]:
     """Return the variables of a container that are not in its ``spec.json``, or not with that value: secrets,
     and those of environment files. They are never written down."""
-    known = spec["env"]
-    return {name: value for name, value in variables_of(local, name).items() if known.get(name) != value}
+    known, variables = spec["env"], variables_of(local, name)
+    if spec.get("isSandbox"):
+        variables = for_guard(variables)
+    return {name: value for name, value in variables.items() if known.get(name) != value}
 
 
-def check_fit(container: ContainerDefinition) -> None:
+def check_fit(container: ContainerDefinition, *, is_sandbox: bool = False) -> None:
     """Raise ``Unfit`` where a definition asks for what a plain process cannot keep."""
     if not container.argv:
         raise Unfit("the definition has no command")
-    if container.readonly_root_filesystem:
+    if container.readonly_root_filesystem and not is_sandbox:
         raise Unfit("a process has no read-only root; run it on an agent with --runtime docker")
 
 
@@ -360,8 +371,9 @@ def _environment(
     given: Mapping[str, str],
     bindings: tuple[NetworkBinding, ...],
     volumes: Mapping[str, Path],
+    inherited: tuple[str, ...] = INHERITED,
 ) -> dict[str, str]:
-    found = {name: os.environ[name] for name in INHERITED if name in os.environ}
+    found = {name: os.environ[name] for name in inherited if name in os.environ}
     found.update(given)
     found.update({"SYNOD_TASK": local.id, "SYNOD_CONTAINER": container.name})
     found.update(own_address(given, local.id, container.name))

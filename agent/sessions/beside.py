@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from agent.host.folder import container_folder
-from agent.process.files import attempt_folder
+from agent.process.files import attempt_folder, read_json
 from agent.process.runtime import beside_command
 from agent.sessions import on_terminal
 from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
@@ -34,6 +34,8 @@ def words_beside(agent_folder: Path, task: str, container: str, command: Sequenc
     folder = attempt_folder(container_folder(agent_folder, task, container))[0]
     if not (folder / "process.json").exists() or (folder / "exit.json").exists():
         raise CannotRun(f"container {container} of task {task} does not run")
+    if (read_json(folder / "spec.json") or {}).get("isSandbox"):
+        raise CannotRun(f"task {task} is a process in a sandbox, which no other command can enter")
     return beside_command(folder, command)
 
 

@@ -14,6 +14,7 @@ from api.commands.session import Json, Misused, Session, validating
 from cluster import ops
 from cluster.keys import check_name
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy
+from cluster.sandbox import limits_of
 from cluster.state import ClusterState, TaskView
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ async def run_command(
     priority: Annotated[int, range(10_000)] = 0,
     owner: str = "",
     wait: bool = False,
+    sandbox: Mapping[str, int] | None = None,
 ) -> Json:
     """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
 
@@ -100,6 +102,7 @@ async def run_command(
             ports=ports,
             working_directory=working_directory,
             family=family,
+            sandbox=None if sandbox is None else limits_of(sandbox),
             started_by="synod-run",
             **options,
         )

@@ -8,7 +8,7 @@ from cluster.codec import Record
 
 MIB = 1 << 20
 RANGES = {
-    "processes": (1, 32_768, ""),
+    "processes": (16, 32_768, ""),  # a container runtime needs some threads to start
     "output": (1, 1024 * MIB, " bytes"),
     "scratch": (1, 1024 * 1024, " MiB"),
     "timeout": (1, 7 * 24 * 3600, " s"),

@@ -159,8 +159,14 @@ def pairs_option(*names: str, help: str, metavar: str = "NAME=VALUE") -> Decorat
 
 
 def resource_option(text: str) -> Decorator:
-    settings = {"multiple": True, "callback": _amounts, "metavar": "NAME=NUMBER"}
-    return option("--resource", "resources", help=f"{text}; repeatable.", **settings)
+    return amounts_option("--resource", "resources", help=text)
+
+
+def amounts_option(*names: str, help: str) -> Decorator:
+    """Return a repeatable option; the command gets a dict of numbers."""
+    return option(
+        *names, multiple=True, callback=_amounts, metavar="NAME=NUMBER", help=f"{help}; repeatable."
+    )
 
 
 def address_option(*names: str, help: str) -> Decorator:

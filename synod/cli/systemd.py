@@ -150,7 +150,7 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
             "OOMPolicy=continue",
             "TasksMax=infinity",
             "# Tasks' control groups are below the unit's. systemd before 254 ignores DelegateSubgroup",
-            "Delegate=cpu memory",
+            "Delegate=cpu memory pids",
             "DelegateSubgroup=agent",
         )
     if program == "balancer":

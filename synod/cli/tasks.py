@@ -13,7 +13,7 @@ import click
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
-from synod.cli.options import PORT, examples, option, options, pairs_option
+from synod.cli.options import PORT, amounts_option, examples, option, options, pairs_option
 from synod.cli.output import Listing, clock, emit_json, table, warn
 
 SHOWN_TASK = 12
@@ -56,6 +56,7 @@ placement_options = options(
         "synod run --strategy binpack:memory --attributes rack=a -- sleep 60",
         "synod run --strategy spread:attribute:rack --constraint 'attribute:rack in [a,b]' -- sleep 60",
         "synod run --wait-for-capacity --priority 5 -- ./job.sh     queued until there is capacity",
+        "synod run --sandbox --limit timeout=5 --wait -- python3 -c 'print(6 * 7)'",
         "synod run --env GREETING=hello --port 8080 -- python3 -m http.server 8080",
     ),
 )
@@ -73,6 +74,12 @@ placement_options = options(
     help="Time between SIGTERM and SIGKILL.",
 )
 @option("--family", default="", help="Task definition family.  [default: derived from the command]")
+@option("--sandbox", is_flag=True, help="Run untrusted code: no network, a read-only root, its own user.")
+@amounts_option(
+    "--limit",
+    "limits",
+    help="Limit of the sandbox: timeout (60 s), processes (64), output (1048576 bytes) or scratch (64 MiB)",
+)
 @option("--wait", is_flag=True, help="Wait until the tasks have stopped.")
 @option("--gang", is_flag=True, help="Place all --count tasks, or none.")
 @option("--wait-for-capacity", "queue", is_flag=True, help="Queue tasks that do not fit yet.")
@@ -92,6 +99,13 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
     """
     if params["gang"] and params["queue"]:
         raise misuse("--gang cannot be combined with --wait-for-capacity: the queue places tasks one by one")
+    limits = params.pop("limits")
+    if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
+        if cwd:
+            raise misuse("--cwd cannot be combined with --sandbox: it has none of the machine's directories")
+        params["sandbox"] = limits
+    elif limits:
+        raise misuse("--limit needs --sandbox")
     params.update(
         cluster=cluster_name,
         working_directory=str(Path(cwd).absolute()) if cwd else "",

@@ -63,7 +63,7 @@ def test_units_start_again_and_stop_gently(synod: Synod) -> None:
 
     agent = settings(synod("systemd", "agent", *AGENT, "--runtime", "docker").out)
     assert (agent["KillMode"], agent["OOMPolicy"], agent["User"]) == ("process", "continue", "root")
-    assert (agent["Delegate"], agent["DelegateSubgroup"]) == ("cpu memory", "agent")
+    assert (agent["Delegate"], agent["DelegateSubgroup"]) == ("cpu memory pids", "agent")
     assert "docker.service" in agent["After"]
     assert (node["StartLimitIntervalSec"], agent["StartLimitBurst"]) == ("0", "100"), (
         "a removed agent gives up"

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -250,3 +253,24 @@ def test_the_process_is_in_a_group_of_its_own(synod: Synod, here: LocalCluster) 
     assert synod("stop", "--wait", task).code == 0
     assert not ref.alive
     assert json.loads(synod("ps", "--json").out)["tasks"] == []
+
+
+def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
+    programs = {
+        "right.py": "print(sum(map(int, input().split())))",
+        "wrong.py": "print(3)",
+        "noisy.py": "while True: print(3)",
+    }
+    for name, text in programs.items():
+        (tmp_path / name).write_text(text)
+    here.start_schedulers(1)
+    grader = Path(__file__).parents[3] / "docs" / "examples" / "grader.py"
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    said = subprocess.check_output(
+        [sys.executable, grader, *programs], cwd=tmp_path, env=environment, text=True
+    )
+    assert said.splitlines() == [
+        "right.py: passed",
+        "wrong.py: wrong answer for '-5 5'",
+        "noisy.py: failed on '1 2': SandboxLimitError: the output limit of 4096 bytes was reached",
+    ]

@@ -546,3 +546,21 @@ def test_listing_does_not_load_the_aws_services(site, words):
     program += "print({'api.ecs', 'botocore'} & {*sys.modules})"
     env = {**os.environ, "SYNOD_DIR": str(site.folder)}
     assert subprocess.check_output([sys.executable, "-c", program], text=True, env=env).endswith("set()\n")
+
+
+def test_a_sandbox_with_an_identity_and_with_an_access_key(people):
+    script = ("--", "sh", "-c", 'test "$(id -un)" = sandbox && yes')
+    for person in (people.operator, people.member):
+        done = person("run", "--sandbox", "--limit", "output=10", "--wait", "--json", *script)
+        [task] = done.json["tasks"]
+        assert (done.code, task["exit_code"]) == (1, 137)
+        assert task["reason"] == "SandboxLimitError: the output limit of 10 bytes was reached"
+        for words, error in (
+            (("--sandbox", "--port", "8080"), "a sandbox cannot have portMappings"),
+            (("--sandbox", "--cwd", "."), "--cwd cannot be combined with --sandbox"),
+            (("--sandbox", "--limit", "time=1"), "unknown limit 'time'; expected processes, output"),
+            (("--sandbox", "--limit", "timeout=0"), "timeout 0 is outside 1 to"),
+            (("--limit", "timeout=1"), "--limit needs --sandbox"),
+        ):
+            done = person("run", *words, "--", "true")
+            assert done.code != 0 and error in done.err and not done.out

@@ -1,0 +1,98 @@
+"""What a guard measures of a sandbox, and its verdict: the file that says which limit was hit."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+
+TYPE_CHECKING = False  # importing ``typing`` would take a fifth of a guard's start
+if TYPE_CHECKING:
+    from typing import Any
+
+VERDICT = "sandbox.json"
+"""In the container's directory. Its fields replace those of the container's exit record."""
+KILLED = 137
+"""The exit code at any limit, also of a program that ended before it could be killed."""
+OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
+TICK_S = 0.05
+READ_BYTES = 65536
+SCRATCH = "/tmp"
+SHARED_MEMORY_BYTES = 1 << 20
+OPEN_FILES_MAX = 1024
+
+
+class Meter:
+    """One sandbox's use, against the limits of its ``cluster.records.Sandbox``.
+
+    ``config`` has these, and names the control group's files, where there are any: ``memoryEvents``,
+    ``processEvents``, and ``processPeak``, which counts one process that is not the task's.
+    """
+
+    def __init__(self, config: dict[str, Any]) -> None:
+        self._config = config
+        self._limits = config["limits"]
+        self._deadline = float("inf")
+        self._output_bytes = 0
+        self.scratch: int | None = None
+        """The sandbox's ``/tmp``, open."""
+
+    def begin(self) -> None:
+        self._deadline = time.monotonic() + self._limits["timeout"]
+
+    def admit(self, size: int) -> int:
+        """Count output; return how much of it is within the limit."""
+        room = max(0, self._limits["output"] - self._output_bytes)
+        self._output_bytes += size
+        return int(min(size, room))
+
+    def exceeded(self, *, is_running: bool) -> str | None:
+        """Return the stop reason for a limit that was hit; None if none was."""
+        config, limits = self._config, self._limits
+        if _count(config.get("memoryEvents"), "oom_kill"):
+            return OUT_OF_MEMORY
+        is_past_peak = _count(config.get("processPeak")) > limits["processes"] + 1
+        if is_past_peak or _count(config.get("processEvents"), "max"):
+            return _reason(f"process limit of {limits['processes']}")
+        if self._output_bytes > limits["output"]:
+            return _reason(f"output limit of {limits['output']} bytes")
+        if self.scratch is not None and not os.fstatvfs(self.scratch).f_bavail:
+            return _reason(f"scratch limit of {limits['scratch']} MiB")
+        if is_running and time.monotonic() >= self._deadline:
+            return _reason(f"time limit of {limits['timeout']} s")
+        return None
+
+
+def _reason(limit: str) -> str:
+    return f"SandboxLimitError: the {limit} was reached"
+
+
+def _count(path: str | None, name: str = "") -> int:
+    """Return a counter of a control group's file: the named one, or the only one. 0 where there is none."""
+    if not path:
+        return 0
+    try:
+        with open(path, "rb") as file:
+            rows = [line.decode().rpartition(" ") for line in file]
+    except OSError:
+        return 0
+    return next((int(value) for key, _, value in rows if key == name), 0)
+
+
+def write_verdict(folder: str, verdict: dict[str, Any]) -> None:
+    """Write it whole or not at all. A full disk loses the reason, and must not keep a guard from killing."""
+    path = f"{folder}/{VERDICT}"
+    try:
+        with open(f"{path}.tmp", "w", encoding="utf-8") as file:
+            json.dump(verdict, file)
+        os.replace(f"{path}.tmp", path)
+    except OSError:
+        pass
+
+
+def read_verdict(folder: object) -> dict[str, Any] | None:
+    try:
+        with open(f"{folder}/{VERDICT}", encoding="utf-8") as file:
+            return dict(json.load(file))
+    except (FileNotFoundError, ValueError):
+        return None

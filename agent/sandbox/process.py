@@ -1,0 +1,142 @@
+"""Wraps a process's command in its guard, and tries whether that works on this machine."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from agent.decide.model import LocalTask
+from agent.decide.volumes import Unfit
+from agent.host.cgroups import Cgroups, Group
+from agent.sandbox import bubblewrap, seccomp
+from agent.sandbox.limits import SCRATCH, read_verdict
+from agent.sandbox.task import checked_limits, user_of
+from cluster.records import ContainerDefinition, Sandbox
+from cluster.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE
+
+PROBE = ".probe"
+"""In place of a task's id, which never begins with a dot."""
+PROBE_LIMITS = Sandbox(timeout=20)
+ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": SCRATCH, "USER": "sandbox", "LANG": "C.UTF-8"}
+"""In place of the agent's own."""
+
+
+def guarded(
+    spec: Mapping[str, Any],
+    local: LocalTask,
+    container: ContainerDefinition,
+    base: Path,
+    group: Group | None,
+    mounts: Sequence[tuple[str, str, bool]],
+) -> dict[str, Any]:
+    """Return a supervisor's ``spec`` with the guard as its command. Raises ``Unfit``.
+
+    ``spec`` has none of the agent's own variables. ``mounts``: (source, target, whether it is writable).
+    """
+    limits = checked_limits(local)
+    if why := _lacks(has_groups=group is not None):
+        raise Unfit(f"this instance cannot provide a sandbox: {why}")
+    assert group is not None
+    agent_folder = base.parents[2]
+    is_visible = any(agent_folder.is_relative_to(path) for path in bubblewrap.SYSTEM)
+    guard = _guard(
+        limits,
+        base,
+        group,
+        user=user_of(local.id),
+        cwd=container.working_directory or SCRATCH,
+        mounts=mounts,
+        hidden=[str(agent_folder)] if is_visible else [],
+    )
+    return {
+        **spec,
+        "isSandbox": True,
+        "argv": [*guard, *container.argv],
+        "env": for_guard({**ENVIRONMENT, **spec["env"]}),
+        "cwd": "/",
+        "user": None,
+        "readOnly": [],
+        "files": {},
+        "cgroups": [],
+        "memoryEvents": None,
+    }
+
+
+def for_guard(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return a task's variables under names that mean nothing outside its sandbox."""
+    return {bubblewrap.VARIABLE + name: value for name, value in variables.items()}
+
+
+def probe(cgroups: Cgroups | None) -> dict[str, str]:
+    """Run a command in a sandbox; return the attribute that says how it went. Blocks."""
+    why = _lacks(has_groups=cgroups is not None)
+    if why is None and cgroups is not None:
+        try:
+            why = _try(cgroups)
+        except OSError as error:
+            why = str(error)
+        finally:
+            cgroups.remove(PROBE, ["main"])
+    return {UNAVAILABLE: why} if why else {ATTRIBUTE: "bubblewrap"}
+
+
+def _try(cgroups: Cgroups) -> str | None:
+    group = cgroups.make_sandbox(
+        PROBE, "main", memory_mib=MEMORY_MIB_DEFAULT, processes=PROBE_LIMITS.processes
+    )
+    with tempfile.TemporaryDirectory(prefix="synod-probe-") as folder:
+        guard = _guard(PROBE_LIMITS, Path(folder), group, user=user_of(PROBE), cwd=SCRATCH)
+        done = subprocess.run(
+            [*guard, "true"],
+            env=for_guard(ENVIRONMENT),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+        )
+        if not done.returncode:
+            return None
+        reason = (read_verdict(folder) or {}).get("reason", f"its guard exited with code {done.returncode}")
+    return str(reason).removeprefix("CannotStartContainerError: ").partition("\n")[0]
+
+
+def _lacks(*, has_groups: bool) -> str | None:
+    if os.geteuid() != 0:
+        return "its agent does not run as root"
+    if not has_groups:
+        return "its agent has no control groups"
+    if os.uname().machine not in seccomp.MACHINES:
+        return f"there is no system call filter for {os.uname().machine}"
+    return None if shutil.which("bwrap") else "bubblewrap (bwrap) is not installed"
+
+
+def _guard(
+    limits: Sandbox,
+    folder: Path,
+    group: Group,
+    *,
+    user: int,
+    cwd: str,
+    mounts: Sequence[tuple[str, str, bool]] = (),
+    hidden: Sequence[str] = (),
+) -> list[str]:
+    """Return the guard's command line, up to the command that it runs."""
+    config = {
+        "bwrap": shutil.which("bwrap"),
+        "limits": limits.to_map(),
+        "folder": str(folder),
+        "cgroups": group.procs,
+        "memoryEvents": group.events,
+        "processEvents": group.process_events,
+        "user": user,
+        "cwd": cwd,
+        "mounts": mounts,
+        "hidden": hidden,
+    }
+    return [sys.executable, "-I", "-S", bubblewrap.__file__, json.dumps(config)]
