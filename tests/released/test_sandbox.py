@@ -17,10 +17,11 @@ START = """
 import json, sys, time, structlog, trio
 from pathlib import Path
 from agent.docker import DockerRuntime, Pull
-from agent.docker.api import DockerApi
 from agent.process import ProcessRuntime
-from agent.process.runtime import LocalTask
 from cluster.records import Task, TaskDefinition
+
+module = sys.modules[DockerRuntime.__module__]  # the releases have these in different places
+DockerApi, LocalTask = module.DockerApi, module.LocalTask
 
 async def main(definition, folder, socket):
     task = Task(task_definition="f:1", cpu=1, memory=1)

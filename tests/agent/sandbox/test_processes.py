@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
-import signal
 import socket
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -76,17 +75,13 @@ async def test_a_command_that_is_not_there_fails_to_start(processes):
 
 
 async def test_time_ends_while_the_supervisor_reads_nothing(processes):
-    local = await processes.start("trap yes USR1; echo ready; sleep 1000 & wait", timeout=2, output=1 << 30)
-    await processes.until_said(local, "ready")
-    [guard] = [each for each in processes.guards() if each.uids().real == 0]
-    supervisor = guard.parent()
+    local = await processes.start("yes", timeout=2, output=1 << 30)
+    await eventually(lambda: processes.inside() or not processes.guards())
+    note = processes.folder / "tasks" / local.id / "main" / "supervisor.json"
+    supervisor = psutil.Process(json.loads(note.read_text())["pid"])
     supervisor.suspend()
     try:
-        with suppress(psutil.NoSuchProcess):
-            for each in guard.children(recursive=True):
-                if each.name() == "sh":
-                    each.send_signal(signal.SIGUSR1)
-        await eventually(lambda: set(processes.processes()) <= {guard})
+        await eventually(lambda: not processes.inside())
     finally:
         supervisor.resume()
     assert "time limit" in (await processes.ended(local)).reason

@@ -80,10 +80,12 @@ class Boxes:
         ]
 
     def processes(self):
-        """Return the processes of these sandboxes, with their guards."""
+        return self.inside() + self.guards()
+
+    def inside(self):
         users = {user_of(local.id) for local in self.tasks}
         inside = [each for each in psutil.process_iter(["uids", "status"]) if each.info["uids"].real in users]
-        return [each for each in inside if each.info["status"] != psutil.STATUS_ZOMBIE] + self.guards()
+        return [each for each in inside if each.info["status"] != psutil.STATUS_ZOMBIE]
 
     def control_groups(self):
         top = Path("/sys/fs/cgroup")
