@@ -114,6 +114,6 @@ async def open_runtime(
         engine, info, has_file_systems=bool(options.file_systems), is_confined=options.confine
     )
     known |= await at_docker.sandboxes.probe(info, instance)
-    if error := at_docker.sandboxes.gvisor_error:
-        log.warning("sandbox.no_gvisor", reason=error, why="sandboxes use the engine's default runtime")
+    if reason := at_docker.sandboxes.gvisor_error:
+        log.warning("sandbox.no_gvisor", reason=reason, why="sandboxes use the engine's default runtime")
     return at_docker, size, {**known, **dict.fromkeys(able, "")}

@@ -77,7 +77,7 @@ def _stage(config: dict[str, Any]) -> int:
     _mount(None, "/", None, _MS_REC | _MS_PRIVATE)
     sources = [os.open(source, os.O_PATH | os.O_DIRECTORY) for source, _, _ in config["mounts"]]
     config["folder"] = f"/proc/self/fd/{os.open(config['folder'], os.O_PATH)}"  # it may be below STAGE
-    _mount("tmpfs", STAGE, "tmpfs", _MS_NOSUID | _MS_NODEV, "mode=755,size=4k")
+    _mount("tmpfs", STAGE, "tmpfs", _MS_NOSUID | _MS_NODEV, "mode=755")
     for number, source in enumerate(sources):
         os.mkdir(f"{STAGE}/{number}")
         _mount(f"/proc/self/fd/{source}", f"{STAGE}/{number}", None, _MS_BIND | _MS_REC)
@@ -107,7 +107,7 @@ def _guard(config: dict[str, Any], command: list[str], meter: Meter) -> dict[str
             # bwrap holds the pipe open to its end, whatever the command does with its own.
             if not (data := os.read(output, READ_BYTES)):
                 break
-            first = first or data[:ERROR_BYTES_MAX]
+            first += data[: ERROR_BYTES_MAX - len(first)]
             unwritten = data[: meter.admit(len(data))]
         if reason is None and (reason := meter.exceeded(is_running=True)):
             os.kill(child, signal.SIGKILL)
@@ -232,7 +232,9 @@ def _write(data: bytes) -> bytes:
 
 def _in_memory(content: bytes) -> str:
     """Return the number of an open file with this content, for bwrap to read and close."""
-    file = os.memfd_create("bwrap", 0)
+    file = os.open(path := f"{STAGE}/file", os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+    os.unlink(path)
+    os.set_inheritable(file, True)
     os.pwrite(file, content, 0)
     return str(file)
 
