@@ -69,6 +69,7 @@ from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
 from journal.client import Journal
+from journal.collector import calm_the_collector
 from journal.program.clock import FIRST_COMPARISON_S, Clock
 from journal.program.logs import get_logger
 from journal.program.process import leaves, on_signal
@@ -265,6 +266,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             nursery.start_soon(serve, agent, options.introspection, options.names, version(), log)
         with trio.move_on_after(FIRST_COMPARISON_S):  # tasks are looked after without the journal, too
             await clock.compared.wait()
+        calm_the_collector()
         await agent.run()
 
 

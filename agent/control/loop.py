@@ -5,6 +5,7 @@ Tasks in one nursery, and one short task per offer, start or stop under way:
 * ``Presence`` (``agent.control.presence``) keeps the instance registered and alive;
 * ``InstanceReplica`` (``agent.control.replica``) tails what is desired of this instance;
 * ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
+* ``Reporter`` (``agent.control.reports``) tells the journal what became of tasks;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it.
 
 All of them only ever add to what is known and set ``_changed``. None of them stops a task
@@ -23,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.control.machine import MACHINE_RETRY_S, Machine
 from agent.control.presence import Deregistered, Presence
 from agent.control.replica import InstanceReplica
+from agent.control.reports import Reporter
 from agent.control.succession import take_in
 from agent.decide.admission import Room, waiting_ports
 from agent.decide.model import LEFT, NOTHING_GIVEN, ContainerState, Given, LocalTask
@@ -64,15 +66,16 @@ from cluster.state import At
 from journal.client import Journal, OfferRejected, at_least
 from journal.client.reach import delayed
 from journal.errors import JournalError
-from journal.offers import Reason
 from journal.types import Revision
 
 NOTHING = ContainerState()
 RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
-GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.002, 0.15
-"""A round looks at every task. Where there are many, news gathers between rounds, or starting n costs n²."""
+GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
+"""A round looks at every unsettled task. With many, news gathers between rounds, or starting n costs n²."""
+YOUNG_S = 0.1
+"""A task that is not a service's is reported RUNNING only if it has not ended this long after its start."""
 LOOK_AGAIN_S = 60.0
 """At least so often everything is looked at again: stopped tasks grow old without an event."""
 
@@ -133,7 +136,9 @@ class Agent:
         self._definitions: dict[str, TaskDefinition | None] = {}
         self._given: dict[str, Given] = {}
         self._local: dict[str, LocalTask] = dict(folder.tasks())
-        self._settled: set[str] = set()
+        self._unsettled: set[str] = set()
+        self._steady: dict[str, LocalTask] = {}
+        self._young: dict[str, float] = {}
         self._settled_until = float("-inf")
         self._records = InstanceReplica(
             journal,
@@ -141,7 +146,16 @@ class Agent:
             self.presence,
             self.traffic,
             changed=self._look_at,
-            reloaded=self._settled.clear,
+            reloaded=self._look_at_all,
+            log=log,
+        )
+        self._reporter = Reporter(
+            journal,
+            self.cluster,
+            self.instance,
+            self._records,
+            look_at=self._look_at,
+            pause=self._pause,
             log=log,
         )
         self._deregistered = False
@@ -189,7 +203,7 @@ class Agent:
         except Deregistered:
             self._log.warning("instance.deregistered", why="this agent exits once its tasks have stopped")
             self._deregistered = True
-            self._wake()
+            self._look_at_all()
             await self._empty.wait()
             raise
 
@@ -201,13 +215,16 @@ class Agent:
             self._retry_at = float("inf")
             now = trio.current_time()
             if now >= self._settled_until:
-                self._settled.clear()
+                self._unsettled = {*self._local, *(self._records.desired or ())}
+                self._steady.clear()
                 self._settled_until = now + LOOK_AGAIN_S
             view = self._view()
             if self._deregistered and is_empty(view):
                 self._empty.set()
             decision = reconcile(view)
-            self._settled.update(decision.settled)
+            self._unsettled.difference_update(decision.settled, decision.steady)
+            self._steady.update((task, self._local[task]) for task in decision.steady)
+            self._report([each for each in decision.actions if isinstance(each, Report)])
             for action in decision.actions:
                 self._perform(action)
             if self._write_down([each.local for each in decision.actions if isinstance(each, WriteDown)]):
@@ -220,17 +237,19 @@ class Agent:
                 self._settled_until,
             )
             with trio.move_on_at(deadline):
-                if (many := len(self._local) - len(self._settled) - GATHER_FROM_TASKS) > 0:
+                if (many := len(self._unsettled) - GATHER_FROM_TASKS) > 0:
                     await trio.sleep(min(many * GATHER_S_A_TASK, GATHER_S_MAX))
                 await self._changed.wait()
 
     def _view(self) -> View:
-        pending = (local for task, local in self._local.items() if task not in self._settled)
+        pending = (self._local[task] for task in self._unsettled if task in self._local)
+        now = trio.current_time()
+        self._young = {task: until for task, until in self._young.items() if now < until}
         cpu, memory = self.presence.room
         busy = busy_ports(waiting_ports(pending, self.machine.containers))
         return View(
             room=Room(cpu, memory, busy, self.traffic.held_ports()),
-            draining=self.traffic.draining(self._is_to_stop, trio.current_time()),
+            draining=self.traffic.draining(self._is_to_stop, now),
             desired=self._records.desired,
             unreadable=frozenset(self._records.unreadable),
             definitions=self._definitions,
@@ -242,8 +261,10 @@ class Agent:
             signalled=self.machine.signalled,
             gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
-            settled=self._settled,
-            now=trio.current_time(),
+            unsettled=self._unsettled,
+            steady=self._steady.values(),
+            young=self._young,
+            now=now,
             wall=self.wall(),
             keep_stopped_s=self._keep_stopped_s if self.is_time_certain() else float("inf"),
             confinement=self.confinement,
@@ -274,7 +295,7 @@ class Agent:
         self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
 
     def _perform(self, action: Action) -> None:
-        """Begin to do it. Tasks are written down together, by ``_write_down``."""
+        """Begin to do it. Tasks are reported together, and written down together: not here."""
         try:
             match action:
                 case Terminate(task, container):
@@ -284,14 +305,14 @@ class Agent:
                 case ForgetFolder(task):
                     self._under_way("remove", task, lambda: self._forget(task))
                 case Start(local, container, attempt):
+                    if not local.task.service and local.id not in self._records.reported:
+                        self._young.setdefault(local.id, trio.current_time() + YOUNG_S)
                     given = self._given.get(local.id, NOTHING_GIVEN)
                     self.machine.start(
                         replace(self.resolvers.given_to(local), given=given, reserved=self.traffic.ports),
                         container,
                         attempt,
                     )
-                case Report(task):
-                    self._under_way("report", task, lambda: self._report(action))
                 case FetchDefinition(name, revision):
                     self._under_way("fetch", name, lambda: self._fetch(name, revision))
                 case FetchSecrets(local):
@@ -322,7 +343,12 @@ class Agent:
         self._changed.set()
 
     def _look_at(self, task: str) -> None:
-        self._settled.discard(task)
+        self._unsettled.add(task)
+        self._steady.pop(task, None)
+        self._wake()
+
+    def _look_at_all(self) -> None:
+        self._settled_until = float("-inf")
         self._wake()
 
     def has_stopped(self, task: str) -> bool:
@@ -368,6 +394,7 @@ class Agent:
             await trio.sleep(MACHINE_RETRY_S)
             return
         del self._local[task]
+        self._look_at(task)
         self._given.pop(task, None)
         self.machine.forget(local)
         self._confirmed_at.pop(task, None)
@@ -375,43 +402,11 @@ class Agent:
 
     # -- towards the journal --------------------------------------------------------------
 
-    async def _report(self, action: Report) -> None:
-        before = action.before
-        self.traffic.publish(action.task, action.status)
-        offer = offers.report(
-            self.cluster,
-            self.instance,
-            action.task,
-            action.desired.record,
-            action.desired.revision,
-            action.status,
-            before=before.record if before else None,
-            before_revision=before.revision if before else Revision(action.unreadable_at),
-        )
-        try:
-            revision = await self._journal.offer(offer)
-        except OfferRejected as rejected:
-            # The tail brings what was newer, and then there is something else to report, or nothing.
-            self._log.info("report.rejected", task=action.task, reason=str(rejected))
-            if rejected.receipt.reason is not Reason.EXPECT:
-                await trio.sleep(LOOK_AGAIN_S)  # the capacity record is invalid: wait for a repair
-            await self._pause()
-        except JournalError as error:
-            delayed(self._log, self._journal, "report.delayed", error, task=action.task)
-            await self._pause()
-        else:
-            known = self._records.reported.get(action.task)
-            if known is None or known.revision < revision:
-                self._records.reported[action.task] = At(action.status, revision)
-                if self._records.unreadable_reports.get(action.task, revision) < revision:
-                    del self._records.unreadable_reports[action.task]
-            self._log.info(
-                "task.reported",
-                task=action.task,
-                status=str(action.status.last_status),
-                revision=revision,
-                reason=action.status.stopped_reason,
-            )
+    def _report(self, reports: list[Report]) -> None:
+        for batch in self._reporter.batches(reports):
+            for report in batch:
+                self.traffic.publish(report.task, report.status)
+            self._nursery.start_soon(self._reporter.send, batch)
 
     async def _fetch(self, name: str, revision: Revision) -> None:
         """Read a definition. The task that names it was placed while it was there."""

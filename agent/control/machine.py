@@ -40,7 +40,7 @@ class Machine:
         look_at: Callable[[str], None],
         log: FilteringBoundLogger,
     ) -> None:
-        """``look_at``: there is something new about a task with which there was nothing more to do."""
+        """``look_at``: there is something new about a task that may have been settled."""
         self.containers: dict[tuple[str, str], ContainerState] = {}
         self.signalled: dict[tuple[str, str], Signalled] = {}
         self.runtime = runtime
@@ -157,7 +157,7 @@ class Machine:
             while known.phase is Phase.RUNNING:
                 state = await self.runtime.changed(task, container, known)
                 self.containers[task, container] = state
-                self._wake()
+                self._look_at(task)
                 if state.phase is Phase.RUNNING and state.health is not known.health:
                     self._log.info(
                         "container.health", task=task, container=container, health=str(state.health)

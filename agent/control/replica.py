@@ -48,6 +48,7 @@ class InstanceReplica:
         """Tasks that a consistent read did not find, and that have not appeared since."""
         self.revision = Revision(0)
         self._cluster, self._instance = folder.identity.cluster, folder.identity.instance
+        self._statuses = keys.statuses_of(self._cluster, self._instance)
         self._journal = journal
         self._folder = folder
         self._presence = presence
@@ -78,13 +79,18 @@ class InstanceReplica:
                         for commit in message.commits
                         for change in commit.changes
                     ]
-                    if changes:
+                    if not all(self._is_own_report(key, modified) for key, _, modified in changes):
                         await self._remember(message.last)
                     self._hear(changes, message.last)
         except RevisionInFuture as error:
             raise StaleState(f"the journal lost what this agent has seen: {error}") from error
         except WrongCluster as error:
             raise self._presence.foreign(error) from error
+
+    def _is_own_report(self, key: bytes, revision: Revision) -> bool:
+        """Say whether a change only repeats what the response to a report has said."""
+        known = self.reported.get(key[len(self._statuses) :].decode("ascii", "replace"))
+        return key.startswith(self._statuses) and known is not None and known.revision == revision
 
     async def _remember(self, revision: Revision) -> None:
         """Write durably down, before it is acted on, how new the state is. Waits for a disk that is full."""
@@ -151,6 +157,9 @@ class InstanceReplica:
         known = self.reported.get(task)
         if known is not None and known.revision > revision:
             return  # our own report was answered before the tail brought its predecessor
+        if known is not None and known.revision == revision and value is not None:
+            self._traffic.hear_status(task, known.record)  # that report itself: no need to decode it
+            return
         record = self.decode(TaskStatus, value, f"status of task {task}") if value is not None else None
         self.unreadable_reports.pop(task, None)
         if value is not None and record is None:

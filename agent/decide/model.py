@@ -99,11 +99,11 @@ class LocalTask:
     """Never written down: there when a container is started."""
     reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)
     """Returns the host ports that it must not be given. Asked when they are picked: a pull takes minutes."""
+    containers: tuple[ContainerDefinition, ...] = field(init=False, compare=False, repr=False)
+    """As they run: overrides applied."""
 
-    @property
-    def containers(self) -> tuple[ContainerDefinition, ...]:
-        """Return its containers as they run: overrides applied."""
-        return self.definition.containers(self.task.overrides)
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "containers", self.definition.containers(self.task.overrides))
 
     def container(self, name: str) -> ContainerDefinition:
         return next(container for container in self.containers if container.name == name)

@@ -30,7 +30,7 @@ The rules, in the order in which they are applied:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import get_args
 
@@ -81,9 +81,13 @@ class View:
     signalled: Mapping[tuple[str, str], Signalled] = field(default_factory=dict)
     gone: frozenset[str] = frozenset()
     """Tasks that a consistent read did not find in the journal."""
-    settled: Set[str] = frozenset()
-    """Tasks to pass over: an earlier decision found them settled, and nothing is new about them.
-    They are many: every task of the last hours."""
+    unsettled: Set[str] | None = None
+    """The tasks to look at; None: all. An earlier decision found the others settled or steady, and nothing
+    is new about them. They are many: every task of the last hours."""
+    steady: Collection[LocalTask] = ()
+    """Those of the others that run."""
+    young: Mapping[str, float] = field(default_factory=dict)
+    """Tasks that may be short: until when only their end is reported (monotonic)."""
     deregistered: bool = False
     """Whether the instance was deregistered, so that the agent is never connected again."""
     draining: Mapping[str, float] = field(default_factory=dict)
@@ -204,6 +208,8 @@ class Decision:
     """When to ask again though nothing changed (monotonic): a stop's time runs out."""
     settled: tuple[str, ...] = ()
     """Tasks with which there is nothing to do before they are old, or something is new about them."""
+    steady: tuple[str, ...] = ()
+    """Tasks that run as desired and as reported: there is nothing to do until something is new about them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +250,7 @@ class _Plan:
     actions: list[Action] = field(default_factory=list)
     wake_at: float | None = None
     settled: list[str] = field(default_factory=list)
+    steady: list[str] = field(default_factory=list)
 
     def wake(self, at: float) -> None:
         self.wake_at = at if self.wake_at is None else min(self.wake_at, at)
@@ -255,24 +262,25 @@ def reconcile(view: View) -> Decision:
     if view.deregistered and view.desired is not None:
         desired = {task_id: _to_stop(desired, view.wall) for task_id, desired in view.desired.items()}
         view = replace(view, desired=desired)
-    here = [
-        _here(view, local)
-        for task_id, local in sorted(view.local.items(), key=lambda item: (item[1].task.created_at, item[0]))
-        if task_id not in view.settled
-    ]
+    tasks = {*view.local, *(view.desired or ())} if view.unsettled is None else view.unsettled
+    written = (view.local[task_id] for task_id in tasks if task_id in view.local)
+    here = [_here(view, local) for local in sorted(written, key=lambda each: (each.task.created_at, each.id))]
     host = Host(view.room)
-    for item in here:
-        if item.left or not (item.stopping or item.is_untouched):
-            host.hold(item.local)
+    if any(item.is_untouched for item in here):  # only those ask for room
+        for local in view.steady:
+            host.hold(local)
+        for item in here:
+            if item.left or not (item.stopping or item.is_untouched):
+                host.hold(item.local)
     for item in here:
         _reconcile_local(view, plan, host, item)
-    for task_id in sorted(
-        set(view.desired or ()) - view.local.keys() - view.settled - set(view.unreadable_reports)
-    ):
-        assert view.desired is not None
-        _reconcile_new(view, plan, task_id, view.desired[task_id])
+    for task_id in sorted(task_id for task_id in tasks if task_id not in view.local):
+        if view.desired is None or task_id not in view.desired:
+            plan.settled.append(task_id)
+        elif task_id not in view.unreadable_reports:
+            _reconcile_new(view, plan, task_id, view.desired[task_id])
     plan.actions.sort(key=lambda action: _ORDER.index(type(action)))
-    return Decision(tuple(plan.actions), plan.wake_at, tuple(plan.settled))
+    return Decision(tuple(plan.actions), plan.wake_at, tuple(plan.settled), tuple(plan.steady))
 
 
 def is_empty(view: View) -> bool:
@@ -392,6 +400,9 @@ def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: A
 
 
 def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: Mapping[str, str]) -> None:
+    if not here.stopping and view.now < view.young.get(here.local.id, view.now):
+        plan.wake(view.young[here.local.id])
+        return
     before = here.before.record if here.before is not None else None
     status = task_status(
         here.local,
@@ -407,6 +418,12 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
             plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
     elif is_news(before, status, stopping=here.stopping):
         plan.actions.append(Report(here.local.id, desired, status, here.before))
+    elif (
+        not here.stopping
+        and desired.record.desired_status is DesiredStatus.RUNNING
+        and all(state.phase is Phase.RUNNING for state in here.states.values())
+    ):
+        plan.steady.append(here.local.id)
 
 
 def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str, str]) -> End | None:

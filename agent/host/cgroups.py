@@ -197,6 +197,11 @@ class Cgroups:
 
     def _make(self, group: str, *, is_leaf: bool = False) -> None:
         for root in sorted(set(self._roots.values())):
+            if self.version == 1:
+                with suppress(FileNotFoundError):  # the first one, or somebody has removed its parent
+                    with suppress(FileExistsError):
+                        os.mkdir(f"{root}/{group}")  # noqa: PTH102
+                    continue
             folder = root / self._top
             if self.version == 2:
                 _enable(folder)
@@ -312,4 +317,10 @@ def _write_if_there(file: Path, value: object) -> None:
 
 
 def _write(file: Path, value: object) -> None:
-    file.write_text(f"{value}")
+    opened = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)  # a third of ``write_text``'s time
+    try:
+        os.write(opened, f"{value}".encode())
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(file)) from None
+    finally:
+        os.close(opened)

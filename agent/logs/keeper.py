@@ -90,6 +90,8 @@ class LogKeeper:
         self._wall = wall
         self._log = log
         self._jobs: dict[Key, _Job] = {}
+        self._noticed: set[str] = set()
+        self._growing: set[Key] = set()
         self._leaving: set[str] = set()
         """Tasks whose streams are closed, and that the agent has not forgotten yet."""
         self._cut_short: dict[Key, Collector] = {}
@@ -106,13 +108,32 @@ class LogKeeper:
             self._nursery.start_soon(repeat, partial(self._tend, read_rules), RULES_S, OSError, log)
             task_status.started()
             while True:
-                self._leaving &= self._tasks().keys()
-                for local in self._tasks().values():
-                    for container in filter(group_of, local.containers):
-                        job = self._job((local.id, container.name))
-                        if job and job.due_at <= trio.current_time() and not self._is_drained(job):
-                            self._begin(job)
+                self._leaving = {task for task in self._leaving if task in self._tasks()}
+                for key in self._collected():
+                    job = self._job(key)
+                    if job and job.due_at <= trio.current_time() and not self._is_drained(job):
+                        self._begin(job)
                 await trio.sleep(LOOK_S)
+
+    def _collected(self) -> list[Key]:
+        """Return the streams with ``awslogs`` that may grow. Most tasks here have stopped long ago."""
+        tasks = self._tasks()
+        self._growing.update(
+            (task, container.name)
+            for task in tasks.keys() - self._noticed
+            for container in filter(group_of, tasks[task].containers)
+        )
+        self._noticed = set(tasks)
+        self._growing = {key for key in self._growing if key[0] in tasks and not self._is_complete(key)}
+        return sorted(self._growing)
+
+    def _is_complete(self, key: Key) -> bool:
+        """Say whether all is collected of a process that does not start again. Docker's may, by hand."""
+        job = self._jobs.get(key)
+        if self._engine is not None or job is None or not self._is_drained(job):
+            return False
+        container = self._definition(key)
+        return container is not None and container.restart_policy is None
 
     def has(self, task: str, container: str) -> bool:
         """Say whether a stream is stored."""

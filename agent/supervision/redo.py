@@ -22,6 +22,9 @@ from agent.supervision.state import put_text, read_bytes, write_all
 
 REDO = "redo"
 CHECKPOINT_S = 30.0
+AHEAD_BYTES_MAX = 256 * 1024
+"""A segment grows by zeros ahead of its lines: the sync of a file that has grown commits the file system's
+journal, with everybody's changes."""
 SYNCED_SINGLY_MAX = 64
 """More files than this are synced with their whole file system."""
 
@@ -38,8 +41,8 @@ class RedoLog:
         self._syncing = threading.Lock()
         self._checkpointing = threading.Lock()
         self._file = -1
-        self._is_named = False
-        """Whether the directory entry of the open segment is durable."""
+        self._end = self._size = 0
+        """Of the open segment: where its lines end, and the zeros after them."""
         self._number = max(_segments(self._folder), default=0)
         self._waiting: list[bytes] = []
         self._paths: dict[str, int] = {}
@@ -68,17 +71,20 @@ class RedoLog:
     def _append(self, data: bytes) -> None:
         if self._file < 0:
             self._number += 1
-            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-            self._file = os.open(f"{self._folder}/{self._number}", flags, 0o600)
-            self._is_named = False
+            self._file = os.open(f"{self._folder}/{self._number}", os.O_WRONLY | os.O_CREAT, 0o600)
+            self._end = self._size = 0
         try:
             write_all(self._file, data)
+            if (end := self._end + len(data)) > self._size:
+                self._size = end
+                with suppress(OSError):  # the disk is nearly full
+                    self._size += os.pwrite(self._file, bytes(min(4 * end, AHEAD_BYTES_MAX)), end)
             os.fdatasync(self._file)
-            if not self._is_named:
+            if not self._end:
                 os.fsync(self._lock)
-                self._is_named = True
+            self._end = end
         except OSError:
-            if not os.fstat(self._file).st_size:  # a full disk must not get a segment for each attempt
+            if not self._end:  # a full disk must not get a segment for each attempt
                 os.unlink(f"{self._folder}/{self._number}")
             self._end_segment()  # after a failed sync, the next one proves nothing
             raise

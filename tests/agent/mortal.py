@@ -19,6 +19,7 @@ import agent.docker
 import agent.net.network
 import agent.process
 from agent.control.loop import Agent
+from agent.control.reports import Reporter
 from agent.docker.api import DockerApi
 from agent.host.folder import AgentFolder
 from agent.main import AgentOptions, RuntimeKind, run
@@ -28,7 +29,7 @@ from agent.process.supervisors import Supervisors
 
 STEPS: dict[str, tuple[Any, str]] = {
     "write": (AgentFolder, "write"),
-    "report": (Agent, "_report"),
+    "report": (Reporter, "send"),
     "forget": (Agent, "_forget_records"),
     "remove": (AgentFolder, "remove"),
     "spec": (agent.process.runtime, "put_text"),

@@ -15,8 +15,8 @@ import trio
 from trio.testing import MockClock
 
 from agent.control.loop import Agent
-from agent.decide.model import Phase
-from agent.decide.reconcile import Action
+from agent.decide.model import LocalTask, Phase
+from agent.decide.reconcile import Action, Report
 from agent.runtime import MemoryRuntime
 from cluster.ops import stop_task
 from cluster.records import ContainerDefinition
@@ -33,14 +33,25 @@ class Fragile(Agent):
 
     life = 0
 
-    def _perform(self, action: Action) -> bool:
+    def _perform(self, action: Action) -> None:
         busy = len(self._busy)
-        did = super()._perform(action)
-        if did or len(self._busy) > busy:  # not what is under way already
-            self.life -= 1
-        if self.life == 0:
+        super()._perform(action)
+        self._live(len(self._busy) - busy)  # not what is under way already
+
+    def _report(self, reports: list[Report]) -> None:
+        busy = len(self._reporter._under_way)
+        super()._report(reports)
+        self._live(len(self._reporter._under_way) - busy)
+
+    def _write_down(self, tasks: list[LocalTask]) -> bool:
+        for local in tasks:
+            self._live(super()._write_down([local]))
+        return bool(tasks)
+
+    def _live(self, actions: int) -> None:
+        if 0 < self.life <= actions:
             raise Crash
-        return did
+        self.life -= actions
 
 
 async def crashing_story(here: World, lives: list[int]) -> int:
@@ -51,7 +62,7 @@ async def crashing_story(here: World, lives: list[int]) -> int:
 
     def make(*args: Any, **options: Any) -> Agent:
         agent = Fragile(*args, **options)
-        agent.life = lives[deaths] if deaths < len(lives) else 0
+        agent.life = lives[deaths] if deaths < len(lives) else -1
         return agent
 
     async def keep_going() -> None:

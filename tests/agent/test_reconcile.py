@@ -107,7 +107,7 @@ def test_running_is_reported_once_all_containers_run() -> None:
         containers=states(RUNNING, RUNNING),
         reported={"t": At(report.status, Revision(5))},
     )
-    assert settled == Decision((), None)
+    assert settled == Decision((), None, steady=("t",))
 
 
 def test_a_definition_that_does_not_exist_ends_the_task() -> None:
@@ -337,7 +337,7 @@ def test_a_task_with_which_all_is_done_is_settled_and_passed_over() -> None:
     left = decide(local={"t": LOCAL}, containers=states(RUNNING, ended()), **stopped)
     assert left.settled == (), "something of it is left"
     assert decide().settled == ()
-    assert decide(settled={"t"}) == Decision((), None)
+    assert decide(unsettled=set()) == Decision((), None)
 
 
 @pytest.mark.parametrize("local", [{}, {"t": LOCAL}])

@@ -1,0 +1,113 @@
+"""Offers the reports of many tasks as one: the journal and every reader pay for a commit, not for a task."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.control.replica import InstanceReplica
+from agent.decide.reconcile import Report
+from cluster import offers
+from cluster.state import At
+from journal.client import Journal, OfferRejected
+from journal.client.reach import delayed
+from journal.errors import JournalError
+from journal.offers import Offer, Reason
+from journal.types import Revision
+
+REPORTS_MAX = 32
+"""In one offer. One that is too large for the journal all the same is split, like one that is rejected."""
+REPAIR_S = 60.0
+
+
+class Reporter:
+    """Of one instance. A task has one report under way at most."""
+
+    def __init__(
+        self,
+        journal: Journal,
+        cluster: str,
+        instance: str,
+        records: InstanceReplica,
+        *,
+        look_at: Callable[[str], None],
+        pause: Callable[[], Awaitable[None]],
+        log: FilteringBoundLogger,
+    ) -> None:
+        """``look_at``: a task may be reported again. ``pause``: waits before a retry."""
+        self._journal = journal
+        self._cluster, self._instance = cluster, instance
+        self._records = records
+        self._look_at = look_at
+        self._pause = pause
+        self._log = log
+        self._under_way: set[str] = set()
+
+    def batches(self, reports: Sequence[Report]) -> Iterator[Sequence[Report]]:
+        """Yield those of tasks that have none under way; each batch must be passed to ``send``."""
+        fresh = [report for report in reports if report.task not in self._under_way]
+        self._under_way.update(report.task for report in fresh)
+        for start in range(0, len(fresh), REPORTS_MAX):
+            yield fresh[start : start + REPORTS_MAX]
+
+    async def send(self, reports: Sequence[Report]) -> None:
+        """Offer them together. If that fails, offer each alone at once, so that only the culprit waits."""
+        parts = [self._offer(report) for report in reports]
+        label = f"agent {self._instance}: reports of {len(parts)} tasks"
+        try:
+            revision = await self._journal.offer(
+                parts[0] if len(parts) == 1 else offers.together(*parts, label=label)
+            )
+        except JournalError as error:
+            if len(reports) > 1:
+                async with trio.open_nursery() as nursery:
+                    for report in reports:
+                        nursery.start_soon(self.send, [report])
+                return
+            await self._failed(reports[0].task, error)
+        else:
+            for report in reports:
+                self._accepted(report, revision)
+        for report in reports:
+            self._under_way.discard(report.task)
+            self._look_at(report.task)
+
+    def _offer(self, report: Report) -> Offer:
+        before = report.before
+        return offers.report(
+            self._cluster,
+            self._instance,
+            report.task,
+            report.desired.record,
+            report.desired.revision,
+            report.status,
+            before=before.record if before else None,
+            before_revision=before.revision if before else Revision(report.unreadable_at),
+        )
+
+    async def _failed(self, task: str, error: JournalError) -> None:
+        if isinstance(error, OfferRejected):
+            # The tail brings what was newer, and then there is something else to report, or nothing.
+            self._log.info("report.rejected", task=task, reason=str(error))
+            if error.receipt.reason is not Reason.EXPECT:
+                await trio.sleep(REPAIR_S)  # the capacity record is invalid
+        else:
+            delayed(self._log, self._journal, "report.delayed", error, task=task)
+        await self._pause()
+
+    def _accepted(self, report: Report, revision: Revision) -> None:
+        records, task = self._records, report.task
+        known = records.reported.get(task)
+        if known is None or known.revision < revision:
+            records.reported[task] = At(report.status, revision)
+            if records.unreadable_reports.get(task, revision) < revision:
+                del records.unreadable_reports[task]
+        self._log.info(
+            "task.reported",
+            task=task,
+            status=str(report.status.last_status),
+            revision=revision,
+            reason=report.status.stopped_reason,
+        )
