@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 from cluster.controller import Controller, program
 from cluster.controller.runtime import Runtime
 from journal.program.skeleton import ProgramOptions
+from schedulers.job.controller import JobController
+from schedulers.job.quotas import QuotaController
+from schedulers.losses import GRACE_S_DEFAULT
 from schedulers.names.controller import AliasController, NameController
-from schedulers.queue.controller import QueueController
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.controller import ServiceController
-from schedulers.service.losses import GRACE_S_DEFAULT
 from schedulers.service.secrets import SecretController
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ class SchedulerOptions(ProgramOptions):
 
     kinds: tuple[str, ...] = KINDS
     grace_s: float = GRACE_S_DEFAULT
-    """How long an agent may be away before its services' tasks are replaced elsewhere."""
+    """How long an agent may be away before the tasks of services and jobs are replaced elsewhere."""
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
     """After how long a task without a health check that is RUNNING counts as healthy."""
 
@@ -68,7 +69,7 @@ def controllers(
             NameController(),
             AliasController(),
         ],
-        QUEUE: [QueueController()],
+        QUEUE: [JobController(grace_s=grace_s), QuotaController()],
         SCHEDULE: [ScheduleController()],
     }
     return [controller for kind in by_kind if kind in kinds for controller in by_kind[kind]]

@@ -101,7 +101,7 @@ def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
     shown, started_at = str(attempt.outcome or LastStatus.PENDING), attempt.started_at
     reasons = [attempt.reason, attempt.stopped_reason]
     if attempt.outcome is None and (task := state.task(cluster, attempt.task)):
-        shown = "STOPPING" if attempt.stopping else str(task.last_status)
+        shown = str(task.phase)
         started_at = task.status.started_at if task.status else None
         reasons = [each.reason or "" for each in task.status.containers] if task.status else []
     return {

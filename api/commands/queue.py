@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 from api.commands.session import Json, Session
 from cluster.ops import near
-from schedulers.queue.order import owner_of, turns
-from schedulers.queue.people import find_run, take_out
-from schedulers.queue.reconcile import why_waiting
+from schedulers.job.people import find_run, take_out
+from schedulers.job.runs import owner_of
+from schedulers.job.why import waiting, why_waiting
 
 
 async def list_queue(session: Session, *, cluster: str) -> Json:
@@ -17,7 +18,7 @@ async def list_queue(session: Session, *, cluster: str) -> Json:
     await session.warn_unknown_cluster(cluster)
     state = (await session.feed()).state
     runs = state.queue(cluster)
-    order = list(dict.fromkeys(turns(runs, {})))
+    order = [each.run for each in waiting(state, cluster, time.time()) if each.run]
     reasons = why_waiting(state, cluster, order)
     return {
         "revision": state.revision,
@@ -32,14 +33,14 @@ async def dequeue_runs(session: Session, *, cluster: str, runs: tuple[str, ...])
     """Return the runs that were ``taken`` out of the queue, and why each of the others is ``missing``."""
     await session.permissions.require("ecs:StopTask", f"task/{cluster}/*", cluster)
     await session.warn_unknown_cluster(cluster)
-    waiting, taken, missing = dict((await session.feed()).state.queue(cluster)), [], {}
+    queued, taken, missing = dict((await session.feed()).state.queue(cluster)), [], {}
     for text in dict.fromkeys(runs):
-        names = find_run(waiting, text) if text else []
+        names = find_run(queued, text) if text else []
         if len(names) == 1 and await take_out(session.journal, cluster, names[0]):
             taken.append(names[0])
         elif len(names) > 1:
             missing[text] = f"{text} matches {len(names)} runs of cluster {cluster}"
         else:
-            others = near(text, (short for name in waiting if (short := name.rpartition("-")[2]) != text))
+            others = near(text, (short for name in queued if (short := name.rpartition("-")[2]) != text))
             missing[text] = f"no run {text} is queued in cluster {cluster}{others}"
     return {"taken": taken, "missing": missing}

@@ -23,7 +23,7 @@ from cluster.state import ClusterState, ScheduleView
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
-from schedulers.queue.reconcile import why_waiting
+from schedulers.job.why import why_waiting
 from schedulers.run_task import define_command, family_of_command
 from schedulers.schedule.decide import check_due, next_due
 from schedulers.schedule.fields import ExpressionInvalid

@@ -70,7 +70,7 @@ async def run_command(
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
     from schedulers import run_task
-    from schedulers.queue.people import queue_command
+    from schedulers.job.people import queue_command
 
     family = await permitted_family(session, cluster, command, family)
     if session.is_remote:

@@ -22,7 +22,7 @@ from cluster.records import Action, ClusterStatus, Listener
 from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
-from schedulers.queue.order import task_id
+from schedulers.job.runs import task_id
 from schedulers.schedule.decide import next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of

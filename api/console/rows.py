@@ -15,9 +15,9 @@ from cluster.keys import Kind
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of
+from schedulers.job.runs import owner_of
+from schedulers.job.why import why_waiting
 from schedulers.placement import ZONE_ATTRIBUTE
-from schedulers.queue.order import owner_of
-from schedulers.queue.reconcile import why_waiting
 from schedulers.service.placing import desired_count
 
 Json = dict[str, Any]

@@ -12,8 +12,8 @@ from cluster.records import QueuedRun
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
 from cluster.volumes import as_service_runs
 from schedulers.dry_run import dry_run
+from schedulers.job.why import why_waiting
 from schedulers.placement import Request
-from schedulers.queue.reconcile import why_waiting
 from schedulers.service.placing import desired_count
 
 REASONS_MAX = 5

@@ -240,7 +240,7 @@ class StepProgress(Record):
     """Which tasks of a step have come how far, as ``cluster.index_sets``. The last four do not overlap."""
 
     begun: str = ""
-    """Those that have an open attempt, or have ended."""
+    """Those that have an open attempt, or have ended with one."""
     succeeded: str = ""
     failed: str = ""
     skipped: str = ""
@@ -254,8 +254,11 @@ class StepProgress(Record):
     """How many of its attempts have succeeded and left an output."""
     recomputed: int = 0
     """How often tasks of it were set back to waiting because their output was lost."""
+    recomputed_at: float | None = None
     suspects: tuple[Suspect, ...] = ()
     started_at: float | None = None
+    placed_at: float | None = None
+    """Of its latest task."""
     ended_at: float | None = None
     reason: str = ""
     """Why the first of its tasks that did not succeed did not."""
@@ -294,8 +297,6 @@ class Attempt(Record):
     ready_at: float = 0.0
     """It is not placed earlier."""
     placed_at: float | None = None
-    stopping: Outcome | None = None
-    """Why the scheduler has asked its task to stop."""
     outcome: Outcome | None = None
     started_at: float | None = None
     ended_at: float | None = None

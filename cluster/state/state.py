@@ -41,7 +41,7 @@ from cluster.records import (
     VolumeInventory,
 )
 from cluster.records.jobs import Job
-from cluster.records.shares import Amounts, Hold, Quota, Share
+from cluster.records.shares import Amounts, Charge, Hold, Quota, Share
 from cluster.state.fork import forked
 from cluster.state.indexes import Label, Page, page_of
 from cluster.state.jobs import JobView
@@ -592,6 +592,17 @@ class ClusterState:
     def used(self, cluster: str) -> Mapping[str, Amounts]:
         """Return what each team's tasks claim, unless stopped or abandoned. "" is the operator."""
         return self._of(cluster).used
+
+    def charges(self, cluster: str) -> Mapping[tuple[str, str], At[Charge]]:
+        """Return what is charged to quotas, by instance and task."""
+        return self._of(cluster).charges
+
+    def live_tasks(self, cluster: str, instance: str) -> list[TaskView]:
+        """Return the tasks of an instance that have not stopped, in no particular order."""
+        return list(self._of(cluster).live.get(instance, {}).values())
+
+    def stopping_tasks(self, cluster: str) -> list[TaskView]:
+        return list(self._of(cluster).stopping.values())
 
     def room_held(self, cluster: str) -> Mapping[str, Mapping[str, At[Hold]]]:
         """Return the holds on room, by instance and name."""

@@ -26,7 +26,7 @@ from cluster.records import (
     TaskDefinition,
     Token,
 )
-from cluster.records.shares import Hold, charge_of
+from cluster.records.shares import Charge, Hold, charge_of
 from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
 from cluster.state.indexes import Index, Label, put_in, put_within
@@ -77,6 +77,11 @@ class ClusterTables:
     """By task: what each balancer process sees of it."""
     used: dict[str, dict[str, int]] = field(default_factory=dict)
     """By team: what its tasks claim that have not stopped and were not abandoned."""
+    live: dict[str, dict[str, TaskView]] = field(default_factory=dict)
+    """By instance and id, the tasks that have not stopped."""
+    stopping: dict[tuple[str, str], TaskView] = field(default_factory=dict)
+    charges: dict[tuple[str, str], At[Charge]] = field(default_factory=dict)
+    """By (instance, task)."""
     held: dict[str, dict[str, At[Hold]]] = field(default_factory=dict)
     """By instance and name."""
     unindexed: int = 0
@@ -128,6 +133,9 @@ class ClusterTables:
         put_in(self.tasks, member, view if view.desired or view.observed else None)
         self.task_index.change(member, _task_labels(old), _task_labels(view))
         self._regroup(view)
+        phase = view.phase if desired else Phase.STOPPED
+        put_within(self.live, parsed.instance, parsed.task, None if phase is Phase.STOPPED else view)
+        put_in(self.stopping, member, view if phase is Phase.STOPPING else None)
         if _counted(old) != _counted(view):
             self._count(old, -1)
             self._count(view, 1)
@@ -290,6 +298,8 @@ class Tables:
                 put_in(cluster.tokens, key, record)
             case Kind.SCHEDULE | Kind.SCHEDULE_PROGRESS | Kind.SCHEDULED_RUN:
                 cluster.put_schedule(parsed, record)
+            case Kind.CHARGE:
+                put_in(cluster.charges, (parsed.instance, parsed.task), record)
             case Kind.HOLD:
                 put_within(cluster.held, parsed.instance, parsed.name, record)
             case Kind.SEEN_TARGETS:

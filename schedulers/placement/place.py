@@ -50,6 +50,8 @@ class Request:
     strategy: tuple[PlacementStrategy, ...] = ()
     leaving: Mapping[str, int] = field(default_factory=dict)
     """By instance: tasks of the group that are about to go. Spread does not count them."""
+    explains: bool = True
+    """False: ``Plan.refused`` stays empty, which spares a look at every instance."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,10 +115,12 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
             break
     unplaced = request.count - len(placements)
     refused: dict[str, Refusal] = {}
-    if unplaced and (why := over_quota(state, request.cluster, request.need, len(placements))):
+    if not unplaced or not request.explains:
+        pass
+    elif why := over_quota(state, request.cluster, request.need, len(placements)):
         refusal = Refusal(QUOTA, why, "a higher maximum")
         refused = {view.id: refusal for view in registered(state, request.cluster)}
-    elif unplaced:
+    else:
         refused = _refused(judge, registered(state, request.cluster), placements)
     return Plan(
         at=state.revision,

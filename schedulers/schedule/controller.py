@@ -14,7 +14,7 @@ from cluster.messages.records import QUEUES, Queue
 from cluster.records.events import readable
 from cluster.state import ScheduleView
 from journal.clocks import Repairs
-from schedulers.queue.order import task_id
+from schedulers.job.runs import task_id
 from schedulers.schedule.decide import decide, repair
 from schedulers.schedule.messages import Queues
 from schedulers.schedule.zones import zone_of

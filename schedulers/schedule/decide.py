@@ -32,7 +32,7 @@ from cluster.records import (
 from cluster.state import ClusterState, ScheduleView, TaskView
 from journal.clocks import is_future
 from journal.offers import Offer
-from schedulers.queue.order import task_id
+from schedulers.job.runs import task_id
 from schedulers.schedule.expression import Times, times
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.messages import NO_QUEUES, NotSent, Queues, in_context, run_id, sending

@@ -13,8 +13,8 @@ from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
+from schedulers.losses import GRACE_S_DEFAULT, Losses
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
-from schedulers.service.losses import GRACE_S_DEFAULT, Losses
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import STARTS_MAX, reconcile
 

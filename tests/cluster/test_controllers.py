@@ -43,13 +43,14 @@ from cluster.records.events import Rule, rule_key
 from cluster.records.logs import LogGroupDeletion
 from cluster.records.names import Namespace, Registry
 from cluster.records.secrets import SecretVersion, StoredSecret
+from cluster.records.shares import Share
 from journal.client import OffersUnresolved
 from journal.errors import PermissionDenied
 from journal.heartbeats import ERRORS_MAX, abridged
 from journal.offers import Offer, Put, Reason, Rejected
+from schedulers.job import runs
+from schedulers.job.runs import task_id
 from schedulers.main import controllers
-from schedulers.queue import reconcile as queue_rules
-from schedulers.queue.order import task_id
 from schedulers.service.secrets import FOLLOWS
 from tests.agent.world import world
 from tests.api.virtual import api_process
@@ -117,6 +118,7 @@ def work_for_all(name):
         keys.status(name, "i", "t"): TaskStatus(last_status=LastStatus.RUNNING, started_at=NOW),
         keys.service_task(name, "web", "t"): ServiceTask(instance="i", deployment="ecs-svc/1"),
         keys.queued(name, "run"): RUN,
+        keys.Kind.SHARE.key(name, "team"): Share(),
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
         keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
@@ -178,7 +180,7 @@ class Faulty:
 
 SWEEP_S = 2.0
 WITHIN_S = {
-    **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "schedule", "rules"), 0.3),
+    **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
     "log-deletions": SWEEP_S + 0.1,
@@ -239,10 +241,10 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
 
 @pytest.mark.parametrize("fault", ["raises", "conflicts"])
 async def test_a_failing_run_delays_no_other_of_its_queue(fault, tmp_path, autojump_clock, monkeypatch):
-    def need(run, definition, real=queue_rules._need):
-        return real(run, definition) if fault != "raises" or not run.priority else 1 / 0
+    def need(run, definition, team, real=runs.need_of_run):
+        return real(run, definition, team) if fault != "raises" or not run.priority else 1 / 0
 
-    monkeypatch.setattr(queue_rules, "_need", need)
+    monkeypatch.setattr(runs, "need_of_run", need)
     async with stage(tmp_path) as here:
         runtimes, taken = [], keys.task("c", "i", task_id("first", 0))  # the id that its first task would get
         first = {keys.queued("c", "first"): replace(RUN, priority=9, count=200, group="g")}
@@ -253,7 +255,7 @@ async def test_a_failing_run_delays_no_other_of_its_queue(fault, tmp_path, autoj
             lambda: run_controllers(here.journal, controllers(["queue"]), started=runtimes.append)
         )
         await trio.sleep(20)
-        assert [error.partition(":")[0] for error in runtimes[0].errors()] == ["queue c/first"]
+        assert [error.partition(":")[0] for error in runtimes[0].errors()] == ["queue c/run/first"]
         for number in range(5):
             await here.journal.offer(puts({keys.queued("c", f"r{number}"): RUN}))
             await trio.sleep(0.2)

@@ -12,6 +12,7 @@ import pytest
 from agent.decide.traffic import DELAY_S_MAX, MARGIN_S, Traffic
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
+from cluster.controller import Context
 from cluster.names import place_of
 from cluster.records import (
     Away,
@@ -26,9 +27,11 @@ from cluster.records import (
     TaskStatus,
 )
 from journal.offers import Delete, Offer, Put
-from schedulers.queue.reconcile import reconcile, why_waiting
+from schedulers.job.controller import JobController
+from schedulers.job.why import why_waiting
 from tests.cluster.naive import NaiveJournal
 from tests.support.cluster.records import DEFINITION, INSTANCE, TAKEN, TASK
+from tests.support.controllers import offers_of
 
 
 @pytest.mark.parametrize(
@@ -77,8 +80,7 @@ def test_a_queued_run_waits_if_its_definition_is_misnamed_or_an_agents(name):
     journal.offer(offers.register_instance("prod", "a1", INSTANCE))
     journal.offer(offers.take_in_definition(DEFINITION, 0.0))
     journal.offer(Offer((Put(keys.queued("prod", "q"), QueuedRun(task_definition=name, count=1).pack()),)))
-    found = reconcile(journal.state(), "prod", served={}, now=0.0, rng=Random(1), turns_max=1)
-    assert not found.given
+    assert not list(offers_of(JobController(), Context(journal.state(), 0.0, Random(1))))
     assert why_waiting(journal.state(), "prod", ["q"]) == {"q": f"task definition {name} does not exist"}
 
 

@@ -43,9 +43,9 @@ from journal.offers import LeaseRevoke, Offer, Rejected, Verdict, pack_batch, pa
 from journal.space import Space
 from journal.storage.memory import MemoryStorage
 from journal.types import Revision, Slot
+from schedulers.losses import Losses
 from schedulers.service.events import CHARACTERS_MAX
 from schedulers.service.images import runs_other_image
-from schedulers.service.losses import Losses
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import Step, reconcile
 

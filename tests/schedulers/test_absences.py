@@ -6,8 +6,8 @@ import random
 
 from cluster.controller import Context
 from journal.offers import Offer, Rejected
+from schedulers.losses import Losses
 from schedulers.service.absences import NOTED_AFTER_S, AbsenceController
-from schedulers.service.losses import Losses
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
 from tests.support.controllers import offers_of
 

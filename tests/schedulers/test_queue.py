@@ -16,9 +16,10 @@ from cluster.controller.runtime import Runtime
 from cluster.ops import stop_task
 from cluster.records import ConstraintType, PlacementConstraint, QueuedRun, TaskDefinition
 from journal.client import OfferRejected
+from schedulers.job.holds import HOLD_AFTER_S
+from schedulers.job.runs import task_id
+from schedulers.job.why import why_waiting
 from schedulers.main import controllers
-from schedulers.queue.order import task_id
-from schedulers.queue.reconcile import HOLD_S, why_waiting
 from tests.agent.world import CLUSTER, World, memory_runtime, world
 from tests.support.controllers import count, run_controllers
 
@@ -150,7 +151,7 @@ async def test_a_large_run_is_passed_over_for_a_while_and_then_held_room_for(
         waiting = await queue(here, large, owner="l")
         # It is passed over: what is small goes in between.
         second = await placed(here, await queue(here, small, owner="s"))
-        await trio.sleep(HOLD_S + 1)
+        await trio.sleep(HOLD_AFTER_S + 1)
         third = await queue(here, small, owner="s")
         await end(here, second[0])
         await trio.sleep(10)
@@ -175,7 +176,7 @@ async def test_a_run_that_waits_for_its_own_tasks_to_end_holds_nobody_up(
         definition = await here.define(cpu=100)
         waiting = await queue(here, definition, 2, placement_constraints=alone, priority=1)
         await placed(here, waiting)
-        await trio.sleep(HOLD_S + 1)
+        await trio.sleep(HOLD_AFTER_S + 1)
         await placed(here, await queue(here, await here.define(cpu=100, family="other")))
         assert waiting in (await here.now()).queue(CLUSTER)
 

@@ -10,6 +10,7 @@ import pytest
 from api.stream.actions import action
 from cluster import keys, offers
 from cluster.codec import RecordInvalid
+from cluster.controller import Context
 from cluster.feasible import need_of
 from cluster.records import (
     Attribute,
@@ -31,11 +32,12 @@ from cluster.volumes import taken_in_writers
 from journal.offers import Offer, Rejected
 from journal.types import Revision
 from schedulers.dry_run import dry_run
+from schedulers.job.controller import JobController
 from schedulers.placement import Request, place
-from schedulers.queue.reconcile import reconcile as reconcile_queue
 from schedulers.service.reconcile import reconcile
 from tests.cluster.naive import NaiveChange, NaiveCommit
 from tests.schedulers.service_world import CLUSTER, GRACE_S, ServiceWorld
+from tests.support.controllers import offers_of
 from tests.support.volumes import DATA, KEPT, definition
 
 
@@ -146,10 +148,10 @@ def test_queued_runs_of_one_round_agree_on_a_home() -> None:
     for number in range(6):
         world.must(offers.enqueue(CLUSTER, f"run{number}", QueuedRun(task_definition=name, count=1)))
     while world.truth.queue(CLUSTER):
-        given = reconcile_queue(world.truth, CLUSTER, served={}, now=world.now, rng=world.rng).given
+        given = list(offers_of(JobController(), Context(world.truth, world.now, world.rng)))
         assert given
         for one in given:
-            world.offer(one.offer)
+            world.offer(one)
     assert world.used() == {world.home}
 
 

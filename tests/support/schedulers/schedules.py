@@ -16,7 +16,7 @@ from cluster.records import (
 )
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
-from schedulers.queue.order import task_id
+from schedulers.job.runs import task_id
 from schedulers.schedule.decide import decide
 from schedulers.schedule.zones import zone_of
 from tests.cluster.naive import NaiveJournal, Refused

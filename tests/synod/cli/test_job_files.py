@@ -104,8 +104,14 @@ def test_every_key_takes_effect():
     assert (submission.name, submission.keep_s) == ("job", 36 * 3600)
     main, side = a.definition["containerDefinitions"]
     assert main == {
-        "name": "main", "image": "a:1", "entryPoint": ["tini", "--"], "command": ["train", "5"],
-        "user": "app", "stopTimeout": 120, "workingDirectory": "/app", "privileged": True,
+        "name": "main",
+        "image": "a:1",
+        "entryPoint": ["tini", "--"],
+        "command": ["train", "5"],
+        "user": "app",
+        "stopTimeout": 120,
+        "workingDirectory": "/app",
+        "privileged": True,
         "environment": [{"name": "MODE", "value": "fast"}, {"name": "B", "value": "2"}],
         "secrets": [{"name": "TOKEN", "valueFrom": "data/token"}],
         "resourceRequirements": [{"type": "GPU", "value": "2"}],

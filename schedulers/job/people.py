@@ -15,12 +15,14 @@ from cluster.state import At, ClusterState
 from cluster.update import transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from schedulers.queue.order import RUN_TASKS_MAX, task_id
-from schedulers.queue.reconcile import why_waiting
+from schedulers.job.runs import task_id
+from schedulers.job.why import why_waiting
 from schedulers.run_task import Failure, Placed, RunResult, define_command
 
 EXPLAIN_AGAIN_S = 10.0
 """Why runs wait is worked out at most this often, unless one of them has changed."""
+RUN_TASKS_MAX = 200
+"""Tasks of one queued run; more become several runs."""
 RUN_ID_BITS = 32
 
 

@@ -1,0 +1,73 @@
+"""A state as it will be if what a scheduler has planned so far is accepted. PURE."""
+
+from __future__ import annotations
+
+from collections import ChainMap
+from collections.abc import Mapping
+from dataclasses import replace
+
+from cluster.records import Claim
+from cluster.records.shares import Quota, charge_of
+from cluster.state.state import ClusterState
+from cluster.state.views import At, InstanceView
+
+
+class PlannedState(ClusterState):
+    """Shares the tables of a state, which it never changes, and overlays what placement reads of one cluster:
+    capacities, groups and quotas. It is valid until that state changes."""
+
+    def __init__(self, state: ClusterState, cluster: str) -> None:
+        self._tables, self.revision, self._cluster = state._tables, state.revision, cluster
+        self._instances: dict[str, InstanceView] = {}
+        self._quotas: dict[str, At[Quota]] = {}
+        self._groups: dict[str, Mapping[str, int]] = {}
+        self._wanted: dict[str, Mapping[str, int]] = {}
+
+    def take(self, instance: str, claim: Claim, tasks: int = 1, group: str = "") -> None:
+        """Claim room for tasks; a negative number gives it back, except for ports."""
+        view = self.instance(self._cluster, instance)
+        if view is None or view.capacity is None:
+            return
+        left = view.capacity.record
+        named = {name: left.resources.get(name, 0) - n * tasks for name, n in claim.resources.items()}
+        left = replace(
+            left,
+            cpu=left.cpu - claim.cpu * tasks,
+            memory=left.memory - claim.memory * tasks,
+            ports=left.ports + claim.ports,
+            ports_udp=left.ports_udp + claim.ports_udp,
+            resources={**left.resources, **named},
+        )
+        self._instances[instance] = replace(view, capacity=At(left, view.capacity.revision))
+        if group:
+            self._groups[instance] = _more(self.groups_on(self._cluster, instance), group, tasks)
+            self._wanted[instance] = _more(self.wanted_on(self._cluster, instance), group, tasks)
+
+    def charge(self, team: str, claim: Claim, tasks: int = 1) -> None:
+        if at := self.quota(self._cluster, team):
+            left = at.record.extra
+            for name, value in charge_of(claim).items():
+                left = _more(left, name, -value * tasks)
+            self._quotas[team] = At(Quota(extra=left), at.revision)
+
+    def instance(self, cluster: str, instance: str) -> InstanceView | None:
+        return self._instances.get(instance) or super().instance(cluster, instance)
+
+    def instances(self, cluster: str) -> list[InstanceView]:
+        return [self._instances.get(view.id, view) for view in super().instances(cluster)]
+
+    def quota(self, cluster: str, team: str) -> At[Quota] | None:
+        return self._quotas.get(team) or super().quota(cluster, team)
+
+    def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
+        return self._groups.get(instance) or super().groups_on(cluster, instance)
+
+    def wanted_on(self, cluster: str, instance: str) -> Mapping[str, int]:
+        return self._wanted.get(instance) or super().wanted_on(cluster, instance)
+
+    def wanted(self, cluster: str) -> Mapping[str, Mapping[str, int]]:
+        return ChainMap(self._wanted, dict(super().wanted(cluster)))
+
+
+def _more(counts: Mapping[str, int], name: str, by: int) -> dict[str, int]:
+    return {**counts, name: counts.get(name, 0) + by}

@@ -1,0 +1,23 @@
+"""The job scheduler: one queue for everything that waits for room. ``docs/sharing.md`` has its rules.
+
+A round decides for a whole cluster, and makes one offer for each job that moves on: the outcomes of its
+attempts together with the tasks that start next. That offer is conditional on the job's status record, so any
+number of copies may run, and no attempt starts or ends twice.
+
+What waits (all PURE):
+
+* ``demand``: tasks that could start now, whoever they belong to.
+* ``draft``: the next move of one job. ``progress``: its outcomes, stops and end. ``steps``: which tasks are
+  ready. ``outcomes``: how an attempt ended, and what follows. ``avoid``: bad machines. ``collect``: expiry.
+* ``runs``: stored queued runs. ``services``: tasks that services lack, for which room is left or made.
+* ``backlog``: all demands of a cluster, kept up to date at the cost of what has changed.
+
+Who gets room (all PURE):
+
+* ``turns``: the order. ``round``: places tasks in that order. ``ledger``: what it has given so far.
+* ``room``: which tasks to preempt, and where to hold room. ``holds``: the offers for that.
+* ``why``: what waits and why, computed when asked.
+
+``controller`` runs the rounds. ``quotas`` gives back what agents of an earlier release leave charged.
+``people``: what commands do with queued runs.
+"""

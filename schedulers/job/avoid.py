@@ -1,0 +1,56 @@
+"""Keeps one bad machine from failing a job. PURE.
+
+A retry avoids the instances where its task has failed. And since a machine that fails every task at once is
+always the one with room, a step avoids for a while an instance where several attempts in a row have failed.
+Neither applies where that would leave the task no instance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from cluster.feasible import Judge, Need
+from cluster.records.jobs import Attempt, Outcome, Suspect
+from cluster.state import ClusterState
+from schedulers.job.outcomes import FAILURES
+from schedulers.job.room import can_make_room
+
+AVOIDED_FOR_S = 600.0
+"""After waiting this long, a retry takes any instance."""
+SUSPECTED_AFTER = 5
+"""Failures in a row; or one attempt that an instance could not start."""
+SUSPECTED_FOR_S = 60.0
+SUSPECTS_MAX = 8
+
+
+def noted(suspects: tuple[Suspect, ...], attempt: Attempt, now: float) -> tuple[Suspect, ...]:
+    """Return a step's suspects after an attempt has ended."""
+    did_not_start = attempt.outcome in (Outcome.LOST, Outcome.FAILED) and attempt.started_at is None
+    if not did_not_start and attempt.outcome not in (*FAILURES, Outcome.SUCCEEDED):
+        return suspects
+    others = [each for each in suspects if each.instance != attempt.instance]
+    if attempt.outcome is not Outcome.SUCCEEDED:
+        before = sum(each.failures for each in suspects if each.instance == attempt.instance)
+        failures = min(SUSPECTED_AFTER, before + (SUSPECTED_AFTER if did_not_start else 1))
+        others.append(Suspect(instance=attempt.instance, failures=failures, failed_at=now))
+    return tuple(sorted(others, key=lambda each: (each.failures, each.failed_at))[-SUSPECTS_MAX:])
+
+
+def suspected(suspects: Iterable[Suspect], instances: int, now: float) -> dict[str, float]:
+    """Return the instances that a step avoids now, and until when. If most fail, the step is at fault."""
+    until = {it.instance: it.failed_at + SUSPECTED_FOR_S for it in suspects if it.failures >= SUSPECTED_AFTER}
+    until = {instance: at for instance, at in until.items() if now < at}
+    return until if 2 * len(until) <= instances else {}
+
+
+def has_other(state: ClusterState, cluster: str, need: Need, avoided: Iterable[str], tasks: int = 1) -> bool:
+    """Say whether instances other than these could take so many tasks, now or when some have finished."""
+    judge = Judge(state, replace(need, avoid=frozenset(avoided)))
+    for instance in state.instance_ids(cluster):
+        view, taken = state.instance(cluster, instance), 0
+        while view is not None and taken < tasks and can_make_room(judge, view, taken):
+            taken += 1
+        if not (tasks := tasks - taken):
+            return True
+    return False

@@ -1,0 +1,250 @@
+"""All that waits in one cluster, kept up to date at the cost of what has changed. PURE.
+
+It is a cache: a new one that is told of every source comes to the same demands.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from math import inf
+
+from sortedcontainers import SortedKeyList, SortedList
+
+from cluster import keys
+from cluster.state import ClusterState, JobView
+from schedulers.job.collect import collecting
+from schedulers.job.demand import Demand, Source
+from schedulers.job.draft import JOB, JobDraft, priority_of
+from schedulers.job.runs import RUN, RunDraft
+from schedulers.job.services import SERVICE, ServiceDraft
+from schedulers.job.turns import Lane, LaneKey
+
+ENDED_JOBS_MAX = 10_000
+"""In one cluster. Beyond that the oldest are deleted before their time."""
+INHERITED_FROM_MAX = 200
+"""Jobs that are looked at for the priority of one that they wait for."""
+OWNERS_REMEMBERED_MAX = 10_000
+"""The one that was served longest ago is forgotten: it goes first either way."""
+
+
+@dataclass(slots=True)
+class _Entry:
+    """What is remembered of a source."""
+
+    demands: list[tuple[LaneKey, Demand]] = field(default_factory=list)
+    wake_at: float = inf
+    team: str = ""
+    preemptible: dict[str, int] = field(default_factory=dict)
+    waits_for: frozenset[str] = frozenset()
+    """Other jobs."""
+    ended_at: float | None = None
+    families: Iterable[str] = ()
+    attempts: Iterable[str] = ()
+
+
+class Backlog:
+    def __init__(self, state: ClusterState, cluster: str) -> None:
+        self.cluster = cluster
+        self.changed: set[str] = {
+            *(JOB + job for job in state.jobs(cluster)),
+            *(RUN + run for run in state.queue(cluster)),
+            *(SERVICE + view.name for view in state.services(cluster)),
+        }
+        """Sources that must be looked at again."""
+        self.served: dict[tuple[str, str], int] = {}
+        """By team and owner, a number that is higher the later they were given a task."""
+        self.preemptible: Counter[tuple[str, int]] = Counter()
+        """How many steps of each team and priority have tasks that could be preempted."""
+        self.has_deferred = False
+        """Whether the last round left its turns to this one."""
+        self._entries: dict[str, _Entry] = {}
+        self._lanes: dict[LaneKey, SortedKeyList] = {}
+        self._timers, self._ended = SortedList(), SortedList()
+        self._dependents: dict[str, set[str]] = {}
+        self._of_family: dict[str, set[str]] = {}
+        self._of_task: dict[str, str] = {}
+        self._begun: set[str] = set()
+        self._turn = 0
+
+    # -- what it is told ------------------------------------------------------------------
+
+    def touch(self, source: str) -> None:
+        self.changed.add(source)
+        self.changed.update(self._dependents.get(source, ()))
+
+    def touch_begun(self) -> None:
+        """Instances have changed."""
+        self.changed.update(self._begun)
+
+    def touch_family(self, family: str) -> bool:
+        """A task definition has changed. Return whether that concerns anything."""
+        self.changed.update(self._of_family.get(family, ()))
+        return family in self._of_family
+
+    def touch_task(self, task: str) -> None:
+        """A task's record has gone, and no longer names its job."""
+        if task in self._of_task:
+            self.touch(self._of_task[task])
+
+    def serve(self, team: str, owner: str) -> None:
+        self._turn += 1
+        self.served.pop((team, owner), None)
+        self.served[team, owner] = self._turn
+        if len(self.served) > OWNERS_REMEMBERED_MAX:
+            del self.served[next(iter(self.served))]
+
+    # -- what it knows --------------------------------------------------------------------
+
+    @property
+    def wake_at(self) -> float:
+        return self._timers[0][0] if self._timers else inf
+
+    @property
+    def lane_count(self) -> int:
+        return len(self._lanes)
+
+    def is_awaited(self, source: str) -> bool:
+        """Say whether another job depends on it."""
+        return source in self._dependents
+
+    def lanes(self) -> list[Lane]:
+        return [Lane(key, demands) for key, demands in self._lanes.items()]
+
+    def demands_of(self, claimant: str) -> list[Demand]:
+        entry = self._entries.get("/".join(claimant.split("/")[:2]))
+        return [demand for _, demand in entry.demands if demand.claimant == claimant] if entry else []
+
+    def preemptible_priority(self, job: str, step: str) -> int | None:
+        """Return the priority of a step whose tasks may be preempted, else None."""
+        entry = self._entries.get(JOB + job)
+        return entry.preemptible.get(step) if entry else None
+
+    def due(self, now: float) -> list[str]:
+        """Return the sources to look at. They stay due until they are ``remember``ed."""
+        self.changed.update(source for _, source in self._timers.irange(maximum=(now, "~")))
+        self.changed.update(source for _, source in self._ended[: max(0, len(self._ended) - ENDED_JOBS_MAX)])
+        return sorted(self.changed)
+
+    # -- looking at a source ----------------------------------------------------------------
+
+    def draft(self, state: ClusterState, source: str, now: float, is_lost: Callable[[str], bool]) -> Source:
+        name = source.partition("/")[2]
+        if source.startswith(RUN) and (run := state.queue(self.cluster).get(name)):
+            return RunDraft(state, self.cluster, name, run, now)
+        if source.startswith(SERVICE) and (service := state.service(self.cluster, name)):
+            before = self._entries.get(source, _Entry()).demands
+            return ServiceDraft(state, service, now, before[0][1].waiting_since if before else now)
+        view = state.job(self.cluster, name) if source.startswith(JOB) else None
+        if view is None or _has_invalid(state, view):
+            return Source()
+        if view.state.has_ended:
+            return self._expiring(view, now)
+        return JobDraft(state, view, now, is_lost, self._inherited(state, source))
+
+    def _expiring(self, view: JobView, now: float) -> Source:
+        source, ended_at, draft = JOB + view.id, view.status.ended_at or 0.0, Source()
+        is_surplus = self._ended.bisect_right((ended_at, source)) <= len(self._ended) - ENDED_JOBS_MAX
+        if now < ended_at + view.job.keep_s and not is_surplus and not view.status.collected:
+            draft.wake(ended_at + view.job.keep_s)
+        elif not self.is_awaited(source):
+            draft.add(collecting(view))
+        return draft
+
+    def _inherited(self, state: ClusterState, source: str) -> int:
+        """Return the highest priority among the jobs of its own team that wait for a job."""
+        if source not in self._dependents:
+            return 0
+        jobs, found = state.jobs(self.cluster), self._related(source, lambda it: self._dependents.get(it, ()))
+        team = jobs[source.removeprefix(JOB)].record.team
+        waiting = (at.record for each in found if (at := jobs.get(each.removeprefix(JOB))))
+        return max(
+            (priority_of(it, step) for it in waiting if it.team == team for step in it.steps), default=0
+        )
+
+    def _related(self, source: str, next_to: Callable[[str], Iterable[str]]) -> Iterator[str]:
+        seen, left = {source}, [source]
+        while left:
+            for other in next_to(left.pop()):
+                if len(seen) > INHERITED_FROM_MAX:
+                    return
+                if other not in seen:
+                    seen.add(other)
+                    left.append(other)
+                    yield other
+
+    def link(self, state: ClusterState, source: str) -> None:
+        """Note which jobs a job waits for. When that changes, their priority and expiry may."""
+        view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
+        steps = view.job.steps if view and not view.state.has_ended else ()
+        waits_for = frozenset(JOB + each.job for step in steps for each in step.after if each.job)
+        entry = self._entries.get(source, _Entry())
+        if waits_for == entry.waits_for:
+            return
+        for other in entry.waits_for ^ waits_for:
+            _link(self._dependents, other, source, is_added=other in waits_for)
+        self.changed.update(entry.waits_for)
+        self._entries[source], entry.waits_for = entry, waits_for
+        self.changed.update(self._related(source, lambda it: self._entries.get(it, _Entry()).waits_for))
+
+    def remember(self, state: ClusterState, source: str, draft: Source) -> None:
+        """Replace what is known of a source."""
+        old = self._entries.pop(source, _Entry())
+        self._count(source, old, -1)
+        view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
+        new = _Entry(
+            demands=[(LaneKey(it.team, it.owner, it.priority, it.shape), it) for it in draft.demands],
+            wake_at=draft.wake_at,
+            team=view.job.team if view else "",
+            preemptible=draft.preemptible,
+            waits_for=old.waits_for,
+            ended_at=(view.status.ended_at or 0.0) if view and view.state.has_ended else None,
+            families=draft.families,
+            attempts=draft.attempts,
+        )
+        (self._begun.add if draft.has_begun else self._begun.discard)(source)
+        self._count(source, new, 1)
+        if view or new.demands or new.wake_at < inf or new.families:
+            self._entries[source] = new
+        self.changed.discard(source)
+
+    def _count(self, source: str, entry: _Entry, by: int) -> None:
+        change = SortedList.add if by > 0 else SortedList.remove
+        for key, demand in entry.demands:
+            if by > 0:
+                if key not in self._lanes:
+                    self._lanes[key] = SortedKeyList(key=lambda it: (it.submitted_at, it.source))
+                self._lanes[key].add(demand)
+            else:
+                self._lanes[key].remove(demand)
+                if not self._lanes[key]:
+                    del self._lanes[key]
+        if entry.wake_at < inf:
+            change(self._timers, (entry.wake_at, source))
+        if entry.ended_at is not None:
+            change(self._ended, (entry.ended_at, source))
+        for family in entry.families:
+            _link(self._of_family, family, source, is_added=by > 0)
+        if by > 0:
+            self._of_task.update(dict.fromkeys(entry.attempts, source))
+        else:
+            for task in entry.attempts:
+                self._of_task.pop(task, None)
+        for priority in entry.preemptible.values():
+            self.preemptible[entry.team, priority] += by
+            if not self.preemptible[entry.team, priority]:
+                del self.preemptible[entry.team, priority]
+
+
+def _link(table: dict[str, set[str]], key: str, source: str, *, is_added: bool) -> None:
+    sources = table.setdefault(key, set())
+    (sources.add if is_added else sources.discard)(source)
+    if not sources:
+        del table[key]
+
+
+def _has_invalid(state: ClusterState, view: JobView) -> bool:
+    """Then nobody knows which of its tasks have run: the job is left as it is."""
+    prefix = keys.job(view.cluster, view.id) + b"/"
+    return any(key.startswith(prefix) for key in state.invalid)

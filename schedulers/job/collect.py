@@ -1,0 +1,43 @@
+"""Deletes an ended job, a part at a time: one offer deletes a limited number of keys. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import pairwise
+
+from cluster import keys
+from cluster.keys import Kind
+from cluster.offers.common import label_of
+from cluster.state import JobView
+from journal.offers import Delete, DeleteRange, Mutation, Offer, Put, prefix_range
+
+KEYS_AT_ONCE = 8_000
+
+
+def collecting(view: JobView) -> Offer:
+    """Return the next offer. The last one deletes the job itself."""
+    assert view.observed is not None
+    job, status_key = keys.job(view.cluster, view.id), keys.job_status(view.cluster, view.id)
+    status, parts = view.observed.record, _parts(view)
+    mutations: tuple[Mutation, ...]
+    if status.collected < len(parts):
+        counted = replace(status, collected=status.collected + 1)
+        mutations = (DeleteRange(*parts[status.collected]), Put(status_key, counted.pack()))
+    else:
+        rest = prefix_range(Kind.ATTEMPT.key(view.cluster, view.id))
+        mutations = (DeleteRange(*rest), DeleteRange(*prefix_range(job + b"/")), Delete(job))
+    expect = ((job, view.desired.revision), (status_key, view.observed.revision))
+    return Offer(mutations, expect=expect, label=label_of(f"job {view.id}: expired"))
+
+
+def _parts(view: JobView) -> list[tuple[bytes, bytes]]:
+    """Return the ranges of its attempts' keys; none if they can all go with the job."""
+    highest = {step.name: view.progress(step.name).highest_attempt for step in view.job.steps}
+    if sum(step.count * highest[step.name] for step in view.job.steps) <= KEYS_AT_ONCE:
+        return []
+    parts: list[tuple[bytes, bytes]] = []
+    for step in filter(lambda step: highest[step.name], view.job.steps):
+        where, width = (view.cluster, view.id, step.name), max(1, KEYS_AT_ONCE // highest[step.name])
+        edges = [keys.attempts_of_task(*where, index) for index in range(0, step.count + width, width)]
+        parts += pairwise(edges)
+    return parts

@@ -1,0 +1,139 @@
+"""The job scheduler as a controller. Its keys are (cluster,), and each job is a part. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from math import inf
+
+from cluster.controller import Context, Controller, Key, Result
+from cluster.keys import Kind, Parsed
+from cluster.records.shares import Amounts
+from cluster.sharing import total_of
+from schedulers.job.backlog import Backlog
+from schedulers.job.draft import JOB
+from schedulers.job.round import TASKS_MAX, InVain, Round
+from schedulers.job.runs import RUN, owner_of
+from schedulers.job.services import SERVICE
+from schedulers.job.turns import LaneKey
+from schedulers.losses import GRACE_S_DEFAULT, Losses
+
+PAUSE_S_PER_ITEM = 10e-6
+PAUSE_S_MAX = 0.25
+"""A round that achieves nothing still looks at every instance and lane, so the next waits in proportion."""
+
+_OF_JOBS = (Kind.JOB, Kind.JOB_STATUS, Kind.STEP, Kind.OPEN_ATTEMPT)
+_OF_SERVICES = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
+_OF_INSTANCES = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
+_ROOM = (Kind.CAPACITY, Kind.VOLUME, Kind.INVENTORY, Kind.SHARE, Kind.QUOTA, Kind.HOLD)
+
+
+@dataclass(slots=True)
+class _Memory:
+    """Of one cluster. All of it is worked out again after a restart."""
+
+    backlog: Backlog
+    losses: Losses
+    next_loss_at: float = -inf
+    """Monotonic; -inf: an instance has changed."""
+    total: Amounts | None = None
+    in_vain: dict[LaneKey, InVain] = field(default_factory=dict)
+
+
+class JobController(Controller):
+    name = "queue"
+    kinds = (
+        *(*_OF_JOBS, *_OF_SERVICES, *_OF_INSTANCES, *_ROOM),
+        *(Kind.QUEUE, Kind.TASK, Kind.STATUS, Kind.TASK_DEFINITION),
+    )
+
+    def __init__(self, *, grace_s: float = GRACE_S_DEFAULT) -> None:
+        self._grace_s = grace_s
+        self._of: dict[str, _Memory] = {}
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        clusters = context.state.cluster_names()
+        self._of = {cluster: memory for cluster, memory in self._of.items() if cluster in clusters}
+        for cluster, memory in self._of.items():
+            memory.backlog, memory.next_loss_at, memory.in_vain = Backlog(context.state, cluster), -inf, {}
+        return [(cluster,) for cluster in clusters]
+
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        state, kind, cluster = context.state, changed.kind, changed.cluster
+        if kind is Kind.TASK_DEFINITION:
+            return [(name,) for name, it in self._of.items() if it.backlog.touch_family(changed.family)]
+        memory = self._of.get(cluster)
+        if memory is None:
+            return [(cluster,)]
+        backlog = memory.backlog
+        if kind is Kind.STATUS or kind is Kind.TASK:
+            task = state.task(cluster, changed.task)
+            link = task.task.job if task else None
+            if link is not None:
+                backlog.touch(JOB + link.job)
+            elif task is None and kind is Kind.TASK:
+                backlog.touch_task(changed.task)
+            if not backlog.changed:
+                return []
+        elif kind in _OF_JOBS:
+            backlog.touch(JOB + changed.job)
+            self._note_turn(context, changed, backlog)
+        elif kind is Kind.QUEUE:
+            backlog.touch(RUN + changed.name)
+            if (run := state.queue(cluster).get(changed.name)) and run.record.placed:
+                backlog.serve(run.record.team, owner_of(run.record))
+        elif kind in _OF_SERVICES:
+            backlog.touch(SERVICE + changed.service)
+        elif kind in _OF_INSTANCES:
+            memory.next_loss_at = -inf
+        elif not backlog.lane_count and kind is not Kind.HOLD:
+            return []
+        return [(cluster,)]
+
+    def _note_turn(self, context: Context, changed: Parsed, backlog: Backlog) -> None:
+        """Another copy may have given the turn."""
+        view = context.state.job(changed.cluster, changed.job) if changed.kind is Kind.OPEN_ATTEMPT else None
+        if view is not None and (at := view.open.get(changed.task)) and at.record.instance:
+            backlog.serve(view.job.team, view.job.owner)
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        state, monotonic, (cluster,) = context.state, context.monotonic, key
+        if cluster not in self._of:
+            self._of[cluster] = _Memory(Backlog(state, cluster), Losses(self._grace_s))
+        memory = self._of[cluster]
+        if monotonic >= memory.next_loss_at:
+            memory.losses.look(state, [cluster], monotonic)
+            memory.next_loss_at, memory.total = memory.losses.wake_at(monotonic), None
+            memory.backlog.touch_begun()
+
+        def total() -> Amounts:
+            if memory.total is None:
+                memory.total = total_of(state, cluster)
+            return memory.total
+
+        done = Round(
+            state=state,
+            backlog=memory.backlog,
+            now=context.now,
+            rng=context.rng,
+            total=total,
+            is_lost=lambda instance: memory.losses.lost(state, cluster, instance, monotonic),
+            in_vain=memory.in_vain,
+            passed_over=context.held,
+            tasks_max=context.batch(TASKS_MAX),
+        ).run()
+        wake_at = min(done.wake_at, context.now + memory.next_loss_at - monotonic)
+        size = memory.backlog.lane_count and memory.backlog.lane_count + state.instance_count(cluster)
+        pause_s = 0.0 if done.parts or size < 100 else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)
+
+        def accepted(source: str) -> None:
+            for demand in done.served:
+                if demand.source == source:
+                    memory.backlog.serve(demand.team, demand.owner)
+
+        return Result(
+            parts=done.parts,
+            wake_at=wake_at if wake_at < inf else None,
+            pause_s=pause_s,
+            on_accepted=accepted,
+        )

@@ -1,0 +1,167 @@
+"""Tasks that could start now, and what they come from. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
+from math import inf
+
+from cluster import offers
+from cluster.feasible import Need, need_of
+from cluster.offers.succession import TAKEN_IN
+from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, task_of
+from cluster.records.shares import Amounts, charge_of
+from cluster.state import ClusterState
+from journal.offers import Offer, Put
+from schedulers.placement import Plan
+
+OPERATIONS_MAX = 900
+OFFER_BYTES_MAX = 600_000
+"""What one offer is filled up to, which leaves the journal's limits room for its own records."""
+
+
+class Unplaceable(ValueError):
+    """Why the tasks of a run cannot be planned at all."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Demand:
+    """``count`` tasks that need the same."""
+
+    source: str
+    """``job/<id>``, ``run/<name>`` or ``service/<name>``."""
+    step: str = ""
+    team: str
+    owner: str
+    priority: int
+    submitted_at: float
+    waiting_since: float
+    """Since when none of its tasks was placed, though they could have been."""
+    need: Need
+    strategy: tuple[PlacementStrategy, ...] = ()
+    count: int
+    gang: bool = False
+    patience_s: float = 0.0
+    """How long it waits before it preempts anything."""
+    charge: Amounts = field(init=False)
+    """For one turn: of a task, or of the whole gang."""
+
+    def __post_init__(self) -> None:
+        self.charge = {name: value * self.unit for name, value in charge_of(self.need.claim).items()}
+
+    @property
+    def unit(self) -> int:
+        """Return how many of its tasks must start together."""
+        return self.count if self.gang else 1
+
+    @property
+    def claimant(self) -> str:
+        """Return its name in a ``Hold``."""
+        return f"{self.source}/{self.step}" if self.step else self.source
+
+    @property
+    def shape(self) -> Hashable:
+        """Return what demands have in common of which one finds no place if another finds none."""
+        need = self.need
+        group = need.group if need.constraints else ""
+        named = tuple(sorted(need.claim.resources.items()))
+        return need.claim, named, group, need.constraints, need.demands, need.volumes, need.avoid, self.unit
+
+
+class Source:
+    """Something that has demands, with the offer that one round is making for it."""
+
+    def __init__(self) -> None:
+        self.demands: list[Demand] = []
+        self.wake_at = inf
+        """When it must be looked at again, though nothing has changed."""
+        self.preemptible: dict[str, int] = {}
+        """The priority of each step that has tasks which could be preempted."""
+        self.problems: dict[str, str] = {}
+        """By step, why its tasks cannot be planned."""
+        self.families: set[str] = set()
+        """Of the task definitions that its demands and problems come from."""
+        self.attempts: list[str] = []
+        """The tasks of its attempts that are running."""
+        self.has_begun = False
+        """Whether what becomes of instances concerns it."""
+        self.condition: tuple[tuple[bytes, int], ...] = ()
+        """Holds as long as its demands are what they were."""
+        self.parts: list[Offer] = []
+        self._operations = self._bytes = 0
+
+    def start(self, demand: Demand, plan: Plan) -> None:
+        """Place the next tasks of one of its demands."""
+
+    def offer(self) -> Offer | None:
+        return offers.together(*self.parts) if self.parts else None
+
+    def add(self, *parts: Offer) -> None:
+        self.parts += parts
+        for part in parts:
+            self._operations += len(part.mutations) + len(part.reads) + len(part.ranges) + len(part.expect)
+            self._bytes += sum(len(it.value) for it in part.mutations if isinstance(it, Put))
+
+    def spend(self, operations: int) -> None:
+        """Count what ``offer`` will add."""
+        self._operations += operations
+
+    def room_for(self, operations_each: int, bytes_each: int = 1) -> int:
+        """Return how many more things of this size fit into its offer."""
+        by_bytes = (OFFER_BYTES_MAX - self._bytes) // bytes_each
+        return max(0, min((OPERATIONS_MAX - self._operations) // operations_each, by_bytes))
+
+    def capacity(self, demand: Demand) -> int:
+        """Return how many more tasks of a demand fit into its offer."""
+        return demand.count
+
+    def wake(self, at: float) -> None:
+        self.wake_at = min(self.wake_at, at)
+
+
+def definition_of(state: ClusterState, run: QueuedRun) -> TaskDefinition:
+    """Raises ``Unplaceable``."""
+    found = state.definition(run.task_definition)
+    if found is None or found.record.registered_by == TAKEN_IN:  # an agent's, in place of a deleted one
+        raise Unplaceable(f"task definition {run.task_definition} does not exist")
+    return found.record
+
+
+def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
+    constraints = run.placement_constraints
+    return need_of(
+        definition,
+        overrides=run.overrides,
+        group=run.group,
+        constraints=constraints,
+        team=team,
+        confined=run.confined,
+    )
+
+
+def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: str, now: float) -> Task:
+    return task_of(
+        definition,
+        created_at=now,
+        overrides=run.overrides,
+        group=run.group,
+        started_by=run.started_by,
+        tags=run.tags,
+        propagate_tags=run.propagate_tags,
+        enable_execute_command=run.enable_execute_command,
+        enable_ecs_managed_tags=run.enable_ecs_managed_tags,
+        launch_type=run.launch_type,
+        reference_id=run.reference_id,
+        cluster=cluster,
+        team=team,
+        confined=run.confined,
+    )
+
+
+def placing(cluster: str, plan: Plan, tasks: Sequence[tuple[str, Task]]) -> list[Offer]:
+    """Return the offers that put (id, task) where a plan has chosen."""
+    placed = (
+        offers.place(cluster, instance, task_id, task, at=plan.at, by="queue", alone=plan.alone)
+        for instance, (task_id, task) in zip(plan.placements, tasks, strict=True)
+    )
+    return [*placed, *plan.volumes]

@@ -1,0 +1,240 @@
+"""The next move of one job: what it demands, and the one offer that a round makes for it. PURE."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from itertools import islice
+
+from cluster import keys, offers
+from cluster.demands import JOB_DIRECTORIES
+from cluster.feasible import Need
+from cluster.index_sets import members
+from cluster.offers.common import put_if
+from cluster.query import QueryInvalid
+from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, TaskOverride
+from cluster.records.jobs import Attempt, Job, JobState, Step
+from cluster.records.tasks import JobTask
+from cluster.state import ClusterState, JobView
+from journal.offers import Offer
+from schedulers.job import avoid
+from schedulers.job.demand import (
+    Demand,
+    Source,
+    Unplaceable,
+    definition_of,
+    need_of_run,
+    placing,
+    task_of_run,
+)
+from schedulers.job.progress import Progress
+from schedulers.job.steps import StepDraft
+from schedulers.placement import Plan
+
+JOB = "job/"
+RETRYING_MAX = 1_000
+"""While this many tasks of a step wait for a retry, no other one begins."""
+_STARTING_OPERATIONS = 13
+"""The most that starting one task takes."""
+
+
+def priority_of(job: Job, step: Step) -> int:
+    return max(job.priority, step.run.priority)
+
+
+class JobDraft(Source):
+    def __init__(
+        self,
+        state: ClusterState,
+        view: JobView,
+        now: float,
+        is_lost: Callable[[str], bool],
+        inherited: int = 0,
+    ) -> None:
+        """``inherited``: the highest priority of the jobs that wait for it."""
+        super().__init__()
+        self._state, self._view, self._now = state, view, now
+        self.progress = Progress(state, view, now, is_lost, self)
+        self.condition = (
+            (keys.job(view.cluster, view.id), view.desired.revision),
+            (keys.job_status(view.cluster, view.id), view.observed.revision if view.observed else 0),
+        )
+        self._retries: dict[tuple[str, frozenset[str]], deque[Attempt]] = {}
+        self._templates: dict[str, tuple[Task, TaskDefinition, int]] = {}
+        may_start = self.progress.advance()
+        self.priorities = self._priorities(inherited)
+        for name, step in self.progress.steps.items():
+            if may_start and step.ready and not step.has_ended:
+                self.families.add(step.step.run.task_definition.partition(":")[0])
+                try:
+                    self.demands += self._demands(step)
+                except (Unplaceable, QueryInvalid) as error:
+                    self.problems[name] = str(error)
+            if step.running and step.step.preemptible:
+                self.preemptible[name] = self.priorities[name]
+            self.attempts += [attempt.task for attempt in step.running.values()]
+        self.has_begun = view.observed is not None
+
+    def _priorities(self, inherited: int) -> dict[str, int]:
+        """A step is as urgent as the most urgent one that waits for it."""
+        steps = self.progress.steps
+        found = {name: max(inherited, priority_of(self._view.job, it.step)) for name, it in steps.items()}
+        for name, step in reversed(steps.items()):
+            for each in step.step.after:
+                if not each.job and not step.has_ended:
+                    found[each.step] = max(found[each.step], found[name])
+        return found
+
+    def _demands(self, draft: StepDraft) -> Iterator[Demand]:
+        """Yield a demand for each set of instances that its ready tasks avoid; retries go first."""
+        step, job, now = draft.step, self._view.job, self._now
+        waiting = [it for index, it in sorted(draft.retrying.items()) if draft.ready >> index & 1]
+        fresh = (draft.fresh & draft.ready).bit_count() if len(draft.retrying) < RETRYING_MAX else 0
+        if not waiting and not fresh:
+            return
+        need = self._need(step)
+        suspects = avoid.suspected(draft.record.suspects, self._state.instance_count(self._view.cluster), now)
+        self.wake(min(suspects.values(), default=self.wake_at))
+        needs: dict[tuple[str, ...], Need] = {}
+
+        def avoiding(own: tuple[str, ...]) -> Need:
+            if own not in needs:
+                needs[own] = self._avoiding(need, step, [(*own, *suspects), own])
+            return needs[own]
+
+        counts: dict[frozenset[str], int] = {}
+        for attempt in waiting:
+            is_patient = now < attempt.ready_at + avoid.AVOIDED_FOR_S
+            if is_patient:
+                self.wake(attempt.ready_at + avoid.AVOIDED_FOR_S * (now >= attempt.ready_at))
+            if now >= attempt.ready_at:
+                avoided = avoiding(attempt.avoid if is_patient else ()).avoid
+                self._retries.setdefault((step.name, avoided), deque()).append(attempt)
+                counts[avoided] = counts.get(avoided, 0) + 1
+        if fresh:
+            counts[avoiding(()).avoid] = counts.get(avoiding(()).avoid, 0) + fresh
+        left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
+        since = max(draft.ready_since, draft.record.placed_at or 0.0)
+        if not fresh:
+            since = max(since, min(attempt.ready_at for attempt in waiting))
+        for avoided, count in counts.items():
+            if (count := min(count, left)) and (not step.gang or count == step.count):
+                left -= count
+                yield Demand(
+                    source=JOB + self._view.id,
+                    step=step.name,
+                    team=job.team,
+                    owner=job.owner,
+                    priority=self.priorities[step.name],
+                    submitted_at=job.submitted_at,
+                    waiting_since=min(since, now),
+                    need=replace(need, avoid=avoided) if avoided else need,
+                    strategy=step.run.placement_strategy,
+                    count=count,
+                    gang=step.gang,
+                )
+
+    def _need(self, step: Step) -> Need:
+        need = need_of_run(step.run, definition_of(self._state, step.run), self._view.job.team)
+        return replace(need, demands=(*need.demands, JOB_DIRECTORIES)) if step.directories else need
+
+    def _avoiding(self, need: Need, step: Step, choices: list[tuple[str, ...]]) -> Need:
+        """Return the need with the first of these sets of instances that it can do without."""
+        for avoided in filter(None, choices):
+            if avoid.has_other(
+                self._state, self._view.cluster, need, avoided, step.count if step.gang else 1
+            ):
+                return replace(need, avoid=frozenset(avoided))
+        return need
+
+    def capacity(self, demand: Demand) -> int:
+        room = self.room_for(_STARTING_OPERATIONS, self._template(demand.step)[2])
+        return max(room, demand.unit) if not self.parts else room
+
+    def start(self, demand: Demand, plan: Plan) -> None:
+        view, now, draft = self._view, self._now, self.progress.steps[demand.step]
+        retries = self._retries.get((demand.step, demand.need.avoid), deque())
+        attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
+        for index in islice(members(draft.fresh & draft.ready), len(plan.placements) - len(attempts)):
+            number = draft.first_attempt(index)
+            task = keys.attempt_task(view.id, demand.step, index, number)
+            attempts.append(Attempt(step=demand.step, index=index, number=number, task=task))
+        self.add(*placing(view.cluster, plan, [(it.task, self._task(draft, it)) for it in attempts]))
+        for attempt, instance in zip(attempts, plan.placements, strict=True):
+            draft.begun |= 1 << attempt.index
+            self.add(self.progress.opening(replace(attempt, instance=instance, placed_at=now)))
+        record, status = draft.record, self.progress.status
+        highest = max(record.highest_attempt, *(each.number for each in attempts))
+        draft.record = replace(
+            record, highest_attempt=highest, placed_at=now, started_at=record.started_at or now
+        )
+        if status.state is JobState.WAITING:
+            self.progress.status = replace(status, state=JobState.RUNNING, started_at=now)
+        self.progress.did["start"] += len(attempts)
+
+    def _template(self, name: str) -> tuple[Task, TaskDefinition, int]:
+        """Return what the tasks of a step have in common, their definition, and the most bytes of one."""
+        if name not in self._templates:
+            view, step = self._view, self.progress.steps[name].step
+            definition = definition_of(self._state, step.run)
+            run = step.run if step.run.started_by else replace(step.run, started_by=JOB + view.id)
+            task = task_of_run(run, definition, view.cluster, view.job.team, self._now)
+            variables = 700 + sum(len(name) + len(value) + 30 for name, value in step.variables.items())
+            size = (
+                len(task.pack()) + variables * len(definition.container_definitions) + 300 * len(step.after)
+            )
+            self._templates[name] = task, definition, size + 1_000
+            self.spend(1)
+        return self._templates[name]
+
+    def _task(self, draft: StepDraft, attempt: Attempt) -> Task:
+        step, (task, definition, _) = draft.step, self._template(draft.step.name)
+        index, number = str(attempt.index), str(attempt.number)
+        variables = {
+            **{
+                name: it.replace("{index}", index).replace("{attempt}", number)
+                for name, it in step.variables.items()
+            },
+            "SYNOD_JOB": self._view.id,
+            "SYNOD_STEP": step.name,
+            "SYNOD_TASK_INDEX": index,
+            "SYNOD_TASK_COUNT": str(step.count),
+            "SYNOD_ATTEMPT": number,
+        }
+        added = tuple(KeyValue(name=name, value=value) for name, value in variables.items())
+        overrides = task.overrides or TaskOverride()
+        given = {each.name: each for each in overrides.container_overrides}
+        containers = tuple(
+            replace(given[it.name], environment=given[it.name].environment + added)
+            if it.name in given
+            else ContainerOverride(name=it.name, environment=added)
+            for it in definition.container_definitions
+        )
+        inputs = [it for it in step.after if not it.job and self.progress.steps[it.step].record.outputs]
+        link = JobTask(
+            job=self._view.id,
+            step=step.name,
+            index=attempt.index,
+            attempt=attempt.number,
+            directories=step.directories,
+            inputs=tuple(it.step for it in inputs if not it.each),
+            paired_inputs=tuple(it.step for it in inputs if it.each),
+        )
+        return replace(task, overrides=replace(overrides, container_overrides=containers), job=link)
+
+    def offer(self) -> Offer | None:
+        view, status, records = self._view, self.progress.status, self.progress.records()
+        if (
+            not self.parts
+            and not records
+            and status.retries == (view.observed.record.retries if view.observed else 0)
+        ):
+            return None
+        did = [f"{what} {number}" for what, number in self.progress.did.items()]
+        did += [str(status.state)] * status.state.has_ended
+        job, own = self.condition
+        written = put_if(*own, status, "", job)
+        return offers.together(
+            written, *self.parts, *records, label=f"job {view.id}: {', '.join(did) or 'update'}"
+        )

@@ -1,0 +1,263 @@
+"""Takes and releases holds, and preempts. PURE.
+
+All of a round's new holds and their victims are one offer, conditional on no hold having changed: so two
+copies of the scheduler never both make room for the same task.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import cached_property
+from math import inf
+
+from cluster import keys, offers
+from cluster.feasible import Judge
+from cluster.keys import Kind
+from cluster.offers.tasks import stopping
+from cluster.records.jobs import Outcome
+from cluster.records.shares import Hold, Quota, charge_of
+from cluster.state import ClusterState, InstanceView, TaskView
+from journal.offers import Offer, prefix_range
+from schedulers.job.backlog import Backlog
+from schedulers.job.demand import Demand, Source
+from schedulers.job.ledger import Ledger
+from schedulers.job.outcomes import PREEMPTIONS_MAX, STOPS
+from schedulers.job.room import Preemption, Room, Victim, awaiting
+
+HOLD_AFTER_S = 60.0
+"""Smaller tasks may overtake one that finds no room for this long. Then room is held for it."""
+FAIRNESS_AFTER_S = 5.0
+"""A team below its fair share waits this long for a task to finish before it preempts one."""
+HELD_FOR_S = 600.0
+INSTANCES_PER_WAITING_HOLD = 20
+"""Room that is held without preempting stands idle. One claimant may have it per so many instances."""
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    instance: str
+    name: str
+    hold: Hold
+
+
+@dataclass(slots=True)
+class _Exposed:
+    """A summary of the tasks that could be preempted, to rule most searches out at once."""
+
+    lowest_of_team: dict[str, int] = field(default_factory=dict)
+    largest_share: dict[int, float] = field(default_factory=dict)
+    """Of the teams that are over their guarantee, by the priority that counts between teams."""
+
+
+class Holds(Source):
+    def __init__(
+        self, state: ClusterState, ledger: Ledger, backlog: Backlog, now: float, rng: random.Random
+    ) -> None:
+        super().__init__()
+        self._state, self._ledger, self._backlog, self._now, self._rng = state, ledger, backlog, now, rng
+        self._cluster = backlog.cluster
+        self.of: dict[str, list[Held]] = {}
+        """The stored holds that this round has not released, by claimant."""
+        self._new: list[Hold] = []
+        self._victims: dict[tuple[str, ...], Victim | None] = {}
+        for instance, holds in sorted(state.room_held(self._cluster).items()):
+            for name, at in sorted(holds.items()):
+                self.of.setdefault(at.record.claimant, []).append(Held(instance, name, at.record))
+
+    def offer(self) -> Offer | None:
+        if not self.parts:
+            return None
+        holds = prefix_range(keys.within(self._cluster, Kind.HOLD))
+        unchanged = Offer((), ranges=(holds,) if self._new else (), at=self._state.revision)
+        return offers.together(*self.parts, unchanged)
+
+    # -- releasing ------------------------------------------------------------------------
+
+    def set_aside(self, held: list[Held], by: int = 1) -> None:
+        """Plan as if these holds were released; ``by`` -1 undoes that."""
+        for each in held:
+            self._ledger.take(each.instance, each.hold.team, each.hold.each, -by * each.hold.tasks)
+
+    def release(self, held: list[Held], into: Source | None = None) -> None:
+        """Release holds that are ``set_aside``."""
+        for each in held:
+            (into or self).add(offers.release_hold(self._state, self._cluster, each.instance, each.name))
+            self.of[each.hold.claimant].remove(each)
+
+    def drop(self, held: list[Held]) -> None:
+        self.set_aside(held)
+        self.release(held)
+
+    def waiting_holds(self, claimant: str) -> list[Held]:
+        return [each for each in self.of.get(claimant, ()) if not each.hold.preempts]
+
+    # -- taking ---------------------------------------------------------------------------
+
+    def next_right_at(self, demand: Demand) -> float:
+        """Return when a demand that keeps waiting may next do more than it may now."""
+        times = (demand.waiting_since + it for it in (demand.patience_s, FAIRNESS_AFTER_S, HOLD_AFTER_S))
+        return min((at for at in times if at > self._now), default=inf)
+
+    def is_overdue(self, demand: Demand) -> bool:
+        return self._now >= demand.waiting_since + HOLD_AFTER_S
+
+    def may_preempt(self, demand: Demand) -> bool:
+        """Say whether a search for victims, or for holds to take over, is worth making."""
+        if self._now < demand.waiting_since + demand.patience_s:
+            return False
+        exposed = self._exposed
+        if exposed.lowest_of_team.get(demand.team, inf) < demand.priority or any(self._outranked(demand)):
+            return True
+        if not exposed.lowest_of_team.keys() - {demand.team}:
+            return False
+        mine = self._ledger.standing(demand.team)
+        priority = mine.priority(demand.priority)
+        if exposed.largest_share and (mine.covers(demand.charge) or min(exposed.largest_share) < priority):
+            return True
+        is_patient = self._now < demand.waiting_since + FAIRNESS_AFTER_S
+        return not is_patient and mine.plus(demand.charge).weighted <= exposed.largest_share.get(
+            priority, -1.0
+        )
+
+    def preempt(self, demand: Demand, source: Source) -> bool:
+        """Make room for a demand's next task or gang, if that can be done."""
+        yielding = [*self._outranked(demand), *self.waiting_holds(demand.claimant)]
+        yielded: dict[str, dict[str, int]] = {}
+        for each in yielding:
+            there = yielded.setdefault(each.instance, {})
+            there.update({name: there.get(name, 0) + value for name, value in each.hold.amounts.items()})
+        if demand.team and demand.team not in self._state.shares(self._cluster):
+            return False
+        room = Preemption(
+            judge=Judge(self._ledger.state, demand.need),
+            demand=demand,
+            standing=self._ledger.standing,
+            victim=self._victim,
+            is_leaving=lambda task: task.id in self._ledger.leaving,
+            yielded=yielded,
+            quota=self._quota_soon(demand),
+            for_fairness=self._now >= demand.waiting_since + FAIRNESS_AFTER_S,
+        ).search(self._instances())
+        if room is None:
+            return False
+        given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {demand.claimant}
+        self.drop([each for each in yielding if each.hold.claimant in given_up])
+        self._take(demand, source, room, preempts=True)
+        code, reason = STOPS[Outcome.PREEMPTED]
+        for task in (task for victim in room.victims for task in victim.tasks):
+            is_own = task.task.team == demand.team  # other teams' jobs are not for it to know
+            whom = (
+                demand.claimant if is_own else f"team {demand.team}" if demand.team else "the operator's work"
+            )
+            if stop := stopping(task, code, f"{reason} to make room for {whom}", self._now):
+                self.add(stop)
+                self._ledger.leave(task)
+        return True
+
+    def may_wait(self, demand: Demand) -> bool:
+        """Say whether a demand could be given a hold without preempting."""
+        if not self.is_overdue(demand) or self.of.get(demand.claimant):
+            return False
+        if any(hold.claimant == demand.claimant for hold in self._new):
+            return False
+        return not self._are_all_taken() or any(self._outranked(demand))
+
+    def wait(self, demand: Demand, source: Source) -> bool:
+        """Hold room for a demand until enough tasks have finished, if any instance can get that far."""
+        room = awaiting(Judge(self._ledger.state, demand.need), demand, self._instances(), self._now)
+        if room is None:
+            return False
+        if self._are_all_taken():
+            self.drop(self.waiting_holds(next(self._outranked(demand)).hold.claimant))
+        self._take(demand, source, room, preempts=False)
+        return True
+
+    def _are_all_taken(self) -> bool:
+        stored = (each.hold for held in self.of.values() for each in held)
+        claimants = {hold.claimant for hold in (*stored, *self._new) if not hold.preempts}
+        return len(claimants) >= max(
+            1, self._state.instance_count(self._cluster) // INSTANCES_PER_WAITING_HOLD
+        )
+
+    def _take(self, demand: Demand, source: Source, room: Room, *, preempts: bool) -> None:
+        claim = demand.need.claim
+        for instance, tasks in room.tasks.items():
+            hold = Hold(
+                claimant=demand.claimant,
+                team=demand.team,
+                priority=demand.priority,
+                tasks=tasks,
+                cpu=claim.cpu,
+                memory=claim.memory,
+                resources=claim.resources,
+                preempts=preempts,
+                held_until=self._now + HELD_FOR_S,
+            )
+            name = f"{self._rng.getrandbits(64):016x}"
+            self.add(offers.take_hold(self._cluster, instance, name, hold, at=self._state.revision))
+            self._ledger.take(instance, demand.team, hold.each, tasks)
+            self._new.append(hold)
+        self.add(Offer((), expect=source.condition))
+
+    def _outranked(self, demand: Demand) -> Iterator[Held]:
+        """Yield the holds that wait for tasks to finish, and must give way to a more important demand."""
+        for each in (each for held in self.of.values() for each in held if not each.hold.preempts):
+            if each.hold.team == demand.team:
+                is_behind = each.hold.priority < demand.priority
+            else:
+                mine, theirs = self._ledger.standing(demand.team), self._ledger.standing(each.hold.team)
+                their_rank = not theirs.is_within_guarantee, -theirs.priority(each.hold.priority)
+                is_behind = (not mine.covers(demand.charge), -mine.priority(demand.priority)) < their_rank
+            if is_behind and each.hold.claimant != demand.claimant:
+                yield each
+
+    def _instances(self) -> list[InstanceView]:
+        """Return them all, from a random one on: a search takes the best of the first few."""
+        views = self._ledger.state.instances(self._cluster)
+        first = self._rng.randrange(len(views) or 1)
+        return views[first:] + views[:first]
+
+    def _quota_soon(self, demand: Demand) -> Quota | None:
+        at = self._ledger.state.quota(self._cluster, demand.team)
+        if at is None:
+            return None
+        left = dict(at.record.extra)
+        returning = [
+            charge_of(it.task.claim) for it in self._ledger.leaving.values() if it.task.team == demand.team
+        ]
+        for charge in (*returning, *(demand.charge for _ in self.waiting_holds(demand.claimant)[:1])):
+            left.update({name: left.get(name, 0) + value for name, value in charge.items()})
+        return Quota(extra=left)
+
+    def _victim(self, task: TaskView) -> Victim | None:
+        link = task.task.job
+        priority = self._backlog.preemptible_priority(link.job, link.step) if link else None
+        if link is None or priority is None:
+            return None
+        if (link.job, task.id) not in self._victims:
+            view = self._state.job(self._cluster, link.job)
+            step, own = (view.job.step(link.step), view.open.get(task.id)) if view else (None, None)
+            tasks, victim = [task], None
+            if view and step and own and own.record.preemptions < PREEMPTIONS_MAX:
+                if step.gang:
+                    ids = (at.record.task for at in view.open.values() if at.record.step == step.name)
+                    found = filter(None, (self._state.task(self._cluster, each) for each in ids))
+                    tasks = [it for it in found if not it.stopped and it.id not in self._ledger.leaving]
+                victim = Victim(tasks, priority)
+            self._victims.update(((link.job, each.id), victim) for each in tasks)
+        return self._victims[link.job, task.id]
+
+    @cached_property
+    def _exposed(self) -> _Exposed:
+        exposed = _Exposed()
+        for team, priority in self._backlog.preemptible:
+            exposed.lowest_of_team[team] = min(priority, exposed.lowest_of_team.get(team, priority))
+            standing = self._ledger.standing(team)
+            if not standing.is_within_guarantee:
+                between = standing.priority(priority)
+                exposed.largest_share[between] = max(
+                    standing.weighted, exposed.largest_share.get(between, 0.0)
+                )
+        return exposed

@@ -1,0 +1,268 @@
+"""Brings a job up to date with its tasks: outcomes, retries, stops, skipped steps, its end. PURE."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+
+from cluster import keys
+from cluster.index_sets import unpacked
+from cluster.keys import Kind
+from cluster.offers.common import put_if
+from cluster.offers.tasks import abandoning, stopping
+from cluster.query import QueryInvalid
+from cluster.records import StopCode, TaskStatus
+from cluster.records.jobs import Attempt, Dependency, JobState, JobStatus, Outcome, When
+from cluster.state import ClusterState, JobView, TaskView
+from journal.offers import Delete, Offer, Put
+from schedulers.job import avoid, outcomes
+from schedulers.job.demand import Source, Unplaceable, definition_of, need_of_run
+from schedulers.job.steps import Ended, StepDraft
+
+_SETTLING_OPERATIONS = 11
+"""The most that the end of one attempt takes."""
+
+
+class Progress:
+    """Adds the offers for all that to ``into``. What does not fit is left for the next round."""
+
+    def __init__(
+        self, state: ClusterState, view: JobView, now: float, is_lost: Callable[[str], bool], into: Source
+    ) -> None:
+        self._state, self._view, self._now, self._is_lost, self._into = state, view, now, is_lost, into
+        self.status = view.observed.record if view.observed else JobStatus()
+        self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in view.job.ordered_steps()}
+        self.did: Counter[str] = Counter()
+        for attempt in (at.record for at in view.open.values()):
+            if (step := self.steps.get(attempt.step)) and attempt.index < step.step.count:
+                (step.running if attempt.instance else step.retrying)[attempt.index] = attempt
+                if not attempt.instance:
+                    step.begun |= 1 << attempt.index
+
+    def advance(self) -> bool:
+        """Return whether tasks may be started in the same offer."""
+        job = self._view.job
+        if self.status.retries != job.retries:
+            self._retry()
+            return False
+        for step in self.steps.values():  # all first: a lost input sets an earlier step back
+            if step.running:
+                self._into.spend(1)
+                self._watch(step)
+        for step in self.steps.values():
+            if not self._into.room_for(3):
+                return False
+            self._decide(step)
+        if all(step.has_ended for step in self.steps.values()):
+            self._end()
+        return job.cancellation is None
+
+    def _retry(self) -> None:
+        for step in self.steps.values():
+            if again := step.over & ~step.succeeded:
+                step.set_back(step.all if step.step.gang else again)
+                step.record = replace(step.record, reason="", suspects=())
+        self.status = JobStatus(retries=self._view.job.retries)
+        self.did["retry"] = 1
+
+    # -- attempts that run ----------------------------------------------------------------
+
+    def _watch(self, step: StepDraft) -> None:
+        seen = [(attempt, self._task(attempt)) for attempt in step.running.values()]
+        for group in [seen] if step.step.gang else ([each] for each in seen):
+            ends = [self._ending(step, *each) for each in group]
+            if not self._into.room_for(_SETTLING_OPERATIONS * len(group)):
+                self._into.wake(self._now)
+                return
+            if all(ends):
+                self._settle(step, [it for it in ends if it], [task for _, task in group if task])
+                continue
+            is_broken = any(end and end.outcome is not Outcome.SUCCEEDED for end in ends)
+            for (_, task), end in zip(group, ends, strict=True):
+                if task is not None and end is None:
+                    self._stop_if_due(step, task, is_broken)
+
+    def _task(self, attempt: Attempt) -> TaskView | None:
+        task = self._state.task(self._view.cluster, attempt.task)
+        return task if task is not None and task.instance == attempt.instance else None
+
+    def _ending(self, step: StepDraft, attempt: Attempt, task: TaskView | None) -> Attempt | None:
+        """Return an attempt with its outcome; None if it goes on."""
+        if self._state.is_set_aside(self._view.cluster, attempt.task):
+            return None
+        if task is None:
+            return outcomes.lost(attempt, "The records of its task were deleted", self._now)
+        if task.status is not None and task.stopped and not task.task.abandoned:
+            found = self._state.definition(task.task.task_definition)
+            has_other = task.status.stop_code is StopCode.TASK_FAILED_TO_START and self._has_other(
+                step, attempt
+            )
+            return outcomes.ended(
+                attempt, task.status, found.record if found else None, self._now, has_other=has_other
+            )
+        if task.task.abandoned or self._is_lost(attempt.instance):
+            started = replace(attempt, started_at=task.status.started_at if task.status else None)
+            return outcomes.lost(started, _given_up(attempt.instance), self._now)
+        return None
+
+    def _has_other(self, step: StepDraft, attempt: Attempt) -> bool:
+        try:
+            need = need_of_run(step.step.run, definition_of(self._state, step.step.run), "")
+            return avoid.has_other(self._state, self._view.cluster, need, (*attempt.avoid, attempt.instance))
+        except (Unplaceable, QueryInvalid):
+            return False
+
+    def _stop_if_due(self, step: StepDraft, task: TaskView, is_gang_broken: bool) -> None:
+        cancellation, timeout_s = self._view.job.cancellation, step.step.timeout_s
+        started_at = task.status.started_at if task.status else None
+        if cancellation is not None and cancellation.stops_tasks:
+            self._stop(task, Outcome.CANCELLED, cancellation.reason or "Its job was cancelled")
+        elif is_gang_broken:
+            self._stop(task, Outcome.ABORTED, ": another of its tasks did not succeed")
+        elif timeout_s is not None and started_at is not None:
+            if self._now >= started_at + timeout_s:
+                self._stop(task, Outcome.TIMED_OUT, f" after {timeout_s:g} s")
+            else:
+                self._into.wake(started_at + timeout_s)
+
+    def _stop(self, task: TaskView, outcome: Outcome, more: str) -> None:
+        code, reason = outcomes.STOPS[outcome]
+        if offer := stopping(task, code, (reason + more)[: outcomes.REASON_CHARACTERS_MAX], self._now):
+            self._into.add(offer)
+            self.did["stop"] += 1
+
+    def _settle(self, step: StepDraft, group: Sequence[Attempt], tasks: Iterable[TaskView]) -> None:
+        """Record the outcome of one attempt, or of those of a gang."""
+        view, now = self._view, self._now
+        for task in tasks:
+            if not task.stopped and not task.task.abandoned:
+                self._into.add(abandoning(task, StopCode.TERMINATION_NOTICE, _given_up(task.instance), now))
+        is_success = all(each.outcome is Outcome.SUCCEEDED for each in group)
+        for attempt in group:
+            del step.running[attempt.index]
+            if attempt.outcome is Outcome.SUCCEEDED and not is_success:  # its output must not count
+                attempt = replace(attempt, outcome=Outcome.ABORTED, stopped_reason="Its gang did not succeed")
+            key = keys.attempt(view.cluster, view.id, attempt.step, attempt.index, attempt.number)
+            self._into.add(put_if(key, 0, attempt), self._closing(attempt))
+            self.did[str(attempt.outcome).lower().replace("_", " ")] += 1
+            self._note(step, attempt)
+        indexes = sum(1 << each.index for each in group)
+        again = outcomes.following(view.id, step.step, group, now)
+        if is_success:
+            step.succeeded |= indexes
+        elif again and view.job.cancellation is None:
+            for attempt in again:
+                step.retrying[attempt.index] = attempt
+                self._into.add(self.opening(attempt))
+        else:
+            gravest = (*outcomes.FAILURES, Outcome.CANCELLED, Outcome.LOST, Outcome.PREEMPTED)
+            culprit = next((it for each in gravest for it in group if it.outcome is each), group[0])
+            if again or culprit.outcome is Outcome.CANCELLED:
+                step.cancelled |= indexes
+            else:
+                step.failed |= indexes
+            step.blame(outcomes.described(culprit, step.step.count))
+
+    def _note(self, step: StepDraft, attempt: Attempt) -> None:
+        task = self._task(attempt)
+        if task is not None and task.status is not None and task.status.lost_inputs:
+            self._compute_again(step, attempt, task.status)
+        elif attempt.outcome is not Outcome.SUCCEEDED or step.record.suspects:
+            step.record = replace(step.record, suspects=avoid.noted(step.record.suspects, attempt, self._now))
+        if attempt.outcome is Outcome.SUCCEEDED and attempt.output_bytes:
+            step.record = replace(step.record, outputs=step.record.outputs + 1)
+
+    def _compute_again(self, step: StepDraft, attempt: Attempt, status: TaskStatus) -> None:
+        for name in {it.step for it in step.step.after if not it.job} & status.lost_inputs.keys():
+            source = self.steps[name]
+            gone = unpacked(status.lost_inputs[name]) & source.succeeded
+            # An attempt that was placed before may speak of outputs that have been replaced since.
+            if gone and (attempt.placed_at or 0.0) >= (source.record.recomputed_at or 0.0):
+                source.set_back(source.all if source.step.gang else gone)
+                again = source.record.recomputed + 1
+                source.record = replace(source.record, recomputed=again, recomputed_at=self._now)
+                self._into.spend(1)
+
+    def opening(self, attempt: Attempt) -> Offer:
+        key = keys.open_attempt(self._view.cluster, self._view.id, attempt.task)
+        return Offer((Put(key, attempt.pack()),))
+
+    def _closing(self, attempt: Attempt) -> Offer:
+        return Offer((Delete(keys.open_attempt(self._view.cluster, self._view.id, attempt.task)),))
+
+    # -- tasks that wait ------------------------------------------------------------------
+
+    def _decide(self, step: StepDraft) -> None:
+        job, not_after, before = self._view.job, step.step.run.not_after, step.over
+        if step.has_ended:
+            pass
+        elif job.cancellation is not None:
+            step.cancelled |= self._dropped(step, step.all)
+        else:
+            ends = [(each, self._dependency(step, each)) for each in step.step.after]
+            if skipped := self._dropped(step, step.judge((end for _, end in ends), job.submitted_at)):
+                step.skipped |= skipped
+                step.blame(_why_skipped(step, [it for it, end in ends if skipped & ~end.succeeded]))
+            if not_after is not None and self._now < not_after:
+                self._into.wake(not_after)
+            elif not_after is not None and step.fresh:
+                step.cancelled |= step.fresh
+                step.blame("there was no room for it in time")
+        if step.over != before:
+            self._into.spend(1)
+        if step.has_ended and step.record.ended_at is None:
+            step.record = replace(step.record, ended_at=self._now, suspects=())
+
+    def _dropped(self, step: StepDraft, indexes: int) -> int:
+        """Return those of the tasks that wait, after closing their open attempts."""
+        dropped = step.fresh & indexes
+        for index in [index for index in step.retrying if indexes >> index & 1][: self._into.room_for(1)]:
+            self._into.add(self._closing(step.retrying.pop(index)))
+            dropped |= 1 << index
+        return dropped
+
+    def _dependency(self, step: StepDraft, dependency: Dependency) -> Ended:
+        if not dependency.job:
+            return self.steps[dependency.step].as_dependency(step, each=dependency.each)
+        other = self._state.job(self._view.cluster, dependency.job)
+        found = other.job.step(dependency.step) if other else None
+        if other is None or found is None:
+            is_unknown = keys.job(self._view.cluster, dependency.job) in self._state.invalid
+            return Ended(0 if is_unknown else step.all, 0)
+        end = StepDraft(found, other.progress(found.name)).as_dependency(step, each=dependency.each)
+        is_retried = other.observed is not None and other.observed.record.retries != other.job.retries
+        return end._replace(over=end.succeeded) if is_retried else end
+
+    def _end(self) -> None:
+        cancellation, state, reason = self._view.job.cancellation, JobState.SUCCEEDED, ""
+        for name, step in self.steps.items():
+            is_let_down = step.step.when is When.SUCCESS and any(each.job for each in step.step.after)
+            if step.failed or step.cancelled or (step.skipped and is_let_down):
+                state = JobState.FAILED
+                reason = f"{name}: {step.record.reason}" if len(self.steps) > 1 else step.record.reason
+                break
+        if cancellation is not None and any(step.cancelled for step in self.steps.values()):
+            state, reason = JobState.CANCELLED, cancellation.reason
+        self.status = replace(self.status, state=state, ended_at=self._now, reason=reason)
+
+    def records(self) -> list[Offer]:
+        """Return the offers that write the steps that have changed."""
+        view, changed = self._view, ((name, step, step.progress()) for name, step in self.steps.items())
+        return [
+            Offer((Put(Kind.STEP.key(view.cluster, view.id, name), progress.pack()),))
+            for name, step, progress in changed
+            if progress is not step.stored and progress != step.stored
+        ]
+
+
+def _given_up(instance: str) -> str:
+    return f"{outcomes.STOPS[Outcome.LOST][1]}: instance {instance} is unreachable or was deregistered"
+
+
+def _why_skipped(step: StepDraft, unmet: Sequence[Dependency]) -> str:
+    if step.step.when is When.FAILURE:
+        return "nothing before it failed"
+    if not unmet:
+        return "an earlier task of it did not succeed"
+    return f"{f'job {unmet[0].job}' if unmet[0].job else unmet[0].step} did not succeed"

@@ -1,0 +1,222 @@
+"""Where room can be made for tasks that find none: by preempting others, or by waiting for them. PURE.
+
+Only amounts count: a task that waits for a port or for a constraint gets no room made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+from cluster.feasible import Judge
+from cluster.records import Capacity
+from cluster.records.common import RESOURCE_FIELD
+from cluster.records.shares import Amounts, Quota, charge_of
+from cluster.sharing import Contender, Standing, may_preempt
+from cluster.state import InstanceView, TaskView
+from schedulers.job.demand import Demand
+
+CHOICES_MAX = 16
+"""Instances that would do, of which the best is taken."""
+VICTIMS_MAX = 200
+"""For one task or gang: they are stopped in one offer."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Victim:
+    """A task that may be interrupted; with all its gang, if it has one."""
+
+    tasks: Sequence[TaskView]
+    priority: int
+
+    @property
+    def team(self) -> str:
+        return self.tasks[0].task.team
+
+    @property
+    def charge(self) -> Amounts:
+        return _sum(charge_of(task.task.claim) for task in self.tasks)
+
+    def frees(self, instance: str) -> Amounts:
+        return _sum(charge_of(task.task.claim) for task in self.tasks if task.instance == instance)
+
+
+@dataclass(slots=True)
+class Room:
+    """Where a demand's next task or gang is to go, and who must stop for it."""
+
+    tasks: dict[str, int] = field(default_factory=dict)
+    """By instance."""
+    victims: list[Victim] = field(default_factory=list)
+
+
+def can_make_room(judge: Judge, view: InstanceView, taken: int = 0) -> bool:
+    """Say whether an instance would take one more task once all but its services' tasks have finished."""
+    if not _lacks_only_amounts(judge, view, taken):
+        return False
+    lasting = [task for task in judge.state.live_tasks(view.cluster, view.id) if task.task.service]
+    room = _sum([_amounts(view.record.capacity()), _scaled(_claimed(lasting), -1)])
+    return not _lacking(room, _scaled(judge.need.claim.numbers(), taken + 1))
+
+
+def awaiting(judge: Judge, demand: Demand, views: Sequence[InstanceView], now: float) -> Room | None:
+    """Return where to hold room until tasks have finished by themselves.
+
+    None also where nothing is free yet of what it lacks: then nobody can overtake it. The instance is the one
+    whose tasks are youngest, because what has run for long tends to run on.
+    """
+    room, is_overtaken = Room(), False
+    for _ in range(demand.unit):
+        choices = (
+            (_wait_s(judge, view, room.tasks.get(view.id, 0) + 1, now), view.id, view)
+            for view in views
+            if can_make_room(judge, view, room.tasks.get(view.id, 0))
+        )
+        best = min(choices, default=None, key=lambda choice: choice[:2])
+        if best is None:
+            return None
+        room.tasks[best[1]] = room.tasks.get(best[1], 0) + 1
+    wanted = judge.need.claim.numbers()
+    for view in views:
+        if view.capacity is not None and _lacks_only_amounts(judge, view, 0):
+            left = _amounts(view.capacity.record)
+            is_overtaken |= all(left.get(name, 0) > 0 for name in _lacking(left, wanted))
+    return room if is_overtaken else None
+
+
+def _wait_s(judge: Judge, view: InstanceView, tasks: int, now: float) -> float:
+    """Return the age of the oldest task that has to finish."""
+    assert view.capacity is not None
+    left, wanted = _amounts(view.capacity.record), _scaled(judge.need.claim.numbers(), tasks)
+    others = (it.task for it in judge.state.live_tasks(view.cluster, view.id) if not it.task.service)
+    age_s = -1.0
+    for task in sorted(others, key=lambda task: -task.created_at):
+        if not _lacking(left, wanted):
+            break
+        left, age_s = _sum([left, task.claim.numbers()]), max(0.0, now - task.created_at)
+    return float("inf") if _lacking(left, wanted) else age_s
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preemption:
+    """The search for as few victims as make room for a demand's next task, or its gang."""
+
+    judge: Judge
+    demand: Demand
+    standing: Callable[[str], Standing]
+    victim: Callable[[TaskView], Victim | None]
+    """Returns the same object for the tasks of one gang; None for a task that must not be interrupted."""
+    is_leaving: Callable[[TaskView], bool]
+    yielded: Mapping[str, Amounts]
+    """By instance, held room that the demand may take over."""
+    quota: Quota | None
+    """Its team's, once the tasks that are leaving have stopped."""
+    for_fairness: bool
+
+    def search(self, views: Sequence[InstanceView]) -> Room | None:
+        """None: no victims would make enough room, so nobody is stopped."""
+        room = Room()
+        for _ in range(self.demand.unit):
+            found = ((view.id, self._victims(view, room)) for view in views)
+            choices = islice(((it, victims) for it, victims in found if victims is not None), CHOICES_MAX)
+            best = min(choices, default=None, key=lambda choice: _cost(choice[1]))
+            if best is None:
+                return None
+            room.tasks[best[0]] = room.tasks.get(best[0], 0) + 1
+            room.victims += best[1]
+        return room if sum(len(each.tasks) for each in room.victims) <= VICTIMS_MAX else None
+
+    def _victims(self, view: InstanceView, room: Room) -> list[Victim] | None:
+        """Return who must stop for one more task on an instance."""
+        taken = room.tasks.get(view.id, 0)
+        if view.capacity is None or not _lacks_only_amounts(self.judge, view, taken):
+            return None
+        tasks = self.judge.state.live_tasks(view.cluster, view.id)
+        soon = [_amounts(view.capacity.record), self.yielded.get(view.id, {})]
+        left = _sum([*soon, _claimed(filter(self.is_leaving, tasks))])
+        found = (self.victim(task) for task in tasks if not self.is_leaving(task))
+        candidates = [each for each in dict.fromkeys(found) if each and each not in room.victims]
+        chosen: list[Victim] = []
+        while lacking := self._still_lacking(view.id, left, room, chosen):
+            before = [*room.victims, *chosen]
+            useful = (
+                ((-part / len(each.tasks), _cost([each])), each)
+                for each in candidates
+                if each not in chosen and (part := self._part(each, view.id, lacking))
+            )
+            ranked = (each for _, each in sorted(useful, key=lambda pair: pair[0]))
+            if (best := next((each for each in ranked if self._may_stop(each, before)), None)) is None:
+                return None
+            chosen.append(best)
+        for each in list(chosen):  # a later one may have made an earlier one unnecessary
+            if not self._still_lacking(view.id, left, room, rest := [it for it in chosen if it is not each]):
+                chosen = rest
+        return chosen
+
+    def _still_lacking(
+        self, instance: str, left: Amounts, room: Room, chosen: Sequence[Victim]
+    ) -> dict[tuple[bool, str], int]:
+        """Return what is missing, by whether it is missing from the quota, and name."""
+        victims, claim = [*room.victims, *chosen], self.demand.need.claim
+        wanted = _scaled(claim.numbers(), room.tasks.get(instance, 0) + 1)
+        short = _lacking(_sum([left, *(each.frees(instance) for each in victims)]), wanted)
+        lacking = {(False, name): value for name, value in short.items()}
+        if self.quota is not None:
+            charge = _scaled(charge_of(claim), sum(room.tasks.values()) + 1)
+            own = (each.charge for each in victims if each.team == self.demand.team)
+            short = _lacking(_sum([{name: self.quota.left(name) for name in charge}, *own]), charge)
+            lacking.update(((True, name), value) for name, value in short.items())
+        return lacking
+
+    def _part(self, victim: Victim, instance: str, lacking: Mapping[tuple[bool, str], int]) -> float:
+        """Return how much of what is lacking a victim gives."""
+        gives = {
+            False: victim.frees(instance),
+            True: victim.charge if victim.team == self.demand.team else {},
+        }
+        return sum(min(1.0, gives[of].get(name, 0) / value) for (of, name), value in lacking.items())
+
+    def _may_stop(self, victim: Victim, before: Iterable[Victim]) -> bool:
+        theirs = self.standing(victim.team).plus(
+            _sum(it.charge for it in before if it.team == victim.team), -1
+        )
+        waiting = Contender(self.standing(self.demand.team), self.demand.charge, self.demand.priority)
+        running = Contender(theirs, victim.charge, victim.priority)
+        return may_preempt(waiting, running, for_fairness=self.for_fairness)
+
+
+def _cost(victims: Sequence[Victim]) -> tuple[int, int, float]:
+    """The fewest tasks; then the least important; then those that lose the least work."""
+    tasks = [task for each in victims for task in each.tasks]
+    oldest = min((task.task.created_at for task in tasks), default=0.0)
+    return len(tasks), max((each.priority for each in victims), default=0), -oldest
+
+
+def _lacks_only_amounts(judge: Judge, view: InstanceView, taken: int) -> bool:
+    return all(refusal.short for refusal in judge.refusals(view, taken))
+
+
+def _amounts(capacity: Capacity) -> dict[str, int]:
+    named = {RESOURCE_FIELD + name: number for name, number in capacity.resources.items()}
+    return {"cpu": capacity.cpu, "memory": capacity.memory, **named}
+
+
+def _claimed(tasks: Iterable[TaskView]) -> Amounts:
+    return _sum(task.task.claim.numbers() for task in tasks)
+
+
+def _sum(parts: Iterable[Amounts]) -> dict[str, int]:
+    total: dict[str, int] = {}
+    for part in parts:
+        for name, value in part.items():
+            total[name] = total.get(name, 0) + value
+    return total
+
+
+def _scaled(amounts: Amounts, times: int) -> Amounts:
+    return {name: value * times for name, value in amounts.items()}
+
+
+def _lacking(left: Amounts, wanted: Amounts) -> dict[str, int]:
+    return {name: value - left.get(name, 0) for name, value in wanted.items() if value > left.get(name, 0)}

@@ -1,0 +1,294 @@
+"""One round of the job scheduler in one cluster: jobs move on, then room is given out in turns. PURE."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator, Set
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from math import inf
+
+from cluster.feasible import allowance
+from cluster.query import QueryInvalid
+from cluster.records.shares import UNLIMITED, Amounts, charge_of
+from cluster.state import ClusterState
+from journal.offers import Offer
+from schedulers.job.backlog import Backlog
+from schedulers.job.demand import Demand, Source
+from schedulers.job.holds import HELD_FOR_S, Held, Holds
+from schedulers.job.ledger import Ledger
+from schedulers.job.room import VICTIMS_MAX
+from schedulers.job.services import SERVICE
+from schedulers.job.turns import Lane, LaneKey, Turns
+from schedulers.placement import Plan, StrategyInvalid
+
+HOLDS = "holds"
+"""The name of the offer that takes holds. The others are named after their source."""
+TASKS_MAX = 256
+"""Placed in one round."""
+SEARCHES_MAX = 16
+"""For room to make, in one round: each may look at every running task."""
+SEARCH_AGAIN_S = (0.5, 30.0)
+"""After a search in vain: at first, and at most."""
+OFFERS_MAX = 256
+
+
+@dataclass(frozen=True, slots=True)
+class InVain:
+    """A search for room that found none."""
+
+    revision: int
+    again_at: float
+    wait_s: float
+    valid_until: float
+    """When the demand has waited long enough to gain another right."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Round:
+    """``run`` it once. Its results are the last three fields."""
+
+    state: ClusterState
+    backlog: Backlog
+    now: float
+    rng: random.Random
+    total: Callable[[], Amounts]
+    is_lost: Callable[[str], bool]
+    in_vain: dict[LaneKey, InVain]
+    """Kept from round to round."""
+    passed_over: Set[str] = frozenset()
+    tasks_max: int = TASKS_MAX
+
+    parts: dict[str, Offer | Exception] = field(default_factory=dict)
+    wake_at: float = inf
+    served: list[Demand] = field(default_factory=list)
+    """Those that were given tasks, in the order of their last turns."""
+
+    _drafts: dict[str, Source] = field(default_factory=dict)
+    _errors: dict[str, Exception] = field(default_factory=dict)
+    _given: Counter[Demand] = field(default_factory=Counter)
+    _with_volumes: set[str] = field(default_factory=set)
+    _searches: int = 0
+    _ledger: Ledger = field(init=False)
+    _holds: Holds = field(init=False)
+
+    def run(self) -> Round:
+        is_complete = self._refresh()
+        if is_complete and (self.backlog.lane_count or self.state.room_held(self.backlog.cluster)):
+            self._ledger = Ledger(self.state, self.backlog.cluster, self.total)
+            self._holds = Holds(self.state, self._ledger, self.backlog, self.now, self.rng)
+            self._settle_holds()
+            self._give_turns()
+            if offer := self._holds.offer():
+                self.parts[HOLDS] = offer  # first: it is conditional on what the others change
+        for source, draft in self._drafts.items():
+            with self._guarding(source):
+                if source not in self._errors and (offer := draft.offer()):
+                    self.parts[source] = offer
+        self.parts.update(self._errors)
+        self.backlog.changed.update(self.parts.keys() - {HOLDS})
+        self.wake_at = min(self.wake_at, self.backlog.wake_at)
+        return self
+
+    @contextmanager
+    def _guarding(self, source: str) -> Iterator[None]:
+        """One odd job must not stop the others."""
+        try:
+            yield
+        except Exception as error:
+            self._errors[source] = error
+
+    def _refresh(self) -> bool:
+        """Look at the sources that have changed. False: no room is given out in this round."""
+        backlog, busy, frees_others = self.backlog, 0, False
+        for source in backlog.due(self.now):
+            backlog.link(self.state, source)
+        for source in backlog.due(self.now):
+            draft = Source()
+            if source not in self.passed_over:
+                with self._guarding(source):
+                    draft = self._draft(source)
+            backlog.remember(self.state, source, draft)
+            if source in self.passed_over:
+                backlog.changed.add(source)
+            frees_others |= bool(draft.parts) and backlog.is_awaited(source)
+            if (busy := busy + bool(draft.parts)) >= OFFERS_MAX:
+                self.wake_at = self.now
+                return False
+        # The jobs that wait for it see its outcomes in the next round, and may have the first turn then.
+        backlog.has_deferred = frees_others and not backlog.has_deferred
+        if backlog.has_deferred:
+            self.wake_at = self.now
+        return not backlog.has_deferred
+
+    def _draft(self, source: str) -> Source:
+        if source not in self._drafts:
+            self._drafts[source] = self.backlog.draft(self.state, source, self.now, self.is_lost)
+        return self._drafts[source]
+
+    def _is_out(self, source: str) -> bool:
+        return source in self.passed_over or source in self._errors
+
+    # -- holds ----------------------------------------------------------------------------
+
+    def _settle_holds(self) -> None:
+        """Turn holds into tasks where their room has become free, and release those that serve no more."""
+        for claimant, held in self._holds.of.items():
+            demands = self.backlog.demands_of(claimant)
+            for group in [list(held)] if demands and demands[0].gang else [[each] for each in held]:
+                if not self._holds.room_for(3 * len(group) + 3 * VICTIMS_MAX):
+                    self.wake_at = self.now
+                    return
+                demand = next((each for each in demands if self._given[each] < each.count), None)
+                if demand is None or not all(map(self._is_valid, group)):
+                    self._holds.drop(group)
+                elif not self._is_out(demand.source):
+                    with self._guarding(demand.source):
+                        self._convert(demand, group)
+
+    def _is_valid(self, held: Held) -> bool:
+        view, until = self.state.instance(self.backlog.cluster, held.instance), held.hold.held_until
+        is_usable = view is not None and view.connected and view.status == "ACTIVE"
+        return is_usable and self.now < until <= self.now + 2 * HELD_FOR_S  # a clock may have been ahead
+
+    def _convert(self, demand: Demand, group: list[Held]) -> None:
+        ledger, draft, tasks = self._ledger, self._draft(demand.source), Counter[str]()
+        for each in group:
+            tasks[each.instance] += each.hold.tasks
+        views = [ledger.state.instance(ledger.cluster, instance) for instance in tasks]
+        left = [view.capacity.record for view in views if view and view.capacity]
+        is_free = all(min(it.cpu, it.memory, *it.resources.values()) >= 0 for it in left)
+        self._holds.set_aside(group)
+        plan = ledger.plan_on(demand, tasks) if tasks.total() == demand.unit else None
+        if plan is None and group[0].hold.preempts:
+            plan = ledger.plan(demand, demand.unit, self.rng)
+        if plan is not None and self._has_space(demand, draft):
+            self._holds.release(group, draft)
+            self._start(demand, draft, plan)
+        elif plan is None and is_free and not self._awaits_quota(demand):  # something else is in the way
+            self._holds.release(group)
+        else:
+            self._holds.set_aside(group, -1)
+            self._given[demand] += demand.unit * group[0].hold.preempts
+            self.wake_at = min(self.wake_at, group[0].hold.held_until)
+
+    def _awaits_quota(self, demand: Demand) -> bool:
+        is_returning = any(task.task.team == demand.team for task in self._ledger.leaving.values())
+        return is_returning and allowance(self._ledger.state, self._ledger.cluster, demand.need) < demand.unit
+
+    # -- turns ----------------------------------------------------------------------------
+
+    def _give_turns(self) -> None:
+        lanes = self.backlog.lanes()
+        for key in self.in_vain.keys() - {lane.key for lane in lanes}:
+            del self.in_vain[key]
+        turns = Turns(lanes, self._ledger.standing, self.backlog.served)
+        for lane in turns:
+            demand = lane.head
+            if self._is_out(demand.source) or self._given[demand] >= demand.count:
+                if lane.advance():
+                    turns.back(lane)
+                continue
+            goes_on = True
+            with self._guarding(demand.source):
+                goes_on = self._take_turn(lane, turns)
+            if demand.source in self._errors:
+                turns.back(lane)
+            if not goes_on:  # whoever came next would take room that is not theirs
+                self.wake_at = self.now
+                return
+
+    def _take_turn(self, lane: Lane, turns: Turns) -> bool:
+        """Return whether the round can go on."""
+        demand, holds, ledger = lane.head, self._holds, self._ledger
+        if self.tasks_max <= 0:
+            return False
+        own = holds.waiting_holds(demand.claimant)
+        holds.set_aside(own)
+        is_allowed = allowance(ledger.state, ledger.cluster, demand.need) >= demand.unit
+        try:
+            plan = ledger.plan(demand, demand.unit, self.rng) if is_allowed else None
+        except (QueryInvalid, StrategyInvalid):  # ``why`` tells
+            holds.set_aside(own, -1)
+            if lane.advance():
+                turns.back(lane)
+            return True
+        if plan is None:
+            holds.set_aside(own, -1)
+            return self._make_room(lane, turns, is_allowed)
+        draft = self._draft(demand.source)
+        if not self._has_space(demand, draft):
+            holds.set_aside(own, -1)
+            return False
+        wanted = min(demand.count - self._given[demand], draft.capacity(demand))
+        if wanted > 1 and not demand.gang and (demand.source.startswith(SERVICE) or turns.is_unopposed(lane)):
+            count = wanted if demand.source.startswith(SERVICE) else min(wanted, self.tasks_max)
+            plan = ledger.plan(demand, count, self.rng) or plan
+        holds.release(own, draft)
+        self._start(demand, draft, plan)
+        turns.serve(lane)
+        turns.back(lane)
+        return True
+
+    def _has_space(self, demand: Demand, draft: Source) -> bool:
+        """Two plans in one offer could give a pinned volume two homes, or two writers."""
+        is_second = bool(demand.need.volumes) and demand.source in self._with_volumes
+        return not is_second and draft.capacity(demand) >= demand.unit
+
+    def _start(self, demand: Demand, draft: Source, plan: Plan) -> None:
+        draft.start(demand, plan)
+        for instance, tasks in Counter(plan.placements).items():
+            self._ledger.take(instance, demand.team, demand.need.claim, tasks, demand.need.group)
+        self._given[demand] += len(plan.placements)
+        if not demand.source.startswith(SERVICE):
+            self.tasks_max -= len(plan.placements)
+            self.served.append(demand)
+            if demand.need.volumes:
+                self._with_volumes.add(demand.source)
+
+    def _make_room(self, lane: Lane, turns: Turns, is_allowed: bool) -> bool:
+        demand, holds = lane.head, self._holds
+        self.wake_at = min(self.wake_at, holds.next_right_at(demand))
+        may_preempt, may_wait = holds.may_preempt(demand), is_allowed and holds.may_wait(demand)
+        if (may_preempt or may_wait) and HOLDS not in self.passed_over and self._may_search(lane.key):
+            if may_preempt and holds.preempt(demand, self._draft(demand.source)):
+                self._given[demand] += demand.unit
+                self.in_vain.pop(lane.key, None)
+                turns.serve(lane)
+                turns.back(lane)
+                return bool(holds.room_for(3 * VICTIMS_MAX))
+            if may_wait and holds.wait(demand, self._draft(demand.source)):
+                return bool(holds.room_for(3 * VICTIMS_MAX))
+            before = self.in_vain.get(lane.key)
+            wait_s = min(2 * before.wait_s, SEARCH_AGAIN_S[1]) if before else SEARCH_AGAIN_S[0]
+            until = holds.next_right_at(demand)
+            self.in_vain[lane.key] = InVain(self.state.revision, self.now + wait_s, wait_s, until)
+        if not is_allowed and holds.is_overdue(demand) and self._can_ever_afford(demand):
+            turns.drop_team(demand.team)  # or its smaller tasks would keep the quota from ever sufficing
+        return True
+
+    def _may_search(self, key: LaneKey) -> bool:
+        before = self.in_vain.get(key)
+        if before is not None and self.now < before.valid_until:
+            if before.revision == self.state.revision:
+                return False
+            if self.now < before.again_at:
+                self.wake_at = min(self.wake_at, before.again_at)
+                return False
+        self._searches += 1
+        if self._searches > SEARCHES_MAX:
+            self.wake_at = self.now
+        return self._searches <= SEARCHES_MAX
+
+    def _can_ever_afford(self, demand: Demand) -> bool:
+        """Say whether its team's maximum has room for it beside the team's services."""
+        state, cluster = self.state, self.backlog.cluster
+        share, wanted = state.shares(cluster).get(demand.team), Counter(demand.charge)
+        for view in state.services(cluster):
+            if view.service.team == demand.team:
+                for task in state.service_tasks(cluster, view.name):
+                    wanted.update(charge_of(task.task.claim))
+        return share is not None and all(
+            it <= share.record.maximum.get(name, UNLIMITED) for name, it in wanted.items()
+        )

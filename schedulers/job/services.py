@@ -1,0 +1,54 @@
+"""The tasks that services lack, in the same order as jobs. PURE.
+
+The service scheduler places them. This one leaves them the room that is theirs by that order, and preempts
+for them. Within its team, a service goes before every job.
+"""
+
+from __future__ import annotations
+
+from cluster import keys
+from cluster.feasible import need_of
+from cluster.records import RolloutState, ServiceStatus
+from cluster.state import ClusterState, ServiceView
+from schedulers.job.demand import Demand, Source
+
+SERVICE = "service/"
+PATIENCE_S = 3.0
+"""A missing task is usually placed within this time, and then nobody need be preempted."""
+
+
+class ServiceDraft(Source):
+    def __init__(self, state: ClusterState, view: ServiceView, now: float, lacking_since: float) -> None:
+        super().__init__()
+        service, primary = view.service, view.service.primary
+        missing = service.desired_count - len(state.service_index(view.cluster, view.name))
+        if missing <= 0 or not service.is_replica or service.status is not ServiceStatus.ACTIVE:
+            return
+        rollout = view.rollout.deployment(primary.id) if primary else None
+        definition = state.definition(service.task_definition)
+        if definition is None or (rollout and rollout.rollout_state is RolloutState.FAILED):
+            return
+        if rollout and now < rollout.next_attempt_at:  # its tasks keep failing
+            self.wake(rollout.next_attempt_at)
+            return
+        assert view.desired is not None
+        self.condition = ((keys.service(view.cluster, view.name), view.desired.revision),)
+        constraints, team = service.placement_constraints, service.team
+        demand = Demand(
+            source=SERVICE + view.name,
+            team=team,
+            owner="",
+            priority=keys.PRIORITY_MAX,
+            submitted_at=service.created_at,
+            waiting_since=lacking_since,
+            need=need_of(
+                definition.record,
+                group=service.group,
+                constraints=constraints,
+                team=team,
+                confined=service.confined,
+            ),
+            count=missing,
+            patience_s=PATIENCE_S,
+        )
+        self.demands.append(demand)

@@ -1,0 +1,99 @@
+"""Whose turn it is. PURE.
+
+Teams go by ``cluster.sharing``. Within a team the highest priority goes first; then owners take turns, task
+by task; then the oldest.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from cluster.sharing import Standing
+from schedulers.job.demand import Demand
+
+
+class LaneKey(NamedTuple):
+    team: str
+    owner: str
+    priority: int
+    shape: Hashable
+
+
+class Lane:
+    """Demands that differ only in age. If the first finds no room, the others need not be asked."""
+
+    __slots__ = ("_rest", "head", "key")
+
+    def __init__(self, key: LaneKey, demands: Iterable[Demand]) -> None:
+        self.key, self._rest = key, iter(demands)
+        self.head = next(self._rest)
+
+    def advance(self) -> bool:
+        """Go on to its next demand; False if there is none."""
+        following = next(self._rest, None)
+        self.head = following or self.head
+        return following is not None
+
+
+class Turns:
+    """Yields lanes in order, while standings change. A lane has another turn only if it is put ``back``."""
+
+    def __init__(
+        self,
+        lanes: Iterable[Lane],
+        standing: Callable[[str], Standing],
+        served: Mapping[tuple[str, str], int],
+    ) -> None:
+        """``served``: by team and owner, a number that is higher the later they were given a task."""
+        self._standing, self._served = standing, served
+        self._turns: dict[tuple[str, str], int] = {}
+        self._next_turn = max(served.values(), default=0) + 1
+        self._count = 0
+        self._of_team: dict[str, list[tuple[Any, ...]]] = {}
+        self._teams: list[tuple[Any, ...]] = []
+        for lane in lanes:
+            self.back(lane)
+
+    def back(self, lane: Lane) -> None:
+        self._count += 1
+        key, head = lane.key, lane.head
+        entry = (-key.priority, self._turn_of(key), head.submitted_at, head.source, self._count, lane)
+        heapq.heappush(self._of_team.setdefault(key.team, []), entry)
+
+    def serve(self, lane: Lane) -> None:
+        """Note that its owner has had a turn."""
+        self._turns[lane.key[:2]] = self._next_turn
+        self._next_turn += 1
+
+    def drop_team(self, team: str) -> None:
+        self._of_team[team].clear()
+
+    def is_unopposed(self, lane: Lane) -> bool:
+        """Say whether the lane that was just yielded would have all further turns, too."""
+        key, rest = lane.key, self._of_team[lane.key.team]
+        return not self._teams and all(it[-1].key.owner == key.owner or -it[0] < key.priority for it in rest)
+
+    def __iter__(self) -> Iterator[Lane]:
+        for team in self._of_team:
+            self._enter(team)
+        while self._teams:
+            team = heapq.heappop(self._teams)[-1]
+            yield heapq.heappop(self._of_team[team])[-1]
+            self._enter(team)
+
+    def _turn_of(self, key: LaneKey) -> int:
+        return self._turns.get(key[:2]) or self._served.get(key[:2], 0)
+
+    def _enter(self, team: str) -> None:
+        """Rank a team by its first lane."""
+        lanes = self._of_team[team]
+        while lanes and lanes[0][1] != self._turn_of(lanes[0][-1].key):  # its owner has had a turn since
+            self.back(heapq.heappop(lanes)[-1])
+        if lanes:
+            head, is_alone = lanes[0][-1].head, len(self._of_team) == 1
+            rank = (
+                () if is_alone else self._standing(team).rank(head.charge, head.priority, head.submitted_at)
+            )
+            heapq.heappush(self._teams, (rank, team))

@@ -1,0 +1,173 @@
+"""What waits in a cluster, in the order of turns, and why. PURE.
+
+This is computed when asked and never stored: it changes with every task that starts or stops.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import cache, partial
+from typing import Any
+
+from cluster.query import QueryInvalid
+from cluster.sharing import standing_of, total_of
+from cluster.state import ClusterState
+from cluster.volumes import named
+from schedulers.job.backlog import Backlog
+from schedulers.job.demand import Demand, Source
+from schedulers.job.draft import RETRYING_MAX, JobDraft
+from schedulers.job.runs import RunDraft, owner_of
+from schedulers.job.steps import StepDraft
+from schedulers.job.turns import Turns
+from schedulers.placement import Request, StrategyInvalid, place
+from schedulers.service.events import shortened
+
+ITS_TURN = "there is room: it waits for the scheduler"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Waiting:
+    """Tasks of one step, stored run or service that wait for the same reason."""
+
+    claimant: str
+    job: str = ""
+    step: str = ""
+    run: str = ""
+    service: str = ""
+    team: str
+    owner: str
+    priority: int
+    count: int
+    reason: str
+    is_ready: bool = True
+    """False: room would not help, because they wait for dependencies or a retry."""
+
+
+def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
+    """Return what is ready by its next turn, then what is not."""
+    backlog, unready = Backlog(state, cluster), list[Waiting]()
+    for source in backlog.due(now):
+        backlog.link(state, source)
+    for source in backlog.due(now):
+        try:
+            draft = backlog.draft(state, source, now, lambda _instance: False)
+        except Exception as error:  # as in a round
+            draft = Source()
+            unready.append(_row(source, reason=_cannot(error)))
+        backlog.remember(state, source, draft)
+        unready += _unready(state, cluster, source, draft, now)
+    standing = cache(partial(standing_of, state, cluster, total=total_of(state, cluster)))
+    turns, reasons, ready = Turns(backlog.lanes(), standing, {}), _Reasons(state, cluster), []
+    for lane in turns:
+        demand = lane.head
+        ready.append(
+            _row(
+                demand.source,
+                step=demand.step,
+                team=demand.team,
+                owner=demand.owner,
+                priority=demand.priority,
+                count=demand.count,
+                reason=reasons.of(demand) or ITS_TURN,
+                is_ready=True,
+            )
+        )
+        turns.serve(lane)
+        if lane.advance():
+            turns.back(lane)
+    return ready + unready
+
+
+def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict[str, str]:
+    """Return why each stored run finds no place; "" if it does. Names not in the queue are left out."""
+    queue, reasons, found = state.queue(cluster), _Reasons(state, cluster), {}
+    for name in filter(queue.__contains__, names):
+        try:
+            draft = RunDraft(state, cluster, name, queue[name], 0.0)
+            found[name] = reasons.of(draft.demands[0]) if draft.demands else draft.problems.get("", "")
+        except Exception as error:
+            found[name] = _cannot(error)
+    return found
+
+
+class _Reasons:
+    def __init__(self, state: ClusterState, cluster: str) -> None:
+        self._state, self._cluster = state, cluster
+        self._by_shape: dict[Hashable, str] = {}
+        self._held: dict[str, dict[str, bool]] = {}
+        for instance, holds in state.room_held(cluster).items():
+            for at in holds.values():
+                self._held.setdefault(at.record.claimant, {})[instance] = at.record.preempts
+
+    def of(self, demand: Demand) -> str:
+        if held := self._held.get(demand.claimant):
+            until = "preempted tasks have stopped" if any(held.values()) else "tasks there have finished"
+            return f"room is held for it on instance {named(sorted(held))} until {until}"
+        key = demand.team, demand.shape, demand.strategy
+        if key not in self._by_shape:
+            self._by_shape[key] = shortened(self._no_place(demand))
+        return self._by_shape[key]
+
+    def _no_place(self, demand: Demand) -> str:
+        request = Request(
+            cluster=self._cluster, need=demand.need, count=demand.unit, strategy=demand.strategy
+        )
+        try:
+            plan = place(self._state, request, random.Random(0))
+        except (QueryInvalid, StrategyInvalid) as error:
+            return str(error)
+        except Exception as error:
+            return _cannot(error)
+        if plan.unplaced and plan.placements:
+            return f"only {len(plan.placements)} of the gang's {demand.unit} tasks fit: {plan.why}"
+        return plan.why if plan.unplaced else ""
+
+
+def _unready(state: ClusterState, cluster: str, source: str, draft: Source, now: float) -> Iterator[Waiting]:
+    name = source.partition("/")[2]
+    if isinstance(draft, RunDraft) and draft.problems:
+        run = state.queue(cluster)[name].record
+        whose = {"team": run.team, "owner": owner_of(run), "priority": run.priority}
+        yield _row(source, **whose, count=run.count, reason=draft.problems[""])
+    if not isinstance(draft, JobDraft) or (job := state.jobs(cluster)[name].record).cancellation:
+        return
+    demanded: dict[str, int] = {}
+    for demand in draft.demands:
+        demanded[demand.step] = demanded.get(demand.step, 0) + demand.count
+    for name, step in draft.progress.steps.items():
+        if (count := step.fresh.bit_count() + len(step.retrying) - demanded.get(name, 0)) > 0:
+            reason = draft.problems.get(name) or _why_not_ready(step, draft, now)
+            whose = {"team": job.team, "owner": job.owner, "priority": draft.priorities[name]}
+            yield _row(source, **whose, step=name, count=count, reason=reason)
+
+
+def _why_not_ready(step: StepDraft, draft: JobDraft, now: float) -> str:
+    if step.fresh & ~step.ready or any(not step.ready >> index & 1 for index in step.retrying):
+        steps = draft.progress.steps
+        others = [
+            f"job {it.job}" if it.job else it.step
+            for it in step.step.after
+            if it.job or not steps[it.step].has_ended
+        ]
+        if others and not (step.step.sequential and step.ready):
+            return shortened(f"after {', '.join(dict.fromkeys(others))}")
+        if step.step.sequential:
+            return "its tasks run one after another"
+    if later := [it.ready_at for it in step.retrying.values() if it.ready_at > now]:
+        return f"retry in {min(later) - now:.0f} s"
+    if len(step.retrying) >= RETRYING_MAX:
+        return f"{len(step.retrying)} of its tasks are retried first"
+    return f"at most {step.step.parallel} run at once" if step.step.parallel else "it waits for the scheduler"
+
+
+def _row(source: str, **fields: Any) -> Waiting:
+    kind, _, name = source.partition("/")
+    claimant = "/".join(filter(None, (source, fields.get("step"))))
+    unknown = {"team": "", "owner": "", "priority": 0, "count": 0, "is_ready": False}
+    return Waiting(claimant=claimant, **{kind: name, **unknown, **fields})
+
+
+def _cannot(error: Exception) -> str:
+    return shortened(f"it cannot be placed: {type(error).__name__}: {error}")
