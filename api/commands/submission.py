@@ -203,7 +203,7 @@ class _Checker:
         if given.sandbox is not None:
             record = sandbox.sandboxed(record, given.sandbox)
         await self._require(rights.to_run_new(call.arns, self._cluster, record, self._teams))
-        if len(content := _content(record).pack()) > DEFINITION_BYTES_MAX:
+        if len(content := _content(record)) > DEFINITION_BYTES_MAX:
             raise Misused(f"its definition has more than {DEFINITION_BYTES_MAX >> 10} KiB")
         return replace(record, revision=0, job_digest=hashlib.sha256(content).hexdigest()[:32])
 
@@ -302,9 +302,9 @@ def _warn(
 # -- storing --------------------------------------------------------------------------
 
 
-def _content(definition: TaskDefinition) -> TaskDefinition:
+def _content(definition: TaskDefinition) -> bytes:
     """Return a definition without what differs between two registrations of the same one."""
-    return replace(definition, revision=0, registered_at=0.0, registered_by="", unused_since=None)
+    return replace(definition, revision=0, registered_at=0.0, registered_by="", unused_since=None).pack()
 
 
 def _resolve(

@@ -36,6 +36,8 @@ def of_existing(task: Fields) -> Json:
     why = f"only {', '.join(OVERRIDABLE)} can override a task_definition"
     task.refuse({*KEYS} - {*OVERRIDABLE, "task_definition"}, why)
     container, command = _overridable(task), task.get("command", _command, [])
+    if isinstance(command, str) and command.startswith("#!"):
+        raise Unfit(f"{task.place('command')}: a script cannot run in an existing definition")
     if command:
         container["command"] = [*launch.SHELL, command] if isinstance(command, str) else command
     overrides = _of_task(task) | ({"containerOverrides": [{"name": MAIN, **container}]} if container else {})
@@ -128,7 +130,12 @@ def _launch(task: Fields, directory: str, script: Script | None, *, has_own_root
         entry_point, command = launch.of_script(script, prelude, has_own_tmp=has_own_root)
     elif isinstance(command, str):
         task.refuse(("entry_point",), "a command that is a string runs in a shell: give it as a list")
-        entry_point, command = launch.of_command(command, prelude)
+        if command.startswith("#!"):
+            entry_point, command = launch.of_script(
+                Script("command", command), prelude, has_own_tmp=has_own_root
+            )
+        else:
+            entry_point, command = launch.of_command(command, prelude)
     elif command or entry_point:
         entry_point = launch.of_command(command, prelude)[0] + entry_point
     return _given(entryPoint=entry_point, command=command, workingDirectory=working_directory)

@@ -16,8 +16,13 @@ SHELL = ("/bin/sh", "-c")
 class Script:
     name: str
     """Of its file, without a directory."""
-    interpreter: tuple[str, ...]
     text: str
+
+    @property
+    def interpreter(self) -> list[str]:
+        """The program and at most one argument, as Linux reads a shebang."""
+        first = self.text.lstrip().partition("\n")[0]
+        return (first[2:].strip().split(None, 1) if first.startswith("#!") else []) or ["/bin/sh"]
 
 
 def enter(directory: str, *, is_required: bool) -> str:

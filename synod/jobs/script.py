@@ -47,13 +47,7 @@ def read_script(text: str, source: str, file_name: str) -> tuple[Script, dict[st
             lines[_add(given, word)] = line
         except Unfit as error:
             raise InputInvalid(f"{source}:{line}: {error}") from None
-    return Script(file_name, _interpreter(text), text), given, lines
-
-
-def _interpreter(text: str) -> tuple[str, ...]:
-    """Return the program and at most one argument, as Linux reads a shebang."""
-    first = text.lstrip().partition("\n")[0]
-    return tuple(first[2:].strip().split(None, 1) if first.startswith("#!") else ()) or ("/bin/sh",)
+    return Script(file_name, text), given, lines
 
 
 def _words(text: str, source: str) -> Iterator[tuple[int, str]]:

@@ -27,6 +27,7 @@ from cluster.records import (
     VolumeHome,
     VolumeInventory,
 )
+from cluster.records.jobs import Job, Step
 from cluster.records.secrets import StoredSecret
 from cluster.secrets import store
 from cluster.state import ClusterState
@@ -143,8 +144,9 @@ RUN = QueuedRun(task_definition="app:1", count=1)
         (keys.task("c", "i", "t"), Task(task_definition="app:1", cpu=1, memory=1)),
         (keys.queued("c", "run"), RUN),
         (keys.schedule("c", "nightly"), Schedule(expression="rate(1 day)", run=RUN)),
+        (keys.job("c", "j"), Job(name="j", steps=(Step(name="a", run=RUN),))),
     ],
-    ids=["task", "queued run", "schedule"],
+    ids=["task", "queued run", "schedule", "job"],
 )
 async def test_a_definition_stays_while_something_refers_to_it(staged, autojump_clock, key, record):
     async with staged() as it:

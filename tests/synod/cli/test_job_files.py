@@ -232,7 +232,7 @@ def test_the_limits_of_a_graph():
         read(tasks(150, 150))
 
 
-@pytest.mark.parametrize("command", ["pwd; echo $0 >/dev/null", ["pwd"]])
+@pytest.mark.parametrize("command", ["pwd; echo $0 >/dev/null", ["pwd"], "#!/bin/bash -e\n[[ a ]]\npwd"])
 def test_a_process_starts_in_the_files_directory_or_says_that_it_does_not(command, tmp_path):
     (odd := tmp_path / "it's $(a) \\c %s").mkdir()
     text = json.dumps(

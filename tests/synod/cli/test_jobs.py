@@ -1,0 +1,202 @@
+"""``synod job`` on real processes, for an operator and for people with access keys."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+from collections import Counter
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from synod.cli.app import run
+from synod.local import LocalCluster
+from synod.local.api import wait_api
+from synod.local.state import free_ports
+from tests.support.waiting import DEADLINE_S, until
+from tests.synod.cli.conftest import FAST, synod_process
+
+PAGE = Path(__file__).parents[3] / "docs/jobs.md"
+DENIED = "is not authorized to perform"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    """Ann's team owns the cluster; Bob's and Cy's have a share of it."""
+    home = tmp_path_factory.mktemp("jobs")
+    cluster = LocalCluster.create(
+        home / "cluster", nodes=1, agents=1, schedulers=1, tls="require", node_args=FAST
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "SYNOD_"))]:
+            patch.delenv(name)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        patch.setenv("SYNOD_DIR", str(cluster.folder))
+        try:
+            cluster.start()
+            cluster.wait_ready(DEADLINE_S)
+            cluster.start_api(free_ports(1)[0])
+            cluster.wait_agents(DEADLINE_S)
+            wait_api(cluster, DEADLINE_S)
+            for name, team in (("ann", "default"), ("bob", "db"), ("cy", "web")):
+                assert run(["user", "create", name, "--team", team]) == 0
+            yield cluster
+        finally:
+            cluster.stop()
+
+
+@pytest.fixture
+def job(site, synod, tmp_path, monkeypatch):
+    """Run ``synod job …`` in a directory of the test's own; ``file``: the text of ``NAME.yaml``."""
+    monkeypatch.chdir(tmp_path)
+
+    def job(line, file=""):
+        words = shlex.split(line)
+        if file:
+            Path(words[1]).write_text(file)
+        return synod("job", *words)
+
+    return job
+
+
+def states(document):
+    return {step["step"]: step["state"] for step in document["steps"]}
+
+
+def test_the_examples_of_the_manual(job):
+    examples = re.findall(r"```(?:yaml|sh)\n([^`]*)```\n\n```console\n([^`]*)```", PAGE.read_text())
+    assert len(examples) >= 2
+    for file, session in examples:
+        for number, (line, printed) in enumerate(re.findall(r"\$ synod job (.*)\n((?:[^$].*\n)*)", session)):
+            done = job(line, file if number == 0 else "")
+            assert done.code == 0 and done.out == (printed or done.out), done
+
+
+@pytest.mark.parametrize("key", ["", "--profile ann"])
+def test_a_failure_stops_what_depends_on_it_and_a_retry_runs_only_that(job, key):
+    Path("fetch.sh").write_text("#!/bin/sh\necho fetch >>ran\n")
+    Path("fetch.sh").chmod(0o755)
+    file = """
+        tasks:
+          report:  {command: [sh, -c, echo report >>ran], after: crunch}
+          fetch:   {command: ./fetch.sh}
+          crunch:
+            command: echo crunch$SYNOD_TASK_INDEX >>ran; [ $SYNOD_TASK_INDEX != 1 ] || cat fixed
+            count: 3
+            after: [fetch]
+          cleanup: {command: echo cleanup >>ran, after: [report], when: always}
+    """
+    done = job(f"run etl.yaml --wait {key}", file)
+    assert done.code == 1 and "1 failed [1]" in done.out and "| cat: fixed: No such file" in done.out, done
+    shown = job(f"show etl --json {key}").json
+    wanted = {"fetch": "SUCCEEDED", "crunch": "FAILED", "report": "SKIPPED", "cleanup": "SUCCEEDED"}
+    assert list(states(shown).items()) == list(wanted.items())
+    assert [(it["index"], it["exit_code"]) for it in shown["failures"]] == [(1, 1)]
+    Path("fixed").touch()
+    assert job(f"retry etl --wait {key}").code == 0
+    ran = Counter(Path("ran").read_text().split())
+    assert [ran[name] for name in ("fetch", "crunch0", "crunch1", "report")] == [1, 1, 2, 1]
+    again = job(f"retry etl {key}")
+    assert again.code == 2 and "nothing to retry" in again.err
+    assert "had already ended: SUCCEEDED" in job(f"cancel etl {key}").out
+    assert job(f"list --json {key}").json["jobs"][-1]["owner"] == ("ann" if key else shown["owner"])
+
+
+def test_each_attempts_output_and_exit_code_can_be_read(job, site):
+    task = "{command: 'echo try $SYNOD_ATTEMPT; exit $SYNOD_ATTEMPT', count: 10, attempts: 3, retry_delay: 0}"
+    assert job("run flaky.yaml", f"tasks: {{a: {task}}}").code == 0
+    every = [(index, number) for index in range(10) for number in (1, 2, 3)]
+    lines = [f"a[{index}]#{number} | try {number}" for index, number in every]
+    assert sorted(job("logs flaky -f --profile ann").out.splitlines()) == lines
+    assert job("wait flaky").code == 1 and job("logs flaky").out.splitlines() == lines
+    attempts = job("attempts flaky --json").json["attempts"]
+    assert [(it["index"], it["attempt"], it["exit_code"]) for it in attempts] == [(i, n, n) for i, n in every]
+    assert job("logs flaky a --index 7 --attempt 2").out == "try 2\n"
+    assert job("logs flaky --index 7 --attempt 2 --json").json["line"] == "try 2"
+    assert job("logs flaky a --attempt 4").code == 1 and job("logs flaky a --index 10").code == 64
+    assert "did you mean a?" in job("logs flaky aa").err
+
+    for folder in list(site.folder.glob(f"**/tasks/{attempts[1]['task']}")):
+        shutil.rmtree(folder)
+    done = job("logs flaky --index 0")
+    assert done.out.splitlines() == [lines[0], lines[2]] and done.code == 1
+    assert "a[0]#2: its log has expired" in done.err
+
+
+def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(job):
+    done = job(
+        "run huge.yaml",
+        "tasks: {a: {image: a, command: touch ran, count: 100000}, b: {command: x, after: a}}",
+    )
+    assert "huge.yaml:1: tasks.a: it has an image, so it waits for an agent with --runtime docker" in done.err
+    assert job("run other.yaml --wait", "tasks: {a: {command: 'true'}}").code == 0
+    shown = job("show huge")
+    assert "100000 waiting" in shown.out and "runtime" in shown.out and len(shown.out.splitlines()) < 12
+    assert len(job("show huge --json").out) < 3_000
+    assert job("cancel huge --wait --json").json["state"] == "CANCELLED" and not Path("ran").exists()
+    assert job("wait huge").code == 1
+
+
+def test_waiting_survives_the_api_and_ctrl_c_leaves_the_job_running(job, site, tmp_path):
+    file = tmp_path / "gate.yaml"
+    file.write_text("tasks: {a: {command: 'until [ -e open ]; do sleep 0.1; done'}}")
+    with ExitStack() as stack:
+
+        def start(*words):
+            process = stack.enter_context(synod_process("job", *words))
+            stack.callback(process.kill)
+            assert process.stderr.readline().startswith("a: ")
+            return process
+
+        waiting = start("run", str(file), "--wait", "--profile", "ann")
+        for key in ((), ("--profile", "ann")):
+            (interrupted := start("wait", "gate", *key)).send_signal(signal.SIGINT)
+            assert interrupted.wait(DEADLINE_S) == 130 and "goes on" in interrupted.stderr.read()
+        until(lambda: [it["state"] for it in job("show gate --json").json["running"]] == ["RUNNING"])
+        site.kill("api")
+        Path("open").touch()
+        site.start_api()
+        assert waiting.wait(DEADLINE_S) == 0 and "reconnecting" in waiting.stderr.read()
+    assert job("list").out.count("gate-") == 1
+
+
+def test_a_member_is_charged_to_the_team_and_sees_only_its_jobs(job, synod):
+    for team in ("db", "web"):
+        assert job(f"run first.yaml --team {team} --wait", "tasks: {a: {command: echo private}}").code == 0
+    mine = job("run mine.yaml --json --profile bob", "tasks: {a: {command: 'true'}}").json
+    assert (mine["team"], mine["owner"]) == ("db", "bob")
+    assert {it["team"] for it in job("list --json --profile bob").json["jobs"]} == {"db"}
+    assert job("logs first --profile bob").out == "a[0]#1 | private\n"
+    for command in ("show", "logs", "attempts", "wait", "cancel", "retry"):
+        done = job(f"{command} {mine['job']} --profile cy")
+        assert done.code == 1 and "has no job" in done.err and not done.out
+    assert job("cancel mine --wait --profile bob").code == 0
+
+    assert synod("secret", "put", "web/token", "--value", "1").code == 0
+    before = job("list --json").json["jobs"]
+    for keys, why in {
+        "secrets: {T: web/token}": DENIED,
+        "role: web-admin": DENIED,
+        "task_definition: web-job-first": DENIED,
+        "container: {privileged: true}": "cannot use privileged",
+    }.items():
+        done = job("run bad.yaml --profile bob", f"tasks:\n  a: {{command: x}}\n  b: {{command: x, {keys}}}")
+        assert done.code == 1 and "bad.yaml:3: tasks.b: " in done.err and why in done.err, done
+    for team in ("web", "new"):
+        assert "not a member" in job(f"run mine.yaml --team {team} --profile bob").err
+    assert job("list --json").json["jobs"] == before
+
+
+def test_refusals_and_the_warning_that_no_scheduler_runs(job, site):
+    done = job("run a.yaml --json", "tasks:\n  a: {command: x, after: a}")
+    assert done.code == 64 and json.loads(done.err)["error"]["message"].startswith("a.yaml:2: ")
+    assert "did you mean default?" in job("run a.yaml --cluster-name defualt", "tasks: {a: {command: x}}").err
+    site.kill("scheduler-1", signal.SIGTERM)
+    until(lambda: "no scheduler" in job("run a.yaml").err.lower())
