@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from itertools import islice
 
@@ -87,7 +88,12 @@ def _counts(tally: Tally) -> dict[str, int]:
 
 
 def _why_waiting(state: ClusterState, view: JobView) -> dict[str, str]:
-    return {}
+    if view.state.has_ended:
+        return {}
+    from schedulers.job.why import waiting
+
+    rows = [row for row in waiting(state, view.cluster, time.time()) if row.job == view.id]
+    return {row.step: row.reason for row in reversed(rows)}  # of the tasks that are next
 
 
 def running_rows(state: ClusterState, view: JobView) -> list[Json]:

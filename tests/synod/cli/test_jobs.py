@@ -144,6 +144,11 @@ def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(j
     assert job("wait huge").code == 1
 
 
+def test_a_script_runs_in_a_sandbox(job):
+    assert job("run boxed.sh --wait", "#SYNOD sandbox\ntouch /etc/a 2>/dev/null || echo read-only").code == 0
+    assert job("logs boxed --attempt 1").out == "read-only\n"
+
+
 def test_waiting_survives_the_api_and_ctrl_c_leaves_the_job_running(job, site, tmp_path):
     file = tmp_path / "gate.yaml"
     file.write_text("tasks: {a: {command: 'until [ -e open ]; do sleep 0.1; done'}}")
