@@ -33,7 +33,7 @@ def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes)
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     """Yield what an operator should know. ``now``: the caller's wall clock when the nodes answered."""
     if _is_missing(statuses, "scheduler", SCHEDULERS_TAIL):
-        effect = "services, queued runs and schedules start no tasks"
+        effect = "services, jobs, queued runs and schedules start no tasks"
         yield Alarm("no_scheduler", f"{NO_SCHEDULER}: {effect}. Start one with `synod scheduler`")
     if _is_missing(statuses, "api", APIS_TAIL):
         effect = "AWS clients and the console get no response, and no events are delivered"

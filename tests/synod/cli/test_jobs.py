@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import signal
 from collections import Counter
 from contextlib import ExitStack
@@ -56,6 +55,7 @@ def site(tmp_path_factory):
 def job(site, synod, tmp_path, monkeypatch):
     """Run ``synod job …`` in a directory of the test's own; ``file``: the text of ``NAME.yaml``."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_DIR", str(site.folder))
 
     def job(line, file=""):
         words = shlex.split(line)
@@ -109,7 +109,7 @@ def test_a_failure_stops_what_depends_on_it_and_a_retry_runs_only_that(job, key)
     assert job(f"list --json {key}").json["jobs"][-1]["owner"] == ("ann" if key else shown["owner"])
 
 
-def test_each_attempts_output_and_exit_code_can_be_read(job, site):
+def test_each_attempts_output_and_exit_code_can_be_read(job):
     task = "{command: 'echo try $SYNOD_ATTEMPT; exit $SYNOD_ATTEMPT', count: 10, attempts: 3, retry_delay: 0}"
     assert job("run flaky.yaml", f"tasks: {{a: {task}}}").code == 0
     every = [(index, number) for index in range(10) for number in (1, 2, 3)]
@@ -123,11 +123,24 @@ def test_each_attempts_output_and_exit_code_can_be_read(job, site):
     assert job("logs flaky a --attempt 4").code == 1 and job("logs flaky a --index 10").code == 64
     assert "did you mean a?" in job("logs flaky aa").err
 
-    for folder in list(site.folder.glob(f"**/tasks/{attempts[1]['task']}")):
-        shutil.rmtree(folder)
-    done = job("logs flaky --index 0")
-    assert done.out.splitlines() == [lines[0], lines[2]] and done.code == 1
-    assert "a[0]#2: its log has expired" in done.err
+
+def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, synod, tmp_path, monkeypatch):
+    options = {"node_args": FAST, "agent_args": ("--keep-stopped-hours", "0")}
+    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1, agents=1, schedulers=1, **options)
+    monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+    kept = "{logConfiguration: {logDriver: awslogs, options: {awslogs-group: jobs}}}"
+    file = f"tasks:\n a: {{command: exit 3}}\n b: {{command: echo kept, container: {kept}}}"
+    try:
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        assert job("run old.yaml --wait", file).code == 1
+        until(lambda: not synod("ps", "--all", "--json").json["tasks"] and job("logs old").code)
+        done = job("logs old")
+        assert (done.code, done.out) == (1, "b[0]#1 | kept\n") and "a[0]#1: its log has expired" in done.err
+        shown = job("show old").out
+        assert "exit code 3" in shown and "its log has expired" in shown
+    finally:
+        cluster.stop()
 
 
 def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(job):
