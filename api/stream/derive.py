@@ -17,6 +17,7 @@ from api.aws.model import load
 from api.aws.shapes import answer
 from api.ecs import present
 from api.ecs.arns import EcsArns
+from api.stream import jobs
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
@@ -33,6 +34,8 @@ DETAIL_TYPES = {
     Type.INSTANCE: "ECS Container Instance State Change",
     Type.SERVICE: "ECS Service Action",
     Type.DEPLOYMENT: "ECS Deployment State Change",
+    Type.JOB: "Job State Change",
+    Type.STEP: "Job Step State Change",
 }
 
 
@@ -64,6 +67,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     changed = [parsed for change in commit.changes if (parsed := keys.parse(change.key))]
     services = sorted({(one.cluster, one.service) for one in changed if one.kind is Kind.ROLLOUT})
     before = [state.service(*name) for name in services]
+    jobs_before = jobs.before(state, changed)
     state.apply(commit)
     call = Describing(state, arns)
     updated_at = iso(commit.time_ms / 1000)
@@ -72,6 +76,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
         if view := state.service(*name):
             drafts += _of_service(arns, view, old.rollout if old else Rollout())
     drafts += _published(commit)
+    drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
     return [
         _event(draft, Position(commit.revision, LAST if number == len(drafts) else number), commit, arns)
         for number, draft in enumerate(drafts, 1)
@@ -159,6 +164,14 @@ def _deployment(rollout: DeploymentRollout, state: RolloutState, reason: str) ->
         "updatedAt": iso(rollout.updated_at),
         "reason": reason,
     }
+
+
+def _jobs(call: Describing, before: Sequence[jobs.Before]) -> Iterator[_Draft]:
+    for was in before:
+        if view := call.state.job(was.cluster, was.job):
+            arn, own = jobs.job_arn(call.arns, view.cluster, view.id), {"source": jobs.SOURCE}
+            for kind, detail in jobs.changes(view, was, call.arns):
+                yield _Draft(kind, [arn], _json(detail), view.cluster, own=own)
 
 
 def _published(commit: Commit) -> Iterator[_Draft]:

@@ -19,6 +19,8 @@ class Type(StrEnum):
     INSTANCE = "instance"
     SERVICE = "service"
     DEPLOYMENT = "deployment"
+    JOB = "job"
+    STEP = "step"
     SCHEDULED = "scheduled"
     CUSTOM = "custom"
 

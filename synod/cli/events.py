@@ -1,4 +1,4 @@
-"""``synod events``: what happens to tasks, instances, services and deployments."""
+"""``synod events``: what happens to tasks, instances, services, deployments and jobs."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def events(
     cluster_name: str,
     **filters: Any,
 ) -> None:
-    """Show events of tasks, instances, services and deployments.
+    """Show events of tasks, instances, services, deployments and jobs.
 
     With --json, each line is an event in EventBridge's format.
     """
@@ -98,6 +98,10 @@ def _summary(kind: Type, envelope: dict[str, Any]) -> str:
             return f"{detail['status']}, {agent}; free: {left.get('CPU', 0)} cpu, {left.get('MEMORY', 0)} MiB"
         case Type.SERVICE | Type.DEPLOYMENT:
             return f"{detail['eventType']} {detail.get('message') or detail['reason']}"
+        case Type.JOB | Type.STEP:
+            state = f"{detail.get('step', '')} {detail['state']}".strip()
+            tasks = ", ".join(f"{count} {name}" for name, count in detail["tasks"].items() if int(count))
+            return "; ".join(filter(None, (state, tasks, detail["reason"])))
     return f"{envelope['source']}: {envelope['detail-type']}"
 
 
