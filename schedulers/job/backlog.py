@@ -124,7 +124,6 @@ class Backlog:
     def due(self, now: float) -> list[str]:
         """Return the sources to look at. They stay due until they are ``remember``ed."""
         self.changed.update(source for _, source in self._timers.irange(maximum=(now, "~")))
-        self.changed.update(source for _, source in self._ended[: max(0, len(self._ended) - ENDED_JOBS_MAX)])
         return sorted(self.changed)
 
     # -- looking at a source ----------------------------------------------------------------
@@ -208,6 +207,13 @@ class Backlog:
         if view or new.demands or new.wake_at < inf or new.families:
             self._entries[source] = new
         self.changed.discard(source)
+        if new.ended_at is not None and old.ended_at is None:
+            self._expire_surplus(source)
+
+    def _expire_surplus(self, added: str) -> None:
+        """One more ended job pushes one over the limit: itself, or the oldest that was within it."""
+        if len(self._ended) > ENDED_JOBS_MAX:
+            self.changed.update((added, self._ended[-ENDED_JOBS_MAX - 1][1]))
 
     def _count(self, source: str, entry: _Entry, by: int) -> None:
         change = SortedList.add if by > 0 else SortedList.remove

@@ -122,7 +122,7 @@ class JobController(Controller):
             passed_over=context.held,
             tasks_max=context.batch(TASKS_MAX),
         ).run()
-        wake_at = min(done.wake_at, context.now + memory.next_loss_at - monotonic)
+        wake_at = min(done.wake_at, context.now + (memory.next_loss_at - monotonic))
         size = memory.backlog.lane_count and memory.backlog.lane_count + state.instance_count(cluster)
         pause_s = 0.0 if done.parts or size < 100 else min(PAUSE_S_MAX, size * PAUSE_S_PER_ITEM)
 

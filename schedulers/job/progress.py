@@ -148,6 +148,7 @@ class Progress:
             self.did[str(attempt.outcome).lower().replace("_", " ")] += 1
             self._note(step, attempt)
         indexes = sum(1 << each.index for each in group)
+        step.begun |= indexes
         again = outcomes.following(view.id, step.step, group, now)
         if is_success:
             step.succeeded |= indexes

@@ -87,6 +87,8 @@ class Round:
                 if source not in self._errors and (offer := draft.offer()):
                     self.parts[source] = offer
         self.parts.update(self._errors)
+        if self.backlog.changed - self.passed_over:
+            self.wake_at = self.now
         self.backlog.changed.update(self.parts.keys() - {HOLDS})
         self.wake_at = min(self.wake_at, self.backlog.wake_at)
         return self

@@ -51,12 +51,9 @@ class Copy:
     """One scheduler process. It hears of commits when it ``follow``s, so it can lag."""
 
     def __init__(self, world):
-        self.world, self.state, self.heard = world, ClusterState(), 0
+        self.world, self.state, self.heard = world, world.state.fork(), len(world.commits)
         self.controllers = [JobController(grace_s=GRACE_S), QuotaController()]
         self.due, self.timers = [set(), set()], [{}, {}]
-        for commit in world.commits:
-            self.state.apply(commit)
-        self.heard = len(world.commits)
         for controller, due in zip(self.controllers, self.due, strict=True):
             due.update(controller.keys(self.context()))
 
@@ -298,7 +295,7 @@ class World:
     def run(self, seconds=0.0, until=lambda: False):
         """Let time pass. Copies decide on the same revision, so they collide."""
         end = self.now + seconds
-        for _ in range(100_000):
+        for _ in range(5_000):
             due = self.act()
             for copy in self.copies:
                 copy.follow()

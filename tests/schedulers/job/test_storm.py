@@ -1,0 +1,117 @@
+"""Greedy and bursty teams, failing tasks, lost machines, and schedulers that lag, collide and restart."""
+
+import os
+from collections import Counter
+
+import pytest
+
+from cluster import offers
+from cluster.index_sets import below
+from cluster.records.jobs import Dependency, Outcome, When
+from schedulers.job.outcomes import FAILURES, PREEMPTIONS_MAX
+from tests.support.schedulers.jobs import SLOT, C, Copy, World
+
+TEAMS = ("", "greedy", "bursty", "small")
+
+
+def submit(world, name):
+    rng, steps = world.rng, []
+    team = rng.choice(TEAMS)
+    for number in range(rng.randint(1, 4)):
+        gang = rng.random() < 0.2
+        count = rng.randint(1, 2 if gang else 25 if team == "greedy" else 4)
+        after = [each.name for each in steps if rng.random() < 0.5]
+        if not number and world.state.jobs(C) and rng.random() < 0.2:
+            after.append(Dependency(job=rng.choice(list(world.state.jobs(C))), step="s0"))
+        options = {"gang": True} if gang else rng.choice([{}, {}, {"parallel": 2}, {"sequential": True}])
+        steps.append(
+            world.step(
+                f"s{number}",
+                count,
+                slots=rng.choice([0.5, 1, 1, 2] if gang or team == "small" else [0.5, 1, 1, 2, 4]),
+                after=after,
+                when=rng.choice([When.SUCCESS] * 4 + [When.ALWAYS, When.FAILURE]),
+                attempts=rng.randint(1, 3),
+                timeout_s=rng.choice([None, 40.0]),
+                preemptible=rng.random() < 0.8,
+                **options,
+            )
+        )
+    world.submit(name, *steps, team=team, priority=9_999 if team == "greedy" else rng.choice([0, 0, 5]))
+
+
+def disturb(world):
+    rng, draw = world.rng, world.rng.random()
+    machine, jobs = rng.choice(world.state.instance_ids(C)), [world.job(it) for it in world.state.jobs(C)]
+    if draw < 0.1:
+        (world.disconnect if world.state.instance(C, machine).connected else world.connect)(machine)
+    elif draw < 0.2:
+        world.copies[rng.randrange(len(world.copies))] = Copy(world)
+    elif draw < 0.23 and (live := [it for it in jobs if not it.state.has_ended and not it.job.cancellation]):
+        world.cancel(rng.choice(live).id)
+    elif draw < 0.3 and (failed := [it for it in jobs if it.state in ("FAILED", "CANCELLED")]):
+        world.must(offers.retry_job(rng.choice(failed)))
+    elif draw < 0.5:
+        for task in [it for it in world.state.tasks(C) if it.stopped and it.instance not in world.old_agents]:
+            world.forget(task)
+
+
+def check_starts(world, since):
+    """A task starts only when its dependencies allow it."""
+    for link in world.starts()[since:]:
+        view = world.job(link.job)
+        step, tallies = view.job.step(link.step), view.tallies()
+        for other in (tallies[it.step] for it in step.after if not it.job):
+            assert (not other.running and not other.waiting) or view.job.retries
+            assert step.when is not When.SUCCESS or not other.failed | other.skipped | other.cancelled
+        assert not step.parallel or tallies[step.name].running.bit_count() <= step.parallel
+        assert not step.sequential or tallies[step.name].succeeded & below(link.index) == below(link.index)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("STORM_SEEDS", "4"))))
+def test_every_attempt_has_one_outcome_and_everything_is_given_back(seed):
+    world = World(4, 4, 4, 2, seed=seed)
+    world.copies, world.stop_s, world.old_agents = [Copy(world), Copy(world)], 3, {"m3"}
+    world.script = lambda _task: (world.rng.uniform(1, 50), int(world.rng.random() < 0.15))
+    world.share("greedy", maximum={"cpu": 9 * SLOT})
+    world.share("bursty", weight=2, guaranteed={"cpu": 4 * SLOT}, priority_max=5)
+    world.share("small", maximum={"tasks": 2})
+    stale = []
+    for tick in range(250):
+        if tick < 150 and tick % 30 < 5:
+            submit(world, f"j{tick}")
+        disturb(world)
+        started, copy = len(world.started), world.rng.choice(world.copies)
+        copy.follow()
+        if world.rng.random() < 0.3:
+            stale.append((copy, copy.decide()))  # offered much later
+        elif stale:
+            (late, found) = stale.pop(0)
+            late.submit(found)
+        else:
+            world.run(world.rng.uniform(0, 10))
+        check_starts(world, started)
+    for machine in world.state.instance_ids(C):
+        world.connect(machine)
+    world.run(20_000)
+
+    for name in world.state.jobs(C):
+        view, attempts = world.job(name), world.attempts(name)
+        assert view.state.has_ended and not view.open, world.why(name)
+        placed = [(it.step, it.index, it.attempt) for it in world.starts(name)]
+        assert sorted(placed) == sorted((it.step, it.index, it.number) for it in attempts)
+        won = Counter((it.step, it.index) for it in attempts if it.outcome is Outcome.SUCCEEDED)
+        failed = Counter((it.step, it.index) for it in attempts if it.outcome in FAILURES)
+        assert all(it.preemptions <= PREEMPTIONS_MAX for it in attempts)
+        for step, tally in zip(view.job.steps, view.tallies().values(), strict=True):
+            assert sum(tally) == below(step.count), "each task is in one set"
+            for index in range(step.count):
+                assert won[step.name, index] == tally.succeeded >> index & 1
+                assert failed[step.name, index] <= step.attempts * (view.job.retries + 1)
+    preempted = [it for it in world.stopped if it.task.stopped_reason.startswith("Preempted")]
+    assert all(world.job(it.task.job.job).job.step(it.task.job.step).preemptible for it in preempted)
+    assert preempted and world.rejected, "the storm was too mild to show anything"
+    assert not world.holds() and not world.state.charges(C) and not world.state.used(C)
+    assert not any(world.charged(team) for team in TEAMS[1:])
+    assert not any(label.startswith("repair") for label in (commit.label for commit in world.commits))
+    assert not Copy(world).decide(), "a new scheduler finds nothing that the others have missed"
