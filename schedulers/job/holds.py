@@ -35,6 +35,10 @@ INSTANCES_PER_WAITING_HOLD = 20
 """Room that is held without preempting stands idle. One claimant may have it per so many instances."""
 
 
+class NextRound(Exception):
+    """A hold must wait until this round's placements are in: its offer goes first, and would take their room."""
+
+
 @dataclass(frozen=True, slots=True)
 class Held:
     instance: str
@@ -60,6 +64,8 @@ class Holds(Source):
         self._cluster = backlog.cluster
         self.of: dict[str, list[Held]] = {}
         """The stored holds that this round has not released, by claimant."""
+        self.placed_on: set[str] = set()
+        """Instances on which this round's other offers place tasks, or release holds."""
         self._new: list[Hold] = []
         self._victims: dict[tuple[str, ...], Victim | None] = {}
         for instance, holds in sorted(state.room_held(self._cluster).items()):
@@ -85,6 +91,8 @@ class Holds(Source):
         for each in held:
             (into or self).add(offers.release_hold(self._state, self._cluster, each.instance, each.name))
             self.of[each.hold.claimant].remove(each)
+            if into is not None:
+                self.placed_on.add(each.instance)
 
     def drop(self, held: list[Held]) -> None:
         self.set_aside(held)
@@ -142,6 +150,7 @@ class Holds(Source):
         ).search(self._instances())
         if room is None:
             return False
+        self._check_untouched(room)
         given_up = {it.hold.claimant for it in yielding if it.instance in room.tasks} | {demand.claimant}
         self.drop([each for each in yielding if each.hold.claimant in given_up])
         self._take(demand, source, room, preempts=True)
@@ -169,10 +178,15 @@ class Holds(Source):
         room = awaiting(Judge(self._ledger.state, demand.need), demand, self._instances(), self._now)
         if room is None:
             return False
+        self._check_untouched(room)
         if self._are_all_taken():
             self.drop(self.waiting_holds(next(self._outranked(demand)).hold.claimant))
         self._take(demand, source, room, preempts=False)
         return True
+
+    def _check_untouched(self, room: Room) -> None:
+        if not self.placed_on.isdisjoint(room.tasks):
+            raise NextRound
 
     def _are_all_taken(self) -> bool:
         stored = (each.hold for held in self.of.values() for each in held)

@@ -16,7 +16,7 @@ from cluster.state import ClusterState
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog
 from schedulers.job.demand import Demand, Source
-from schedulers.job.holds import HELD_FOR_S, Held, Holds
+from schedulers.job.holds import HELD_FOR_S, Held, Holds, NextRound
 from schedulers.job.ledger import Ledger
 from schedulers.job.room import VICTIMS_MAX
 from schedulers.job.services import SERVICE
@@ -218,7 +218,10 @@ class Round:
             return True
         if plan is None:
             holds.set_aside(own, -1)
-            return self._make_room(lane, turns, is_allowed)
+            try:
+                return self._make_room(lane, turns, is_allowed)
+            except NextRound:
+                return False
         draft = self._draft(demand.source)
         if not self._has_space(demand, draft):
             holds.set_aside(own, -1)
@@ -246,6 +249,7 @@ class Round:
         if not demand.source.startswith(SERVICE):
             self.tasks_max -= len(plan.placements)
             self.served.append(demand)
+            self._holds.placed_on.update(plan.placements)
             if demand.need.volumes:
                 self._with_volumes.add(demand.source)
 

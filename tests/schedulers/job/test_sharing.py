@@ -296,3 +296,13 @@ def test_a_team_without_a_share_waits_and_is_told_why():
     world.share("new")
     world.run()
     assert world.running("j")
+
+
+def test_a_hold_does_not_take_the_room_of_a_task_that_goes_first():
+    world = World(3)
+    world.must(plain(world, "m0", 1, "long"))
+    world.submit("large", world.step(slots=3))
+    world.now += HOLD_AFTER_S
+    world.submit("urgent", world.step(), priority=1)
+    world.run()
+    assert world.running("urgent") and len(world.holds()) == 1 and not world.rejected
