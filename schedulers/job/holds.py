@@ -36,7 +36,7 @@ INSTANCES_PER_WAITING_HOLD = 20
 
 
 class NextRound(Exception):
-    """A hold must wait until this round's placements are in: its offer goes first, and would take their room."""
+    """A hold must wait for this round's placements: its offer goes first, and would take their room."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -287,3 +287,13 @@ def test_sets_of_indexes_survive_packing_and_stay_small():
     for _ in range(3000):
         text = "".join(rng.choices("z0123456789,-=eJ٣", k=rng.randrange(9)))
         assert index_sets.problem(field=text) or index_sets.unpacked(text) < 1 << index_sets.COUNT_MAX
+
+
+def test_a_retry_goes_to_another_machine():
+    world = World(1, 1)
+    world.script = lambda task: (0, 1) if task.instance == "m1" else (5, 0)
+    for number in range(8):
+        world.submit(f"j{number}", world.step(attempts=2))
+    world.run(2)
+    assert "is avoided" in " ".join(world.why(name) for name in world.state.jobs(C))
+    assert {world.complete(name) for name in list(world.state.jobs(C))} == {"SUCCEEDED"}

@@ -306,3 +306,45 @@ def test_a_hold_does_not_take_the_room_of_a_task_that_goes_first():
     world.submit("urgent", world.step(), priority=1)
     world.run()
     assert world.running("urgent") and len(world.holds()) == 1 and not world.rejected
+
+
+def test_a_team_is_not_preempted_below_its_guarantee_while_another_is_over():
+    world = World(4)
+    world.share("sure", guaranteed={"cpu": 3 * SLOT}), world.share("over")
+    world.submit("sure", world.step(count=3), team="sure")
+    world.submit("over", world.step(), team="over")
+    world.run(1)
+    world.submit("operator", world.step(count=4), priority=9)
+    world.run(100)
+    assert [each.task.team for each in world.stopped] == ["over"]
+
+
+def test_a_team_preempts_no_more_than_its_share_while_victims_are_stopping():
+    world = World(8)
+    world.stop_s = 100
+    world.share("a"), world.share("b", guaranteed={"cpu": 5 * SLOT})
+    world.submit("a", world.step(count=8), team="a")
+    world.run(1)
+    world.submit("b", world.step(count=8), team="b")
+    world.run(1000)
+    assert len(world.stopped) == 5 and world.by_team() == {"a": 3, "b": 5}
+
+
+def test_copies_that_choose_different_victims_stop_only_one():
+    world = World(*[1] * 12)
+    world.submit("low", world.step(count=12))
+    world.run(1)
+    world.copies, world.stop_s = [Copy(world) for _ in range(4)], 10
+    world.submit("urgent", world.step(), priority=9)
+    world.run(100)
+    assert len(world.stopped) == 1
+
+
+def test_one_large_victim_is_better_than_two_small_ones():
+    world = World(7)
+    world.submit("small", world.step(count=4))
+    world.submit("large", world.step(slots=3))
+    world.run(1)
+    world.submit("urgent", world.step(slots=3), priority=9)
+    world.run(100)
+    assert [each.task.job.job for each in world.stopped] == ["large"]

@@ -1,0 +1,114 @@
+"""Each rule of the job scheduler, broken on purpose, and the test that notices."""
+
+import inspect
+import textwrap
+from functools import partial
+
+import pytest
+
+from cluster import sharing
+from cluster.offers import shares, tasks
+from schedulers.job import (
+    avoid,
+    backlog,
+    draft,
+    holds,
+    ledger,
+    outcomes,
+    progress,
+    quotas,
+    room,
+    steps,
+    turns,
+)
+from schedulers.job.round import Round
+from tests.schedulers.job import test_progress as jobs
+from tests.schedulers.job import test_scenarios as known
+from tests.schedulers.job import test_sharing as teams
+from tests.schedulers.job import test_storm
+
+storm = partial(test_storm.test_every_attempt_has_one_outcome_and_everything_is_given_back, 0)
+urgent = partial(known.test_one_urgent_task_takes_one_victim_though_the_scheduler_restarts, 3)
+refunds = known.test_every_way_to_end_gives_the_quota_back_once
+bad_machine = partial(jobs.test_one_bad_machine_cannot_fail_a_job, 1, 2)
+
+# fmt: off
+BUGS = {
+    "a maximum is no condition": (shares.charging, "-UNLIMITED", "-2 * UNLIMITED",
+        teams.test_racing_placements_cannot_exceed_a_maximum_and_do_not_conflict_below_it),
+    "an abandoned task is refunded again": (tasks.report, "task.is_charged", "task.team",
+        partial(refunds, set())),
+    "abandoning ignores a report": (tasks.abandon, "expect.append(", "len(",
+        teams.test_a_late_abandonment_does_not_refund_a_second_time),
+    "old agents leak quota": (quotas._is_left_behind, "return view", "return False; view",
+        partial(refunds, {"m0", "m1"})),
+    "any priority counts between teams": (sharing.Standing.priority, "self.share.priority_max", "9_999",
+        teams.test_a_claimed_priority_counts_only_within_the_team),
+    "guarantees do not go first": (sharing.Standing.rank, "not self.covers(charge)", "True",
+        teams.test_a_guarantee_goes_before_priority_and_priority_before_share),
+    "weights are ignored": (sharing.Standing.weighted.fget, " / self.share.weight", "",
+        partial(known.test_shares_follow_the_dominant_resource, 2, {"a": 5, "b": 3})),
+    "a guarantee covers too much": (sharing.Standing.is_within_guarantee.fget, "(others,", "({},",
+        teams.test_a_guarantee_of_cpu_does_not_cover_all_memory),
+    "guaranteed tasks are preempted": (sharing.may_preempt, "theirs.is_within_guarantee", "False",
+        teams.test_a_team_is_not_preempted_below_its_guarantee_while_another_is_over),
+    "teams preempt each other for ever": (sharing.may_preempt, "theirs.plus(running.charge, -1)", "theirs",
+        known.test_equal_teams_settle_on_equal_shares_and_stay_there),
+    "held room is forgotten": (Round._convert, "demand.unit * group[0].hold.preempts", "0", urgent),
+    "two copies preempt for one task": (holds.Holds.offer, "(holds,) if self._new else ()", "()",
+        teams.test_copies_that_choose_different_victims_stop_only_one),
+    "a hold takes no room": (shares.take_hold, "-value", "0", teams.test_freed_room_never_shows_as_free),
+    "a hold goes before placements": (holds.Holds._check_untouched, "raise NextRound", "pass",
+        teams.test_a_hold_does_not_take_the_room_of_a_task_that_goes_first),
+    "held room does not count as used": (ledger.Ledger.__init__, "hold.each, hold.tasks", "hold.each, 0",
+        teams.test_a_team_preempts_no_more_than_its_share_while_victims_are_stopping),
+    "more victims than needed": (room.Preemption._victims, "-part / len(each.tasks)", "part",
+        teams.test_one_large_victim_is_better_than_two_small_ones),
+    "important tasks go first": (room._cost, "each.priority", "-each.priority",
+        teams.test_the_fewest_and_least_important_tasks_are_preempted),
+    "a task is preempted without end": (holds.Holds._victim, "< PREEMPTIONS_MAX", "< 99",
+        teams.test_a_task_that_was_preempted_often_is_left_to_finish),
+    "large tasks starve": (holds.Holds.may_wait, "not self.is_overdue(demand)", "True",
+        known.test_a_stream_of_small_tasks_delays_a_large_one_only_so_long),
+    "room is held beside services": (room.can_make_room, "if task.task.service", "if False",
+        teams.test_no_room_is_held_on_a_machine_that_cannot_empty),
+    "small tasks keep the quota": (Round._make_room, "turns.drop_team(demand.team)", "pass",
+        teams.test_small_tasks_do_not_keep_a_large_one_from_its_teams_quota),
+    "one owner has all turns": (turns.Turns.serve, "= self._next_turn\n", "= 0\n",
+        teams.test_owners_take_turns_task_by_task),
+    "a gang starts in part": (ledger.Ledger.plan, ">= demand.unit", ">= 1",
+        known.test_gangs_start_whole_and_are_retried_whole),
+    "exit 0 after SIGTERM succeeds": (outcomes._outcome, "status.stop_code in (", "1 or 1 in (",
+        known.test_a_preempted_task_that_exits_0_has_not_succeeded),
+    "one attempt too many": (outcomes.following, "failures >= step.attempts", "failures > step.attempts",
+        known.test_every_task_gets_exactly_its_attempts),
+    "copies do not exclude each other": (draft.JobDraft.offer, "put_if(*own, status, \"\", job)",
+        "put_if(*own, status, \"\", job)._replace(expect=())", storm),
+    "a task is forgotten before its outcome": (tasks.forget, "if job else", "if False else",
+        known.test_outcomes_outlive_the_records_of_tasks_and_go_with_their_job),
+    "a clean-up does not wait": (steps.StepDraft.as_dependency, "self.has_ended", "bool(self.over)",
+        jobs.test_a_failure_stops_only_what_depends_on_it_and_a_retry_runs_only_that),
+    "a cancelled job goes on": (progress.Progress._decide, "job.cancellation is not None", "False",
+        known.test_a_cancelled_job_starts_nothing_more),
+    "a retry returns to the bad machine": (outcomes.following, "(*first.avoid, *blamed)", "()",
+        jobs.test_a_retry_goes_to_another_machine),
+    "a bad machine is fed": (avoid.suspected, "now < at", "False", bad_machine),
+    "lost outputs are computed twice": (progress.Progress._compute_again, "source.record.recomputed_at or", "",
+        jobs.test_lost_outputs_are_computed_again_once),
+    "a dependency expires too early": (backlog.Backlog._expiring, "not self.is_awaited(source)", "True",
+        jobs.test_a_job_is_kept_while_another_waits_for_it),
+}
+# fmt: on
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_caught(name, monkeypatch):
+    function, right, wrong, notices = BUGS[name]
+    source, made = textwrap.dedent(inspect.getsource(function)), {}
+    assert right in source, "the rule has been rewritten: plant the bug again"
+    source = "from __future__ import annotations\n" + source.replace(right, wrong, 1)
+    exec(source, function.__globals__, made)
+    planted = made[function.__name__]
+    monkeypatch.setattr(function, "__code__", getattr(planted, "fget", planted).__code__)
+    with pytest.raises((AssertionError, ValueError)):
+        notices()
