@@ -246,7 +246,7 @@ def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, st
     "grace_s",
     type=Seconds(0, 86_400),
     default=60.0,
-    help="How long an agent may be disconnected before its services' tasks are replaced.",
+    help="How long an agent may be disconnected before its tasks of services and jobs are replaced.",
 )
 @option(
     "--healthy-after",

@@ -93,7 +93,7 @@ BUGS = {
     "a retry returns to the bad machine": (outcomes.following, "(*first.avoid, *blamed)", "()",
         jobs.test_a_retry_goes_to_another_machine),
     "a bad machine is fed": (avoid.suspected, "now < at", "False", bad_machine),
-    "lost outputs are computed twice": (progress.Progress._compute_again, "source.record.recomputed_at or", "",
+    "outputs are computed twice": (progress.Progress._compute_again, "source.record.recomputed_at or", "",
         jobs.test_lost_outputs_are_computed_again_once),
     "a dependency expires too early": (backlog.Backlog._expiring, "not self.is_awaited(source)", "True",
         jobs.test_a_job_is_kept_while_another_waits_for_it),

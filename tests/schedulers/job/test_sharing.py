@@ -342,8 +342,9 @@ def test_copies_that_choose_different_victims_stop_only_one():
 
 def test_one_large_victim_is_better_than_two_small_ones():
     world = World(7)
-    world.submit("small", world.step(count=4))
     world.submit("large", world.step(slots=3))
+    world.run(1)
+    world.submit("small", world.step(count=4))
     world.run(1)
     world.submit("urgent", world.step(slots=3), priority=9)
     world.run(100)
