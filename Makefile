@@ -3,7 +3,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo needs-root test test-quick conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo needs-root test test-quick conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -109,6 +109,10 @@ bench: $(STAMP) ## Measure beside etcd in the same run; CASE=lone measures one r
 
 bench-swarm: $(STAMP) ## Measure a service's scaling, update and repair beside Docker Swarm (as root)
 	@$(BIN)/python -m scripts.bench.swarm $(ARGS)
+
+bench-tasks: $(STAMP) ## Measure short tasks beside HyperQueue, Nomad and xargs (as root); CASE=one measures one row
+	@sh scripts/setup-bench-tasks $(abspath $(VENV))/peers $(BIN)/python
+	@$(BIN)/python -m scripts.bench.tasks --peers $(VENV)/peers $(CASE) $(ARGS)
 
 catch-up: $(STAMP) ## Measure what a node a million revisions behind, and compaction, cost the cluster
 	@$(BIN)/python -m scripts.bench.catch_up $(ARGS)
