@@ -68,7 +68,8 @@ def enclose(side: str, names: Sequence[str], peers: Path) -> Figures:
     before = _groups(folder)
     try:
         os.sync()  # a side is not to pay for the files of the one before
-        return dict(json.loads(subprocess.run(enclosed(reaped), stdout=subprocess.PIPE, check=True).stdout))
+        subprocess.run(enclosed(reaped), stdout=sys.stderr, check=True)
+        return dict(json.loads((folder / "figures.json").read_text()))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
         for group in sorted(_groups(folder) - before, reverse=True):
@@ -112,7 +113,8 @@ def main() -> int:
         parser.error("it needs root, for namespaces and control groups")
     names, peers = [name for name in ROWS if name in (options.rows or ROWS)], options.peers.resolve()
     if options.inside:
-        print(json.dumps(inside(options.only[0], options.inside, names, peers)))
+        measured = inside(options.only[0], options.inside, names, peers)
+        (options.inside / "figures.json").write_text(json.dumps(measured))
         return 0
     rounds: dict[str, dict[str, list[float]]] = {
         side: {} for side in SIDES if side in (options.only or SIDES)
