@@ -17,6 +17,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
+from itertools import takewhile
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -139,6 +140,7 @@ class Agent:
         self._unsettled: set[str] = set()
         self._steady: dict[str, LocalTask] = {}
         self._young: dict[str, float] = {}
+        """Until when each is, earliest first."""
         self._settled_until = float("-inf")
         self._records = InstanceReplica(
             journal,
@@ -218,6 +220,10 @@ class Agent:
                 self._unsettled = {*self._local, *(self._records.desired or ())}
                 self._steady.clear()
                 self._settled_until = now + LOOK_AGAIN_S
+            for task in list(takewhile(lambda task: self._young[task] <= now, self._young)):  # noqa: B023
+                del self._young[task]
+                self._unsettled.add(task)
+                self._steady.pop(task, None)
             view = self._view()
             if self._deregistered and is_empty(view):
                 self._empty.set()
@@ -234,6 +240,8 @@ class Agent:
             deadline = min(
                 decision.wake_at if decision.wake_at is not None else float("inf"),
                 self._retry_at,
+                self._reporter.due_at,
+                next(iter(self._young.values()), float("inf")),
                 self._settled_until,
             )
             with trio.move_on_at(deadline):
@@ -244,7 +252,6 @@ class Agent:
     def _view(self) -> View:
         pending = (self._local[task] for task in self._unsettled if task in self._local)
         now = trio.current_time()
-        self._young = {task: until for task, until in self._young.items() if now < until}
         cpu, memory = self.presence.room
         busy = busy_ports(waiting_ports(pending, self.machine.containers))
         return View(
@@ -263,7 +270,7 @@ class Agent:
             deregistered=self._deregistered,
             unsettled=self._unsettled,
             steady=self._steady.values(),
-            young=self._young,
+            young=self._young.keys(),
             now=now,
             wall=self.wall(),
             keep_stopped_s=self._keep_stopped_s if self.is_time_certain() else float("inf"),
@@ -403,10 +410,12 @@ class Agent:
     # -- towards the journal --------------------------------------------------------------
 
     def _report(self, reports: list[Report]) -> None:
-        for batch in self._reporter.batches(reports):
-            for report in batch:
-                self.traffic.publish(report.task, report.status)
-            self._nursery.start_soon(self._reporter.send, batch)
+        for report in self._reporter.add(reports):
+            self.traffic.publish(report.task, report.status)
+            if report.status.last_status is LastStatus.STOPPED:  # nothing more to do until the response
+                self._unsettled.discard(report.task)
+                self._young.pop(report.task, None)
+        self._reporter.flush(self._nursery, expects_more=bool(self._young))
 
     async def _fetch(self, name: str, revision: Revision) -> None:
         """Read a definition. The task that names it was placed while it was there."""

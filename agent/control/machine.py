@@ -142,6 +142,7 @@ class Machine:
     def _know(self, task: str, container: str, state: ContainerState) -> None:
         """Take in what there is of a container; wait for its end if it runs."""
         self.containers[task, container] = state
+        self._look_at(task)
         if state.phase is Phase.RUNNING:
             self._started.discard((task, container))
             self._under_way("watch", f"{task}/{container}", lambda: self._watch(task, container))

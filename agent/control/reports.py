@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -19,6 +19,8 @@ from journal.types import Revision
 
 REPORTS_MAX = 32
 """In one offer. One that is too large for the journal all the same is split, like one that is rejected."""
+GATHER_S = 0.01
+"""How long a report may wait for those of other short tasks."""
 REPAIR_S = 60.0
 
 
@@ -44,13 +46,26 @@ class Reporter:
         self._pause = pause
         self._log = log
         self._under_way: set[str] = set()
+        self._queued: list[Report] = []
+        self.due_at = float("inf")
+        """When ``flush`` must be called at the latest."""
 
-    def batches(self, reports: Sequence[Report]) -> Iterator[Sequence[Report]]:
-        """Yield those of tasks that have none under way; each batch must be passed to ``send``."""
+    def add(self, reports: Sequence[Report]) -> list[Report]:
+        """Queue those of tasks that have none under way, and return them."""
         fresh = [report for report in reports if report.task not in self._under_way]
         self._under_way.update(report.task for report in fresh)
-        for start in range(0, len(fresh), REPORTS_MAX):
-            yield fresh[start : start + REPORTS_MAX]
+        if fresh and not self._queued:
+            self.due_at = trio.current_time() + GATHER_S
+        self._queued += fresh
+        return fresh
+
+    def flush(self, nursery: trio.Nursery, *, expects_more: bool) -> None:
+        """Send what is queued, unless more is expected and may still be waited for."""
+        if expects_more and trio.current_time() < self.due_at and len(self._queued) < REPORTS_MAX // 2:
+            return
+        for start in range(0, len(self._queued), REPORTS_MAX):
+            nursery.start_soon(self.send, self._queued[start : start + REPORTS_MAX])
+        self._queued, self.due_at = [], float("inf")
 
     async def send(self, reports: Sequence[Report]) -> None:
         """Offer them together. If that fails, offer each alone at once, so that only the culprit waits."""

@@ -85,9 +85,9 @@ class View:
     """The tasks to look at; None: all. An earlier decision found the others settled or steady, and nothing
     is new about them. They are many: every task of the last hours."""
     steady: Collection[LocalTask] = ()
-    """Those of the others that run."""
-    young: Mapping[str, float] = field(default_factory=dict)
-    """Tasks that may be short: until when only their end is reported (monotonic)."""
+    """Those of the others that start or run."""
+    young: Set[str] = frozenset()
+    """Tasks that have just been started, and may be short: only their end is reported."""
     deregistered: bool = False
     """Whether the instance was deregistered, so that the agent is never connected again."""
     draining: Mapping[str, float] = field(default_factory=dict)
@@ -209,7 +209,7 @@ class Decision:
     settled: tuple[str, ...] = ()
     """Tasks with which there is nothing to do before they are old, or something is new about them."""
     steady: tuple[str, ...] = ()
-    """Tasks that run as desired and as reported: there is nothing to do until something is new about them."""
+    """Tasks that start or run, as desired: there is nothing to do until something is new about them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -400,8 +400,13 @@ def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: A
 
 
 def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: Mapping[str, str]) -> None:
-    if not here.stopping and view.now < view.young.get(here.local.id, view.now):
-        plan.wake(view.young[here.local.id])
+    is_steady = (
+        not here.stopping
+        and desired.record.desired_status is DesiredStatus.RUNNING
+        and all(state.phase in (Phase.STARTING, Phase.RUNNING) for state in here.states.values())
+    )
+    if here.local.id in view.young and not here.stopping:
+        plan.steady += [here.local.id] * is_steady
         return
     before = here.before.record if here.before is not None else None
     status = task_status(
@@ -418,11 +423,7 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
             plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
     elif is_news(before, status, stopping=here.stopping):
         plan.actions.append(Report(here.local.id, desired, status, here.before))
-    elif (
-        not here.stopping
-        and desired.record.desired_status is DesiredStatus.RUNNING
-        and all(state.phase is Phase.RUNNING for state in here.states.values())
-    ):
+    elif is_steady:
         plan.steady.append(here.local.id)
 
 

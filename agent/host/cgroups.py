@@ -148,11 +148,10 @@ class Cgroups:
         if (sandbox := local.definition.sandbox) is not None:
             memory = memory_mib(local.definition, local.task.overrides)
             return self.make_sandbox(local.id, container.name, memory_mib=memory, processes=sandbox.processes)
-        folders = sorted({root / group for root in self._roots.values()})
         events = "memory.oom_control" if self.version == 1 else "memory.events"
         return Group(
-            procs=tuple(str(folder / "cgroup.procs") for folder in folders),
-            events=str(self._roots["memory"] / group / events),
+            procs=tuple(sorted({f"{root}/{group}/cgroup.procs" for root in self._roots.values()})),
+            events=f"{self._roots['memory']}/{group}/{events}",
         )
 
     def make_sandbox(self, task: str, container: str, *, memory_mib: int, processes: int) -> Group:
@@ -212,15 +211,15 @@ class Cgroups:
                     _enable(folder)
 
     def _set_memory(self, group: str, hard_mib: int | None, soft_mib: int | None = None) -> None:
-        folder = self._roots["memory"] / group
+        folder = f"{self._roots['memory']}/{group}"
         hard = max(hard_mib, MEMORY_MIB_MIN) << 20 if hard_mib else None
         names = ("memory.limit_in_bytes", "memory.soft_limit_in_bytes")
         if self.version == 2:
             names = ("memory.max", "memory.low")
         if hard is not None:
-            _write(folder / names[0], hard)
+            _write(f"{folder}/{names[0]}", hard)
         if soft_mib:
-            _write(folder / names[1], soft_mib << 20)
+            _write(f"{folder}/{names[1]}", soft_mib << 20)
 
     def _set_swap(self, group: str, most_mib: int) -> None:
         """Limit swap, as far as the kernel counts it: one that does not says so by having no such file."""
@@ -245,12 +244,12 @@ class Cgroups:
 
     def _set_shares(self, group: str, cpu: int) -> None:
         shares = max(cpu, SHARES_MIN)
-        folder = self._roots["cpu"] / group
+        folder = f"{self._roots['cpu']}/{group}"
         if self.version == 1:
-            _write(folder / "cpu.shares", shares)
+            _write(f"{folder}/cpu.shares", shares)
         else:  # as systemd converts them: in proportion, and the default of one is the default of the other
             _write(
-                folder / "cpu.weight", min(max(shares * WEIGHT_DEFAULT // CPU_UNITS_A_CORE, 1), WEIGHT_MAX)
+                f"{folder}/cpu.weight", min(max(shares * WEIGHT_DEFAULT // CPU_UNITS_A_CORE, 1), WEIGHT_MAX)
             )
 
 
@@ -316,7 +315,7 @@ def _write_if_there(file: Path, value: object) -> None:
         _write(file, value)
 
 
-def _write(file: Path, value: object) -> None:
+def _write(file: Path | str, value: object) -> None:
     opened = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)  # a third of ``write_text``'s time
     try:
         os.write(opened, f"{value}".encode())

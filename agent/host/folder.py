@@ -23,7 +23,7 @@ import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -228,6 +228,7 @@ def volume_directory(folder: Path, name: str) -> Path:
     return folder / VOLUMES / name / VOLUME_DATA
 
 
+@lru_cache(maxsize=1024)
 def container_folder(agent_folder: Path, task: str, container: str) -> Path:
     """Return where a container's files are. Raises ``NameInvalid`` for a name that would lead elsewhere."""
     return agent_folder / "tasks" / check_name(task, "task") / check_name(container, "container")

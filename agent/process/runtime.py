@@ -46,6 +46,7 @@ from journal.program.pidfd import open_pidfd, send_signal
 
 POLL_S = 0.05
 RETRY_S = 1.0
+NOT_STARTED = ContainerState()
 
 
 class ProcessRuntime:
@@ -138,7 +139,7 @@ class ProcessRuntime:
             found = supervisor.network_of(str(folder))
             if found is None:
                 continue
-            if (read_json(folder / "spec.json") or {}).get("hasNetwork"):
+            if (read_json(f"{folder}/spec.json") or {}).get("hasNetwork"):
                 return found
             os.close(found)
             return None  # it began when its agent could not make networks
@@ -152,12 +153,12 @@ class ProcessRuntime:
         if phase is not Phase.RUNNING:
             return phase is Phase.STOPPED
         folder = self._attempt_folder(task, container)[0]
-        handle = _pidfd(read_json(folder / "supervisor.json"))
+        handle = _pidfd(read_json(f"{folder}/supervisor.json"))
         if handle is not None:  # one of release 0.2.0, which has only this container
             with _Closing(handle), suppress(ProcessLookupError):
                 send_signal(handle, signal.SIGUSR1 if kill else signal.SIGTERM)
             return True
-        process = read_json(folder / "process.json")
+        process = read_json(f"{folder}/process.json")
         if process is None or not is_alive(process):
             return False
         # The group's first process is alive, so the group is its own.
@@ -185,7 +186,7 @@ class ProcessRuntime:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_first, nursery.cancel_scope, self._until_ended, folder)
                 nursery.start_soon(_first, nursery.cancel_scope, self._check, folder, check, known.started_at)
-        if state.phase is not Phase.RUNNING:
+        if state.phase is not Phase.RUNNING and self._health:
             self._health.pop(self._attempt_folder(task, container)[0], None)
         return state
 
@@ -202,20 +203,19 @@ class ProcessRuntime:
 
     def _look(self, task: str, container: str) -> ContainerState:
         folder, attempt = self._attempt_folder(task, container)
-        state = _state(folder)
-        bindings: tuple[NetworkBinding, ...] = ()
-        interface = status = None
-        if state.phase is Phase.RUNNING:
-            spec = read_json(folder / "spec.json") or {}
-            bindings = tuple(NetworkBinding.from_map(each) for each in spec.get("networkBindings", ()))
-            interface = address_of(self._folder / "tasks" / task) if spec.get("hasNetwork") else None
-            if _health_check(folder) is not None:
-                known = self._health.get(folder)
-                status = known.status if known else HealthStatus.UNKNOWN
+        state = _state(folder) if os.access(folder, os.F_OK) else NOT_STARTED
+        if state.phase is not Phase.RUNNING:
+            return replace(state, attempt=attempt) if attempt else state
+        spec = read_json(f"{folder}/spec.json") or {}
+        interface = address_of(self._folder / "tasks" / task) if spec.get("hasNetwork") else None
+        status = None
+        if spec.get("healthCheck") and _health_check(folder) is not None:
+            known = self._health.get(folder)
+            status = known.status if known else HealthStatus.UNKNOWN
         return replace(
             state,
             attempt=attempt,
-            network_bindings=bindings,
+            network_bindings=tuple(NetworkBinding.from_map(each) for each in spec.get("networkBindings", ())),
             network_interfaces=(interface,) if interface else (),
             health=status,
         )
@@ -224,11 +224,11 @@ class ProcessRuntime:
         """Wait until a container may have ended. One whose supervisor was killed gets another."""
         if await _until_unsupervised(folder) or _state(folder).phase is not Phase.RUNNING:
             return
-        process = read_json(folder / "process.json")
+        process = read_json(f"{folder}/process.json")
         is_orphan = (folder / "output").exists() and not _is_locked(folder) and is_alive(process)
         if is_orphan and await self._supervisors.request(folder, {}, adopts=True):
             return
-        handle = _pidfd(read_json(folder / "supervisor.json"))
+        handle = _pidfd(read_json(f"{folder}/supervisor.json"))
         if handle is None:
             handle = _pidfd(process)
         if handle is None:
@@ -254,7 +254,7 @@ class ProcessRuntime:
 
     def _spec(self, local: LocalTask, name: str, base: Path, *, has_network: bool) -> dict[str, Any]:
         container = local.container(name)
-        first = read_json(base / "spec.json") or {}
+        first = read_json(f"{base}/spec.json") or {}
         told = tuple(NetworkBinding.from_map(each) for each in first.get("networkBindings", ()))
         group = self._cgroups.make(local, container) if self._cgroups is not None else None
         own = self._network.told if has_network and self._network is not None else {}
@@ -328,7 +328,7 @@ async def _first(scope: trio.CancelScope, act: Callable[..., Any], *arguments: A
 
 def _health_check(folder: Path) -> HealthCheck | None:
     """Return the health check of a container, None where it has none that is turned on."""
-    told = (read_json(folder / "spec.json") or {}).get("healthCheck")
+    told = (read_json(f"{folder}/spec.json") or {}).get("healthCheck")
     check = HealthCheck.from_map(told) if told else None
     return check if check is not None and health.command(check) is not None else None
 
@@ -339,9 +339,9 @@ def _state(folder: Path) -> ContainerState:
     if state is not None:
         return state
     is_supervised = _is_locked(folder)
-    process = read_json(folder / "process.json")
-    if not is_supervised and not (folder / "supervisor.json").exists():
-        return _ended(folder) or ContainerState()
+    process = read_json(f"{folder}/process.json")
+    if not is_supervised and not os.access(f"{folder}/supervisor.json", os.F_OK):
+        return _ended(folder) or NOT_STARTED
     if is_supervised or is_alive(process):
         return ContainerState(
             phase=Phase.RUNNING,
@@ -357,12 +357,12 @@ def _state(folder: Path) -> ContainerState:
 
 
 def _ended(folder: Path) -> ContainerState | None:
-    end = read_json(folder / "exit.json")
+    end = read_json(f"{folder}/exit.json")
     if end is None:
         return None
     if end.get("exitCode"):
         end |= read_verdict(folder) or {}
-    process = read_json(folder / "process.json")
+    process = read_json(f"{folder}/process.json")
     return ContainerState(
         phase=Phase.STOPPED,
         exit_code=end.get("exitCode"),

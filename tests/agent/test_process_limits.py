@@ -116,7 +116,7 @@ async def test_limits_are_set_and_groups_go_when_the_container_does(
     assert (memory / "main" / "memory.memsw.limit_in_bytes").read_text() == f"{64 << 20}\n", "no swap"
     assert (memory / "memory.limit_in_bytes").read_text() == f"{128 << 20}\n"
     assert (memory / "main" / "memory.limit_in_bytes").read_text() == f"{64 << 20}\n"
-    write.assert_any_call(memory / "main" / "memory.soft_limit_in_bytes", 32 << 20)
+    write.assert_any_call(f"{memory}/main/memory.soft_limit_in_bytes", 32 << 20)
     assert await runtime.signal("t1", "main", kill=True)
     await ended(runtime)
     assert not task.exists() and not memory.exists()
