@@ -11,6 +11,8 @@ down when it begins and when it is asked to end. At the end:
 * no running task was stopped by a fault: who was asked to end was asked by an update or a scaling,
   and the service that is only updated never had too few or too many tasks at any revision;
 * every stopped task has a reason;
+* the jobs that two teams submitted all the while have succeeded, unless they were cancelled; at every
+  revision quotas added up and each attempt had one outcome, which is what its task did;
 * of the requests that went to two services all the while, through two balancers that are killed too, none
   reached a task of another service, none hung, and none failed.
 
@@ -40,12 +42,15 @@ from typing import Any
 import trio
 from botocore.exceptions import BotoCoreError, ClientError
 
+from cluster.feed import follow
 from cluster.state import ClusterState
 from journal.client import connect
 from journal.commits import Commit
+from synod.chaos.jobs import JobLoad, problems
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.history.client import commit_json
 from synod.history.format import parse_commit
+from synod.history.jobs import JobHistory
 from synod.history.placements import Placements
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
@@ -88,13 +93,16 @@ class Report:
     revisions: int = 0
     steady_after_s: float = 0.0
     requests: int = 0
+    attempts: Counter[str] = field(default_factory=Counter)
+    """Of jobs, by outcome."""
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
+        attempts = ", ".join(f"{number} {what.lower()}" for what, number in sorted(self.attempts.items()))
         return (
             f"{harm}; {self.updates} updates ({self.calls_failed} calls failed), {self.started} tasks"
             f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
-            f" {self.requests} requests, all answered by their service"
+            f" {self.requests} requests, all answered by their service; attempts of jobs: {attempts}"
         )
 
 
@@ -121,6 +129,8 @@ class ControlChaos:
         self._order = itertools.count()
         self._down: set[str] = set()
         self._load: Load | None = None
+        self._jobs: JobLoad | None = None
+        self._jobs_file = folder / "jobs.log"
 
     # -- the cluster --------------------------------------------------------------------
 
@@ -148,6 +158,8 @@ class ControlChaos:
         self._wait_steady()
         wait_served(routes)
         self._load = Load(routes, REQUESTS_PER_S)
+        self._jobs_file.touch()
+        self._jobs = JobLoad(cluster, self._jobs_file, self.rng.getrandbits(32))
 
     def _call(self, operation: str, **parameters: Any) -> Any:
         """Call ECS, and repeat the call while faults of the control plane fail it."""
@@ -278,16 +290,20 @@ class ControlChaos:
         """Wait until everything is steady, and check what was promised. Raises ``Broken``."""
         self.cluster.wait_ready(READY_S)
         self.cluster.wait_agents(READY_S)
+        if self._jobs:
+            self._jobs.stop()
         began = time.monotonic()
         self._wait_steady()
         self.report.steady_after_s = time.monotonic() - began
         outcomes = self._load.stop() if self._load else []
         self.report.requests = len(outcomes)
         check_requests(outcomes)
+        trio.run(self._wait_for_jobs)
         commits, running = self._history()
         self.report.revisions = len(commits)
         check_history(commits)
         self._check_tasks(running)
+        self._check_jobs(commits)
         return self.report
 
     def _wait_steady(self) -> None:
@@ -298,21 +314,27 @@ class ControlChaos:
         if services := poll(unsteady, STEADY_S, pause_s_max=0.2):
             raise Broken("not steady: " + "; ".join(services))
 
+    async def _wait_for_jobs(self) -> None:
+        def unfinished(state: ClusterState) -> list[str]:
+            views = filter(None, (state.job("default", name) for name in state.jobs("default")))
+            return [view.id for view in views if not view.state.has_ended]
+
+        async with connect(self.cluster.endpoints, **self.cluster.terms) as journal, follow(journal) as feed:
+            with trio.move_on_after(STEADY_S):
+                await feed.until(lambda state: not unfinished(state))
+            left = unfinished(feed.state)
+        if left:
+            raise Broken(f"jobs have not ended: {', '.join(left)}")
+
+    def _check_jobs(self, commits: Sequence[Commit]) -> None:
+        history = JobHistory().fold(parse_commit(commit_json(commit)) for commit in commits)
+        self.report.attempts = Counter(history.outcomes.values())
+        if wrong := [*history.violations, *problems(history, self._jobs_file.read_text().splitlines())]:
+            raise Broken(wrong[0])
+
     def _history(self) -> tuple[list[Commit], set[str]]:
         """Return every commit there ever was, and the tasks that run."""
-
-        async def collect() -> list[Commit]:
-            commits: list[Commit] = []
-            async with connect(self.cluster.endpoints, **self.cluster.terms) as journal:
-                end = await journal.revision()
-                async with journal.tail(0) as tail:
-                    async for message in tail:
-                        commits += message.commits
-                        if message.last >= end:
-                            break
-            return commits
-
-        commits = trio.run(collect)
+        commits = trio.run(commits_of, self.cluster)
         state = folded(commits)
         running = {view.id for view in state.tasks("default") if view.last_status == "RUNNING"}
         return commits, running
@@ -338,7 +360,24 @@ class ControlChaos:
     def stop(self) -> None:
         if self._load:
             self._load.stop()
-        self.cluster.stop()
+        try:
+            if self._jobs:
+                self._jobs.stop()
+        finally:
+            self.cluster.stop()
+
+
+async def commits_of(cluster: LocalCluster) -> list[Commit]:
+    """Return every commit there ever was."""
+    commits: list[Commit] = []
+    async with connect(cluster.endpoints, **cluster.terms) as journal:
+        end = await journal.revision()
+        async with journal.tail(0) as tail:
+            async for message in tail:
+                commits += message.commits
+                if message.last >= end:
+                    break
+    return commits
 
 
 def check_requests(outcomes: Sequence[Outcome]) -> None:
@@ -357,7 +396,7 @@ def check_history(commits: Sequence[Commit]) -> None:
         raise Broken(violations[0])
     state = folded(commits, at_each=check_web())
     for view in state.tasks("default"):
-        if not view.stopped:
+        if not view.stopped or view.task.job:
             continue
         status = view.status
         reason = (status.stopped_reason if status else "") or ""

@@ -1,8 +1,8 @@
 """What the cluster promises, checked in the journal's history: no oversubscription, nothing placed twice.
 
 From the commits alone, revision by revision, and with an arithmetic of its own: what is left on an
-instance and what its tasks claim is always what it registered, nothing left is ever negative, no
-port is given out twice, and no task is on two instances.
+instance and what its tasks and holds claim is always what it registered, its tasks never claim more
+than that, no port is given out twice, and no task is on two instances.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ class Instance:
     left: dict[str, Any] | None = None
     tasks: dict[str, dict[str, Any]] = field(default_factory=dict)
     stopped: set[str] = field(default_factory=set)
+    holds: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def claims(self) -> list[dict[str, Any]]:
         return [task for task_id, task in self.tasks.items() if task_id not in self.stopped]
@@ -69,6 +70,10 @@ class Placements:
             instance.tasks[parts[4]] = record
         elif kind == "task":
             instance.tasks.pop(parts[4], None)
+        elif kind == "hold" and record is not None:
+            instance.holds[parts[4]] = record
+        elif kind == "hold":
+            instance.holds.pop(parts[4], None)
         elif kind == "status" and record is not None and record["lastStatus"] == STOPPED:
             instance.stopped.add(parts[4])
         return name
@@ -86,6 +91,7 @@ class Placements:
         claims = instance.claims()
         for resource in ("cpu", "memory"):
             left, claimed = instance.left[resource], sum(task[resource] for task in claims)
+            left += sum(hold[resource] * hold["tasks"] for hold in instance.holds.values())
             registered = instance.registered[resource]
             if left < 0 or left + claimed != registered:
                 text = f"{resource}: {left} left and {claimed} claimed of {registered}"

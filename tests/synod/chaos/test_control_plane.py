@@ -29,6 +29,7 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
     assert report.updates >= 4
     assert sum(report.harm.values()) >= 10, report.harm
     assert report.requests
+    assert report.attempts["SUCCEEDED"] and report.attempts["FAILED"], report.attempts
     assert report.started >= 2 * WEB_TASKS
 
 

@@ -1,0 +1,113 @@
+"""What jobs and quotas promise, checked in the journal's history at every revision.
+
+Like ``placements``, it reads the commits alone and shares no code with the scheduler.
+
+* No team is over its maximum, and its quota is its maximum minus its charges (if nobody lowers it).
+* A team's task is charged exactly while it runs (if no agent is of an earlier release).
+* No task of a job has two attempts that count at once, or an attempt after one that succeeded.
+* An attempt has one outcome, and has succeeded only if its task exited with 0.
+* When a job ends, every attempt of it has its outcome.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from synod.history.format import Commit
+from synod.history.model import decode
+
+UNLIMITED = 2**52
+Which = tuple[str, str, int]
+"""Job, step and index."""
+
+
+@dataclass(slots=True)
+class JobHistory:
+    """Folds the commits of one cluster, and remembers what was wrong."""
+
+    cluster: str = "default"
+    violations: list[str] = field(default_factory=list)
+    outcomes: dict[tuple[str, str, int, int], str] = field(default_factory=dict)
+    """By job, step, index and attempt."""
+    states: dict[str, str] = field(default_factory=dict)
+    """By job."""
+    _records: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """Shares, quotas, charges, tasks and statuses: by kind, and the last name in their key."""
+    _open: dict[Which, int] = field(default_factory=dict)
+    _succeeded: set[Which] = field(default_factory=set)
+    _placed: set[str] = field(default_factory=set)
+
+    def fold(self, commits: Iterable[Commit]) -> JobHistory:
+        for commit in commits:
+            changes = [(key.split("/"), value) for key, value, *_ in commit.changes]
+            ours = [(parts, value) for parts, value in changes if len(parts) > 3 and parts[1] == self.cluster]
+            # Outcomes first: the offer that records one may start the next attempt. A job's end comes last.
+            ours.sort(key=lambda change: (change[0][0] != "attempt", change[0][2] == "job"))
+            found = [
+                it for parts, value in ours for it in self._change(parts, decode(value) if value else None)
+            ]
+            if any(parts[2] in ("share", "quota", "charge", "task", "status") for parts, _ in ours):
+                found += self._judge_quotas()
+            self.violations += (f"revision {commit.revision}: {text}" for text in found)
+        return self
+
+    def _of(self, kind: str) -> dict[str, Any]:
+        return self._records.setdefault(kind, {})
+
+    def _change(self, parts: list[str], record: Any) -> Iterable[str]:
+        if parts[0] == "attempt" and record is not None:
+            yield from self._ended(parts[2], record)
+        elif parts[0] != "cluster":
+            return
+        elif parts[2] == "job" and parts[4:] == ["status"] and record is not None:
+            self.states[parts[3]] = state = record.get("state", "WAITING")
+            if state not in ("WAITING", "RUNNING"):
+                yield from (
+                    f"{it} has no outcome, but its job has ended" for it in self._open if it[0] == parts[3]
+                )
+        elif parts[2] in ("share", "quota", "charge", "task", "status"):
+            if record is None:
+                self._of(parts[2]).pop(parts[-1], None)
+                return
+            self._of(parts[2])[parts[-1]] = record
+            if parts[2] == "task" and "job" in record and parts[-1] not in self._placed:
+                self._placed.add(parts[-1])
+                yield from self._begun(record["job"])
+
+    def _begun(self, link: dict[str, Any]) -> Iterable[str]:
+        which = link["job"], link["step"], link["index"]
+        if which in self._open:
+            yield f"attempt {link['attempt']} of {which} began while another had no outcome"
+        if which in self._succeeded:
+            yield f"{which} began again after it had succeeded"
+        self._open[which] = link["attempt"]
+
+    def _ended(self, job: str, attempt: dict[str, Any]) -> Iterable[str]:
+        which = job, attempt["step"], attempt["index"]
+        if self._open.pop(which, None) != attempt["number"]:
+            yield f"attempt {attempt['number']} of {which} got an outcome, but was not running"
+        self.outcomes[*which, attempt["number"]] = attempt["outcome"]
+        if attempt["outcome"] == "SUCCEEDED":
+            self._succeeded.add(which)
+            status = self._of("status").get(attempt["task"], {})
+            if [each.get("exitCode") for each in status.get("containers", ())] != [0]:
+                yield f"{which} succeeded, but its task did not exit with 0"
+
+    def _judge_quotas(self) -> Iterable[str]:
+        charges, statuses = self._of("charge"), self._of("status")
+        for name, task in self._of("task").items():
+            counts = not task.get("abandoned") and statuses.get(name, {}).get("lastStatus") != "STOPPED"
+            if task.get("team") and counts != (name in charges):
+                yield f"task {name} {'runs without a charge' if counts else 'has ended and is still charged'}"
+        for team, share in self._of("share").items():
+            charged: Counter[str] = Counter()
+            for charge in charges.values():
+                charged.update(charge["amounts"] if charge["team"] == team else {})
+            quota, maximum = self._of("quota").get(team, {}), share.get("maximum", {})
+            for name in sorted({*charged, *quota, *maximum}):
+                most, left = maximum.get(name, UNLIMITED), quota.get(name, 0) + UNLIMITED
+                if charged[name] > most or charged[name] + left != most:
+                    yield f"team {team}: {name}: {charged[name]} charged and {left} left of {most}"
