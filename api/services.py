@@ -6,7 +6,20 @@ from typing import Any
 
 import trio
 
-from api import ec2, ecs, elbv2, events, logs, scheduler, secretsmanager, servicediscovery, sqs, ssm, sts
+from api import (
+    batch,
+    ec2,
+    ecs,
+    elbv2,
+    events,
+    logs,
+    scheduler,
+    secretsmanager,
+    servicediscovery,
+    sqs,
+    ssm,
+    sts,
+)
 from api.auth.policy.builtin import Builtin
 from api.commands.route import Commands
 from api.console.by_key import Inside
@@ -19,6 +32,7 @@ from api.stream.route import Stream
 from cluster.feed import SharedFeed
 
 SERVICES: tuple[Service[Any], ...] = (
+    batch.SERVICE,
     ec2.SERVICE,
     ecs.SERVICE,
     elbv2.SERVICE,

@@ -181,6 +181,16 @@ class Kind(StrEnum):
         "cluster/<cluster>/hold/<instance>/<hold>", "records.shares.Hold",
         "room that is kept for waiting tasks, until a deadline", scheduler="put delete")
 
+    # AWS Batch
+    JOB_DEFINITION = "job definition", Declaration(
+        "batch/definition/<job definition>", "records.batch.JobDefinition",
+        "one revision of a job definition, as `NAME-REVISION`", named_by="id")
+    JOB_QUEUE = "job queue", Declaration(
+        "batch/queue/<job queue>", "records.batch.JobQueue", "the cluster and priority of a queue's jobs")
+    SCHEDULING_POLICY = "scheduling policy", Declaration(
+        "batch/policy/<scheduling policy>", "records.batch.SchedulingPolicy",
+        "makes a queue's share identifiers take turns")
+
     # Load balancers
     SEEN_TARGETS = "target", Declaration(
         "cluster/<cluster>/target/<instance>/<task>/<process>", "records.SeenTargets",

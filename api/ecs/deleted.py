@@ -109,7 +109,7 @@ def definitions(state: ClusterState, before: float, now: float) -> Iterator[Offe
         if (is_highest and definition.is_erased) or (deleted_at >= before and not is_future(deleted_at, now)):
             continue
         if named is None:
-            named = set(_named_definitions(state))
+            named = set(named_definitions(state))
         if definition.name in named or state.has_tasks_of(definition.name):
             continue
         if is_highest:
@@ -132,7 +132,7 @@ def job_definitions(state: ClusterState, now: float) -> Iterator[Offer]:
         if not old.job_digest or old.status is DefinitionStatus.DELETE_IN_PROGRESS:
             continue
         if named is None:
-            named = set(_named_definitions(state))
+            named = set(named_definitions(state))
         if old.name in named or state.has_tasks_of(old.name):
             new = old if since is None else replace(old, unused_since=None)
         elif since is None or is_future(since, now):
@@ -146,7 +146,7 @@ def job_definitions(state: ClusterState, now: float) -> Iterator[Offer]:
             yield put_if(keys.task_definition(old.name), at.revision, new, f"collect definition {old.name}")
 
 
-def _named_definitions(state: ClusterState) -> Iterator[str]:
+def named_definitions(state: ClusterState) -> Iterator[str]:
     """Yield the task definitions of all services, jobs, queued runs and schedules."""
     for cluster in state.cluster_names():
         yield from (

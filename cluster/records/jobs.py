@@ -161,6 +161,8 @@ class Job(Record):
     owner: str = ""
     """Within a team and a priority, owners take turns."""
     priority: int = 0
+    rank: int = 0
+    """Among the jobs of one owner and priority, higher goes first. It never preempts."""
     submitted_at: float = 0.0
     source: str = ""
     """What submitted it, if no person did: ``schedule/nightly``."""

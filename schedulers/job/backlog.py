@@ -193,7 +193,9 @@ class Backlog:
         self._count(source, old, -1)
         view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
         new = _Entry(
-            demands=[(LaneKey(it.team, it.owner, it.priority, it.shape), it) for it in draft.demands],
+            demands=[
+                (LaneKey(it.team, it.owner, it.priority, it.shape, it.rank), it) for it in draft.demands
+            ],
             wake_at=draft.wake_at,
             team=view.job.team if view else "",
             preemptible=draft.preemptible,

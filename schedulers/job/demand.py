@@ -34,6 +34,7 @@ class Demand:
     team: str
     owner: str
     priority: int
+    rank: int = 0
     submitted_at: float
     waiting_since: float
     """Since when none of its tasks was placed, though they could have been."""

@@ -127,6 +127,7 @@ class JobDraft(Source):
                     team=job.team,
                     owner=job.owner,
                     priority=self.priorities[step.name],
+                    rank=job.rank,
                     submitted_at=job.submitted_at,
                     waiting_since=min(since, now),
                     need=replace(need, avoid=avoided) if avoided else need,

@@ -1,7 +1,7 @@
 """Whose turn it is. PURE.
 
 Teams go by ``cluster.sharing``. Within a team the highest priority goes first; then owners take turns, task
-by task; then the oldest.
+by task; then the highest ``Job.rank``; then the oldest.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ class LaneKey(NamedTuple):
     owner: str
     priority: int
     shape: Hashable
+    rank: int = 0
 
 
 class Lane:
@@ -59,7 +60,15 @@ class Turns:
     def back(self, lane: Lane) -> None:
         self._count += 1
         key, head = lane.key, lane.head
-        entry = (-key.priority, self._turn_of(key), head.submitted_at, head.source, self._count, lane)
+        entry = (
+            -key.priority,
+            self._turn_of(key),
+            -key.rank,
+            head.submitted_at,
+            head.source,
+            self._count,
+            lane,
+        )
         heapq.heappush(self._of_team.setdefault(key.team, []), entry)
 
     def serve(self, lane: Lane) -> None:

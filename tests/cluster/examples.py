@@ -174,6 +174,17 @@ RECORDS: dict[bytes, Any] = {
     keys.schedule_progress(C, "s"): {"through": NOW - 90, "open": ["r"], "missed": 1, "ranEarly": [NOW + 60]},
     keys.schedule_progress(C, "m"): {"through": NOW - 90, "futureChange": [NOW + 9000, THEN]},
     keys.scheduled_run(C, "s", "r"): {"dueAt": THEN, "state": "STARTED", "queued": "q1", "count": 2},
+    Kind.JOB_DEFINITION.key("d-0000000001"): {
+        "name": "d",
+        "revision": 1,
+        "taskDefinition": "d-batch:1",
+        "settings": {
+            "retryStrategy": {"attempts": 2, "evaluateOnExit": [{"action": "EXIT", "onReason": "*"}]}
+        },
+        "deregisteredAt": NOW - 86_400,
+    },
+    Kind.JOB_QUEUE.key("q"): {"cluster": C, "priority": 1, "schedulingPolicy": "p"},
+    Kind.SCHEDULING_POLICY.key("p"): {"tags": {"a": "b"}},
     keys.account_setting("a"): {"name": "a", "value": "b"},
     keys.balancer("lb"): {"name": "lb", "id": "0", "attributes": {"idle_timeout.timeout_seconds": "5"}},
     keys.listener("l"): {

@@ -39,6 +39,7 @@ from cluster.records import (
     resources,
     task_of,
 )
+from cluster.records.batch import JobDefinition, JobSettings, definition_id
 from cluster.records.events import Rule, rule_key
 from cluster.records.logs import LogGroupDeletion
 from cluster.records.names import Namespace, Registry
@@ -122,6 +123,13 @@ def work_for_all(name):
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
         keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
+        Kind.JOB_DEFINITION.key(definition_id(name, 1)): JobDefinition(
+            name=name,
+            revision=1,
+            task_definition=f"{name}:1",
+            settings=JobSettings(),
+            deregistered_at=LONG_AGO,
+        ),
         sent_key(name, "id"): Sent(id="m", position=0, sent_at=LONG_AGO),
         keys.LOG_GROUPS + name.encode() + keys.LOG_GROUP_DELETED: LogGroupDeletion(name=name, deleted_at=0.0),
         rule_key(name): Rule(name=name, schedule="rate(1 day)", targets={"t": target}, scheduled_at=LONG_AGO),
@@ -183,7 +191,7 @@ WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
-    "log-deletions": SWEEP_S + 0.1,
+    **dict.fromkeys(("log-deletions", "job-definitions"), SWEEP_S + 0.1),
 }
 """Every controller, and how long it may take when nothing is wrong."""
 

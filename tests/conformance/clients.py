@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 CONDA = Path(sys.prefix) / "conformance"
+AIRFLOW = Path(sys.prefix) / "conformance-airflow"
 """Where ``scripts/setup-conformance`` installs."""
 NODE_MODULES = Path(__file__).parents[1] / "api" / "node" / "node_modules"
 
@@ -32,10 +33,8 @@ def version_of(name: str) -> str:
     for file in (*CONDA.glob(f"conda-meta/{name}-[0-9]*.json"), NODE_MODULES / name / "package.json"):
         if file.exists():
             return json.loads(file.read_text())["version"]
-    try:
-        return metadata.version(name)
-    except metadata.PackageNotFoundError:
-        return "not installed"
+    path = [*sys.path, *map(str, AIRFLOW.glob("lib/*/site-packages"))]
+    return next((found.version for found in metadata.distributions(name=name, path=path)), "not installed")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

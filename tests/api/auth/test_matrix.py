@@ -35,6 +35,7 @@ SHARED = r"""
     ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
     | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
+    | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)
     | sqs:ListQueues | servicediscovery:(GetOperation|ListNamespaces|ListServices)
 """
 """What a team may do that is not about its own things."""
@@ -105,6 +106,15 @@ def by_the_way(name: str) -> Iterator[tuple[str, dict[str, Any]]]:
     yield "ecs:RegisterTaskDefinition", _defining(logConfiguration={"secretOptions": secrets})
     yield "ecs:RegisterTaskDefinition", _defining(repositoryCredentials={"credentialsParameter": name})
     yield "ecs:RegisterTaskDefinition", {**_defining(), "taskRoleArn": f"role/web/{name}"}
+    for container in (
+        {"secrets": secrets},
+        {"logConfiguration": {"secretOptions": secrets}},
+        {"jobRoleArn": name},
+    ):
+        yield "batch:RegisterJobDefinition", {"jobDefinitionName": "web", "containerProperties": container}
+    yield "batch:SubmitJob", {"jobQueue": name, "jobDefinition": "web"}
+    yield "batch:SubmitJob", {"jobQueue": "default", "jobDefinition": name}
+    yield "batch:CreateJobQueue", {"jobQueueName": "web", "schedulingPolicyArn": name}
     yield "ecs:UpdateService", {**service, "loadBalancers": [{"targetGroupArn": group}]}
     for target in (_running(cluster=name), _running(family=name), _running(role=name)):
         yield "events:PutTargets", {"Rule": "web", "Targets": [target]}

@@ -46,6 +46,7 @@ def arn(service: str, resource: str) -> str:
 SPACE = Namespace(name="web.internal")
 GROUP = arn("elasticloadbalancing", "targetgroup/web/1")
 GIVEN: dict[str, dict[str, Any]] = {
+    "batch": {"resourceArn": arn("batch", "job-queue/web")},
     "ecs": {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
         "resourceArn": arn("ecs", "service/web/api"),

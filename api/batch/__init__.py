@@ -1,0 +1,34 @@
+"""AWS Batch, as a translation to Synod's jobs. It has no scheduler, retry rule or fairness of its own.
+
+===============  ==========================================================================
+``definitions``  job definitions; ``containers``: their container in ECS's terms; ``sweep``
+``queues``       job queues and compute environments; ``policies``: scheduling policies
+``submit``       from SubmitJob to a ``Job`` of one step
+``jobs``         describing, listing and ending them; ``statuses`` and ``present``: the way back
+``rights``       what each operation needs
+===============  ==========================================================================
+"""
+
+from __future__ import annotations
+
+from api.aws import errors
+from api.aws.parameters import handlers_in
+from api.batch import definitions, jobs, policies, queues, rights, submit, tags
+from api.batch.arns import BatchArns
+from api.batch.sweep import Sweep
+from api.core.calls import Background, Service
+
+SERVICE = Service(
+    name="batch",
+    version="2016-08-10",
+    handlers=handlers_in(definitions, jobs, policies, queues, submit, tags),
+    arns=BatchArns,
+    permissions=rights.PERMISSIONS,
+    rights=rights.RIGHTS,
+    errors={
+        errors.INVALID: "ClientException",
+        errors.UNSUPPORTED: "ClientException",
+        errors.SERVER: "ServerException",
+    },
+    background=lambda api: Background([Sweep(api.settings)]),
+)

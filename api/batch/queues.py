@@ -1,0 +1,166 @@
+"""Job queues, and compute environments: each cluster is one. A queue only says what its jobs are given."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from api.aws import tags
+from api.aws.errors import invalid, shortened
+from api.aws.parameters import acts_on
+from api.batch import find
+from api.batch.arns import ENVIRONMENT, POLICY, QUEUE, check_new_name, name_of
+from api.batch.calls import NAMED_MAX, Call, Json, check_room, refuse, unsupported
+from api.batch.containers import UNITS_PER_VCPU
+from cluster.kinds import Kind
+from cluster.offers.common import delete_if, put_if
+from cluster.records import InstanceStatus
+from cluster.records.batch import JobQueue
+from cluster.state import ClusterState
+from journal.offers import Offer
+
+QUEUES_MAX = 1_000
+
+_CHANGEABLE = "state priority schedulingPolicyArn computeEnvironmentOrder(order computeEnvironment)"
+_REFUSED = {
+    "serviceEnvironmentOrder": "there are no service environments",
+    "jobStateTimeLimitActions": "jobs wait until they are cancelled, and statusReason says why they wait",
+}
+
+
+@acts_on(f"jobQueueName jobQueueType tags {_CHANGEABLE}", refused=" ".join(_REFUSED))
+async def create_job_queue(call: Call) -> Json:
+    name = check_new_name("jobQueueName", call.get("jobQueueName"))
+    if call.get("jobQueueType", "ECS") != "ECS":
+        raise unsupported(f"jobQueueType {call.get('jobQueueType')}", "expected ECS")
+    call.limited("computeEnvironmentOrder", NAMED_MAX)
+
+    def decide(state: ClusterState) -> Offer:
+        if name == find.DEFAULT_QUEUE:
+            raise invalid(f"The job queue {name} already exists.")
+        check_room(call, Kind.JOB_QUEUE, name, QUEUES_MAX)
+        return _put(call, state, name, JobQueue(tags=tags.merge({}, call.get("tags", {}))), 0)
+
+    await call.commit(decide)
+    return {"jobQueueName": name, "jobQueueArn": call.arns.of(QUEUE, name)}
+
+
+@acts_on(f"jobQueue {_CHANGEABLE}", refused=" ".join(_REFUSED))
+async def update_job_queue(call: Call) -> Json:
+    """Change what new jobs are given. Those that were submitted keep their cluster and priority."""
+
+    def decide(state: ClusterState) -> tuple[Offer, str]:
+        name, at = find.require_queue(state, call.get("jobQueue"))
+        if call.get("schedulingPolicyArn") and not at.record.scheduling_policy:
+            raise invalid(f"Job queue {name} was created without a scheduling policy, and cannot get one.")
+        return _put(call, state, name, at.record, at.revision), name
+
+    name = await call.change(decide)
+    return {"jobQueueName": name, "jobQueueArn": call.arns.of(QUEUE, name)}
+
+
+def _put(call: Call, state: ClusterState, name: str, queue: JobQueue, revision: int) -> Offer:
+    """Return the offer that writes a queue with the call's changes. Raises ``ApiError``."""
+    refuse(call.params, _REFUSED)
+    conditions = []
+    queue = replace(queue, priority=call.get("priority", queue.priority))
+    if call.get("state"):
+        queue = replace(queue, enabled=call.get("state") == "ENABLED")
+    if call.get("schedulingPolicyArn"):
+        policy, at = find.require_policy(state, call.get("schedulingPolicyArn"))
+        queue = replace(queue, scheduling_policy=policy)
+        conditions.append((Kind.SCHEDULING_POLICY.key(policy), at.revision))
+    if environments := call.get("computeEnvironmentOrder"):
+        if len(environments) > 1:
+            raise unsupported("More than one compute environment", "a job runs in one cluster")
+        cluster = name_of(ENVIRONMENT, environments[0]["computeEnvironment"])
+        if cluster not in find.environments(state):
+            raise invalid(
+                f"Compute environment {shortened(cluster)} does not exist: no cluster has that name."
+            )
+        queue = replace(queue, cluster=cluster, order=environments[0]["order"])
+    if problem := queue.problem():
+        raise invalid(f"{problem}.")
+    return put_if(Kind.JOB_QUEUE.key(name), revision, queue, f"{call.operation} {name}", *conditions)
+
+
+@acts_on("jobQueue")
+async def delete_job_queue(call: Call) -> Json:
+    """A submission is conditional on its queue's record, so a disabled queue gets no further job."""
+
+    def decide(state: ClusterState) -> Offer:
+        name, at = find.require_queue(state, call.get("jobQueue"))
+        if name == find.DEFAULT_QUEUE:
+            raise invalid("The default job queue cannot be deleted. It can be disabled.")
+        if at.record.enabled:
+            raise invalid(f"Job queue {name} is ENABLED: disable it first.")
+        if job := next((it for it in find.jobs_of_queue(state, name) if not it.view.state.has_ended), None):
+            raise invalid(f"Job queue {name} has unfinished jobs, such as {job.id}: terminate them first.")
+        return delete_if(Kind.JOB_QUEUE.key(name), at.revision, f"{call.operation} {name}")
+
+    await call.commit(decide)
+    return {}
+
+
+@acts_on("jobQueues maxResults nextToken")
+async def describe_job_queues(call: Call) -> Json:
+    queues = find.queues(call.state)
+    names, more = call.paginate(_among(call, "jobQueues", QUEUE, set(queues)))
+    return {"jobQueues": [_queue(call, name, queues[name].record) for name in names], **more}
+
+
+@acts_on("computeEnvironments maxResults nextToken")
+async def describe_compute_environments(call: Call) -> Json:
+    names, more = call.paginate(
+        _among(call, "computeEnvironments", ENVIRONMENT, find.environments(call.state))
+    )
+    return {"computeEnvironments": [_environment(call, name) for name in names], **more}
+
+
+def _among(call: Call, parameter: str, kind: str, existing: set[str]) -> set[str]:
+    """Return those of ``existing`` that a parameter names; all if it names none."""
+    named = {name_of(kind, given) for given in call.limited(parameter, NAMED_MAX, least=0)}
+    return existing & named if named else existing
+
+
+def _queue(call: Call, name: str, queue: JobQueue) -> dict[str, Any]:
+    environment = call.arns.of(ENVIRONMENT, queue.cluster)
+    is_valid = queue.cluster in find.environments(call.state)
+    return {
+        "jobQueueName": name,
+        "jobQueueArn": call.arns.of(QUEUE, name),
+        "jobQueueType": "ECS",
+        "state": "ENABLED" if queue.enabled else "DISABLED",
+        "status": "VALID" if is_valid else "INVALID",
+        "statusReason": "JobQueue Healthy" if is_valid else f"Cluster {queue.cluster} was deleted",
+        "priority": queue.priority,
+        "schedulingPolicyArn": call.arns.of(POLICY, queue.scheduling_policy)
+        if queue.scheduling_policy
+        else None,
+        "computeEnvironmentOrder": [{"order": queue.order, "computeEnvironment": environment}],
+        "jobStateTimeLimitActions": [],
+        "tags": queue.tags,
+    }
+
+
+def _environment(call: Call, cluster: str) -> dict[str, Any]:
+    active = (
+        it for it in call.state.instances(cluster) if it.registration and it.status is InstanceStatus.ACTIVE
+    )
+    vcpus = sum(view.record.capacity().cpu for view in active) // UNITS_PER_VCPU
+    return {
+        "computeEnvironmentName": cluster,
+        "computeEnvironmentArn": call.arns.of(ENVIRONMENT, cluster),
+        "ecsClusterArn": call.arns.ecs.cluster(cluster),
+        "type": "UNMANAGED",
+        "containerOrchestrationType": "ECS",
+        "state": "ENABLED",
+        "status": "VALID",
+        "statusReason": "ComputeEnvironment Healthy",
+        "unmanagedvCpus": vcpus,
+        "computeResources": {
+            "type": "EC2",
+            "maxvCpus": vcpus,
+        },  # Metaflow reads the type of every environment
+        "tags": {},
+    }

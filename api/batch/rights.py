@@ -1,0 +1,137 @@
+"""What each operation of Batch needs: its own action, and what the same would need in ECS.
+
+A job is tasks. So submitting one needs RunTask with its role and secrets, seeing one needs DescribeTasks,
+and ending one needs StopTask. A job that the caller may not see does not exist for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import islice
+from typing import Any
+
+from api.auth.policy.builtin import Json, Permissions, allow
+from api.auth.policy.charging import on_work
+from api.auth.policy.needs import Need, by_action
+from api.batch import containers, find
+from api.batch.arns import DEFINITION, JOB, POLICY, QUEUE, BatchArns, name_of, numbered, tagged_by
+from api.batch.calls import Call
+from api.batch.definitions import log_group_for
+from api.core import calls
+from api.ecs import rights as ecs
+from cluster.records.batch import JobDefinition
+
+Needs = calls.Needs[BatchArns]
+
+
+def may_see(call: Call, job: find.BatchJob) -> bool:
+    return call.who.may(_on_tasks(call, "ecs:DescribeTasks", job))
+
+
+def visible_job(call: Call, given: str) -> find.BatchJob | None:
+    job = find.job(call.state, given)
+    return job if job and may_see(call, job) else None
+
+
+def _on_tasks(call: Call, action: str, job: find.BatchJob) -> Need:
+    return on_work(call.arns, action, job.view.cluster, job.view.job.team, job.view.id)
+
+
+def _need(call: Call, kind: str, name: str) -> Need:
+    return Need(f"batch:{call.operation}", call.arns.of(kind, name))
+
+
+def _on(kind: str, parameter: str) -> Needs:
+    """Need the action on what a parameter names, if it is given."""
+    return lambda call: [_need(call, kind, name_of(kind, it)) for it in call.given(parameter).values()]
+
+
+def _on_queue(parameter: str) -> Needs:
+    return lambda call: (*_on(QUEUE, parameter)(call), *_on(POLICY, "schedulingPolicyArn")(call))
+
+
+def _on_definition(call: Call, given: str) -> Need:
+    at = find.definition(call.state, given)
+    return _need(
+        call, DEFINITION, f"{at.record.name}:{at.record.revision}" if at else name_of(DEFINITION, given)
+    )
+
+
+def _on_job(call: Call, given: str, action: str) -> Iterator[Need]:
+    yield _need(call, JOB, numbered(JOB, given)[0])
+    if job := visible_job(call, given):
+        yield _on_tasks(call, action, job)
+
+
+def _to_register(call: Call) -> Iterator[Need]:
+    """Need the role, secrets and log group as RegisterTaskDefinition does: others may run the revision."""
+    name = call.get("jobDefinitionName", "")
+    yield _need(call, DEFINITION, f"{name}:*")
+    params = containers.as_ecs(name, call.get("containerProperties", {}), log_group_for(call, name))
+    as_ecs: Any = replace(call, operation="RegisterTaskDefinition", params=params, arns=call.arns.ecs)  # type: ignore[arg-type]
+    yield from (need for need in ecs.RIGHTS[as_ecs.operation](as_ecs) if not need.action.startswith("ecs:"))
+
+
+def _to_run(call: Call, cluster: str, definition: JobDefinition) -> Iterator[Need]:
+    return ecs.to_run(
+        call.state, call.arns, cluster, definition.task_definition, None, call.api.teams.names()
+    )
+
+
+def to_run_in(call: Call, cluster: str, definition: JobDefinition) -> Iterable[Need]:
+    """Return the need to run a definition in a cluster, without those of its role and secrets."""
+    return islice(_to_run(call, cluster, definition), 1)
+
+
+def _to_submit(call: Call) -> Iterator[Need]:
+    name = name_of(QUEUE, call.get("jobQueue"))
+    yield _need(call, QUEUE, name)
+    yield _on_definition(call, call.get("jobDefinition"))
+    queue, at = find.queues(call.state).get(name), find.definition(call.state, call.get("jobDefinition"))
+    if queue and at:
+        yield from _to_run(call, queue.record.cluster, at.record)
+
+
+def _on_tagged(call: Call) -> Iterable[Need]:
+    kind, name = tagged_by(call.get("resourceArn"))
+    if kind == JOB:
+        return _on_job(call, name, f"ecs:{call.operation}")
+    return [_on_definition(call, name) if kind == DEFINITION else _need(call, kind, name)]
+
+
+_LISTINGS = (
+    *("DescribeComputeEnvironments", "DescribeJobDefinitions", "DescribeJobQueues", "DescribeJobs"),
+    *("DescribeSchedulingPolicies", "ListJobs", "ListSchedulingPolicies"),
+)
+_ON_TAGS = ("ListTagsForResource", "TagResource", "UntagResource")
+_ENDING = ("CancelJob", "TerminateJob")
+
+RIGHTS: Mapping[str, Needs] = {
+    **dict.fromkeys(_LISTINGS, by_action("batch")),
+    **dict.fromkeys(_ON_TAGS, _on_tagged),
+    **dict.fromkeys(_ENDING, lambda call: _on_job(call, call.get("jobId"), "ecs:StopTask")),
+    "SubmitJob": _to_submit,
+    "RegisterJobDefinition": _to_register,
+    "DeregisterJobDefinition": lambda call: [_on_definition(call, call.get("jobDefinition"))],
+    "CreateJobQueue": _on_queue("jobQueueName"),
+    "UpdateJobQueue": _on_queue("jobQueue"),
+    "DeleteJobQueue": _on(QUEUE, "jobQueue"),
+    "CreateSchedulingPolicy": _on(POLICY, "name"),
+    "UpdateSchedulingPolicy": _on(POLICY, "arn"),
+    "DeleteSchedulingPolicy": _on(POLICY, "arn"),
+}
+
+
+def _team(_cluster: str, _others: Sequence[str]) -> Iterator[Json]:
+    """Which jobs, and whether in the default queue's cluster, is decided by the permissions on tasks."""
+    yield allow([f"batch:{action}" for action in (*_ENDING, *_ON_TAGS)], f"arn:aws:batch:*:*:{JOB}/*")
+    yield allow(["batch:SubmitJob"], f"arn:aws:batch:*:*:{QUEUE}/{find.DEFAULT_QUEUE}")
+
+
+PERMISSIONS = Permissions(
+    read=("batch:Describe*", "batch:List*"),
+    shared=[f"batch:{action}" for action in _LISTINGS],
+    named={"batch:*": [f"{kind}/" for kind in (DEFINITION, QUEUE, POLICY)]},
+    team=_team,
+)

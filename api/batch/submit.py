@@ -1,0 +1,211 @@
+"""SubmitJob: a Batch job becomes a ``Job`` of one step, and the scheduler does the rest."""
+
+from __future__ import annotations
+
+from api.auth.policy.charging import TEAM_TAG, payer_of
+from api.aws import tags
+from api.aws.errors import invalid, shortened
+from api.aws.parameters import acts_on
+from api.batch import containers, find
+from api.batch.arns import JOB, check_new_name
+from api.batch.calls import Call, Json, record_of, refuse, unsupported
+from api.batch.definitions import NO_CONSUMABLES, ONE_CONTAINER, SETTINGS
+from api.batch.rights import to_run_in, visible_job
+from api.ecs.log_groups import check_log_groups
+from cluster.jobs import new_job_id
+from cluster.kinds import NAME, Kind
+from cluster.offers.jobs import submit_job as submitting
+from cluster.records import DefinitionStatus, QueuedRun, TaskDefinition, TaskOverride
+from cluster.records.batch import (
+    BatchSubmission,
+    JobDefinition,
+    JobDependency,
+    JobQueue,
+    JobSettings,
+    RetryStrategy,
+)
+from cluster.records.jobs import Dependency, Job, Outcome, RetryRule, Step
+from cluster.state import ClusterState
+from journal.offers import Offer
+
+STEP = "main"
+ARRAY_SIZE_MIN, ARRAY_SIZE_MAX = 2, 10_000
+DEPENDENCIES_MAX = 20
+SEQUENTIAL, N_TO_N = "SEQUENTIAL", "N_TO_N"
+
+_REFUSED = {
+    "nodeOverrides eksPropertiesOverride ecsPropertiesOverride": ONE_CONTAINER,
+    "consumableResourcePropertiesOverride": NO_CONSUMABLES,
+}
+
+
+@acts_on(
+    f"""jobName jobQueue jobDefinition shareIdentifier schedulingPriorityOverride arrayProperties.size
+    dependsOn(jobId type) containerOverrides({containers.OVERRIDABLE}) {SETTINGS} tags""",
+    refused=f"{' '.join(_REFUSED)} containerOverrides.instanceType",
+)
+async def submit_job(call: Call) -> Json:
+    name = check_new_name("jobName", call.get("jobName"))
+    refuse(call.params, _REFUSED)
+
+    def decide(state: ClusterState) -> tuple[Offer, str]:
+        queue_name, queue = find.require_queue(state, call.get("jobQueue"))
+        definition = find.require_definition(state, call.get("jobDefinition"))
+        # The queue may have been given another cluster since the permissions were checked.
+        call.who.require(to_run_in(call, queue.record.cluster, definition.record), call.arns.account)
+        _check_queue(call, queue_name, queue.record)
+        job_id = _new_id(call, name)
+        job = _job(call, job_id, queue_name, queue.record, definition.record)
+        offer = submitting(queue.record.cluster, job_id, job)
+        unchanged = (
+            (Kind.JOB_QUEUE.key(queue_name), queue.revision),
+            (Kind.JOB_DEFINITION.key(definition.record.id), definition.revision),
+        )
+        return offer._replace(expect=(*offer.expect, *unchanged)), job_id
+
+    job_id = await call.change(decide)
+    return {"jobId": job_id, "jobName": name, "jobArn": call.arns.of(JOB, job_id)}
+
+
+def _check_queue(call: Call, name: str, queue: JobQueue) -> None:
+    share = call.get("shareIdentifier")
+    if not queue.enabled:
+        raise invalid(f"Job queue {name} is DISABLED.")
+    if queue.cluster not in find.environments(call.state):
+        raise invalid(f"Job queue {name} is INVALID: its cluster {queue.cluster} was deleted.")
+    if not queue.scheduling_policy:
+        why = f"job queue {name} has no scheduling policy, so it is first in, first out"
+        refuse(call.params, {"shareIdentifier schedulingPriorityOverride": why})
+    elif not share:
+        raise invalid(f"shareIdentifier is required: job queue {name} has a scheduling policy.")
+    elif not NAME.fullmatch(share):
+        raise invalid("shareIdentifier: expected 1 to 255 letters, digits, hyphens and underscores.")
+
+
+def _new_id(call: Call, name: str) -> str:
+    """Batch names a job without its cluster, so no cluster may have the id."""
+    while True:
+        job_id = new_job_id(name, call.api.rng)
+        if not any(job_id in call.state.jobs(cluster) for cluster in call.state.cluster_names()):
+            return job_id
+
+
+def _job(call: Call, job_id: str, queue_name: str, queue: JobQueue, definition: JobDefinition) -> Job:
+    size, cluster = call.get("arrayProperties", {}).get("size"), queue.cluster
+    if size is not None and not ARRAY_SIZE_MIN <= size <= ARRAY_SIZE_MAX:
+        raise invalid(f"arrayProperties.size {size} is outside {ARRAY_SIZE_MIN} to {ARRAY_SIZE_MAX}.")
+    dependencies = call.limited("dependsOn", DEPENDENCIES_MAX, least=0)
+    submission = BatchSubmission(
+        queue=queue_name,
+        definition=definition.name,
+        revision=definition.revision,
+        settings=_settings(call, definition.settings),
+        is_array=size is not None,
+        share_identifier=call.get("shareIdentifier", ""),
+        depends_on=tuple(record_of(JobDependency, each) for each in dependencies),
+        tags=tags.merge({}, call.get("tags", {})),
+    )
+    settings, share = submission.settings, submission.share_identifier
+    team = submission.tags.get(TEAM_TAG) or (share if share in call.state.shares(cluster) else "")
+    payer, task = payer_of(call.who, call.state, cluster, team), _task_definition(call.state, definition)
+    check_log_groups(call.api.teams.names(), task, cluster)
+    container = containers.override(
+        task.container_definitions[0], call.get("containerOverrides", {}), settings.parameters
+    )
+    propagated = {**definition.tags, **submission.tags} if settings.propagate_tags else {}
+    run = QueuedRun(
+        task_definition=task.name,
+        count=size or 1,
+        overrides=TaskOverride(container_overrides=(container,)),
+        tags=tags.merge((), propagated),
+    )
+    retries = settings.retry_strategy or RetryStrategy()
+    step = Step(
+        name=STEP,
+        run=payer.run(run, task),
+        after=tuple(filter(None, (_dependency(call, cluster, it, size) for it in submission.depends_on))),
+        sequential=any(not each.job_id for each in submission.depends_on),
+        attempts=retries.attempts,
+        retry_rules=retry_rules(retries),
+        timeout_s=settings.timeout.attempt_duration_seconds if settings.timeout else None,
+        variables=_variables(job_id, queue_name, cluster, size),
+    )
+    return Job(
+        name=call.get("jobName"),
+        steps=(step,),
+        team=payer.team,
+        owner=f"batch/{queue_name}/{share}" if share else f"batch/{queue_name}",
+        priority=queue.priority,
+        rank=(settings.scheduling_priority or 0) if share else 0,
+        submitted_at=call.now(),
+        dialect={find.DIALECT: submission.to_map()},
+    )
+
+
+def _settings(call: Call, defaults: JobSettings) -> JobSettings:
+    """Parameters override the definition's one by one; everything else overrides it as a whole."""
+    fields = defaults.to_map() | {
+        name: value
+        for name, value in call.given("retryStrategy", "timeout", "propagateTags").items()
+        if value != {}
+    }
+    fields["parameters"] = {**defaults.parameters, **call.get("parameters", {})}
+    fields["schedulingPriority"] = call.get("schedulingPriorityOverride", defaults.scheduling_priority)
+    return record_of(JobSettings, fields)
+
+
+def _task_definition(state: ClusterState, definition: JobDefinition) -> TaskDefinition:
+    name = f"{definition.name}:{definition.revision}"
+    if not definition.is_active:
+        raise invalid(f"Job definition {name} is INACTIVE.")
+    at = state.definition(definition.task_definition)
+    if at is None or at.record.status is not DefinitionStatus.ACTIVE:
+        why = f"its task definition {definition.task_definition} was deregistered"
+        raise invalid(f"Job definition {name} cannot run: {why}. Register it again.")
+    return at.record
+
+
+def _dependency(call: Call, cluster: str, given: JobDependency, size: int | None) -> Dependency | None:
+    """None: it is the array's own order, and names no job."""
+    if not given.job_id:
+        if given.type != SEQUENTIAL or size is None:
+            raise invalid(f"dependsOn: jobId is required, except for the type {SEQUENTIAL} in an array job.")
+        return None
+    other = visible_job(call, given.job_id)
+    if other is None:
+        raise invalid(f"dependsOn: job {shortened(given.job_id)} does not exist.")
+    if other.child is not None:
+        raise unsupported(f"dependsOn {other.id}", f"depend on the whole array, or use {N_TO_N}")
+    if other.view.cluster != cluster:
+        raise unsupported(
+            f"dependsOn {other.id}", f"it runs in cluster {other.view.cluster}, not in {cluster}"
+        )
+    if given.type == N_TO_N and not (other.is_parent and other.step.count == size):
+        raise invalid(f"dependsOn {other.id}: {N_TO_N} needs two array jobs of the same size.")
+    return Dependency(job=other.id, step=other.step.name, each=given.type == N_TO_N)
+
+
+def retry_rules(strategy: RetryStrategy) -> tuple[RetryRule, ...]:
+    """Batch never retries an attempt that timed out, whatever ``evaluateOnExit`` says."""
+    rules = (
+        RetryRule(
+            retry=rule.action.upper() == "RETRY",
+            exit_code=rule.on_exit_code,
+            reason=rule.on_reason,
+            stopped_reason=rule.on_status_reason,
+        )
+        for rule in strategy.evaluate_on_exit
+    )
+    return RetryRule(retry=False, outcome=Outcome.TIMED_OUT), *rules
+
+
+def _variables(job_id: str, queue: str, cluster: str, size: int | None) -> dict[str, str]:
+    variables = {
+        "AWS_BATCH_JOB_ID": job_id if size is None else f"{job_id}:{{index}}",
+        "AWS_BATCH_JOB_ATTEMPT": "{attempt}",
+        "AWS_BATCH_JQ_NAME": queue,
+        "AWS_BATCH_CE_NAME": cluster,
+    }
+    if size is not None:
+        variables |= {"AWS_BATCH_JOB_ARRAY_INDEX": "{index}", "AWS_BATCH_JOB_ARRAY_SIZE": str(size)}
+    return variables

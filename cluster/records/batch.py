@@ -1,0 +1,157 @@
+"""What AWS Batch has besides jobs. No scheduler reads these: the API translates them into a ``Job``. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from cluster.codec import Record, empty_map
+from cluster.keys import DEFAULT_CLUSTER, PRIORITY_MAX, NameInvalid, split_definition
+from cluster.kinds import NAME
+
+ATTEMPTS_MAX = 10
+EXIT_RULES_MAX = 5
+PATTERN_CHARACTERS_MAX = 512
+TIMEOUT_S_MIN = 60
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExitRule(Record):
+    """An entry of ``evaluateOnExit``."""
+
+    action: str
+    on_exit_code: str = ""
+    on_reason: str = ""
+    on_status_reason: str = ""
+
+    def problem(self) -> str | None:
+        patterns = self.on_exit_code, self.on_reason, self.on_status_reason
+        if self.action.upper() not in ("RETRY", "EXIT"):
+            return f"action: expected RETRY or EXIT, got {self.action[:40]!r}"
+        if not any(patterns):
+            return "expected at least one of onExitCode, onReason and onStatusReason"
+        if any(len(pattern) > PATTERN_CHARACTERS_MAX or "*" in pattern[:-1] for pattern in patterns):
+            return f"a pattern has at most {PATTERN_CHARACTERS_MAX} characters, and * only at its end"
+        if self.on_exit_code.removesuffix("*").strip("0123456789"):
+            return f"onExitCode: expected digits, got {self.on_exit_code[:40]!r}"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetryStrategy(Record):
+    attempts: int = 1
+    evaluate_on_exit: tuple[ExitRule, ...] = ()
+
+    def problem(self) -> str | None:
+        if not 1 <= self.attempts <= ATTEMPTS_MAX:
+            return f"attempts {self.attempts} is outside 1 to {ATTEMPTS_MAX}"
+        if len(self.evaluate_on_exit) > EXIT_RULES_MAX:
+            return f"evaluateOnExit has at most {EXIT_RULES_MAX} entries"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timeout(Record):
+    attempt_duration_seconds: int | None = None
+
+    def problem(self) -> str | None:
+        if self.attempt_duration_seconds is not None and self.attempt_duration_seconds < TIMEOUT_S_MIN:
+            return f"attemptDurationSeconds {self.attempt_duration_seconds} is below {TIMEOUT_S_MIN}"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobSettings(Record):
+    """What a job definition says and SubmitJob may override, apart from the container."""
+
+    parameters: Mapping[str, str] = empty_map()
+    retry_strategy: RetryStrategy | None = None
+    timeout: Timeout | None = None
+    scheduling_priority: int | None = None
+    propagate_tags: bool | None = None
+
+    def problem(self) -> str | None:
+        if not 0 <= (self.scheduling_priority or 0) <= PRIORITY_MAX:
+            return f"the scheduling priority {self.scheduling_priority} is outside 0 to {PRIORITY_MAX}"
+        return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobDefinition(Record):
+    """Never changed once registered, but for ``deregistered_at`` and ``tags``."""
+
+    name: str
+    revision: int
+    task_definition: str
+    """``family:revision`` of what its jobs run. That is created, deregistered and deleted with this."""
+    container_properties: Mapping[str, Any] = empty_map()
+    """As they were sent."""
+    platform_capabilities: tuple[str, ...] = ()
+    settings: JobSettings
+    tags: Mapping[str, str] = empty_map()
+    deregistered_at: float | None = None
+
+    @property
+    def id(self) -> str:
+        return definition_id(self.name, self.revision)
+
+    @property
+    def is_active(self) -> bool:
+        return self.deregistered_at is None
+
+    def problem(self) -> str | None:
+        try:
+            split_definition(self.task_definition)
+            split_definition(f"{self.name}:{self.revision}")
+        except NameInvalid as error:
+            return str(error)
+        return None
+
+
+def definition_id(name: str, revision: int) -> str:
+    """Return the last name in a job definition's key. A name's revisions sort by number."""
+    return f"{name}-{revision:010d}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobQueue(Record):
+    cluster: str = DEFAULT_CLUSTER
+    order: int = 1
+    """Of its one compute environment."""
+    priority: int = 0
+    enabled: bool = True
+    scheduling_policy: str = ""
+    tags: Mapping[str, str] = empty_map()
+
+    def problem(self) -> str | None:
+        if not 0 <= self.priority <= PRIORITY_MAX:
+            return f"priority {self.priority} is outside 0 to {PRIORITY_MAX}"
+        return None if NAME.fullmatch(self.cluster) else "cluster: expected a name"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SchedulingPolicy(Record):
+    fairshare_policy: Mapping[str, Any] = empty_map()
+    """As it was sent."""
+    tags: Mapping[str, str] = empty_map()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobDependency(Record):
+    job_id: str = ""
+    type: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchSubmission(Record):
+    """What SubmitJob said, as DescribeJobs shows it again. It is kept in ``Job.dialect``."""
+
+    queue: str
+    definition: str
+    revision: int
+    settings: JobSettings
+    is_array: bool = False
+    share_identifier: str = ""
+    depends_on: tuple[JobDependency, ...] = ()
+    tags: Mapping[str, str] = empty_map()
