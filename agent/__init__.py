@@ -1,6 +1,7 @@
 """Runs tasks on one machine and reports what became of them. From the top; each imports only what is below:
 
 * ``main``: the program. ``runtimes`` sets up the runtime that its ``options`` name.
+* ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
 * ``client``: what calls an agent, for logs, commands in containers and volumes.
 * ``dns``: the DNS server. ``serve``: the other listeners, for tasks, this machine and the cluster.
 * ``control``: the control loop, registration and lease.

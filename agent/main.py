@@ -25,6 +25,9 @@ from agent.control.presence import AgentError, Foreign
 from agent.control.succession import succeed, until_adopted
 from agent.control.surroundings import Surroundings
 from agent.decide.model import ContainerState, LocalTask
+from agent.directories.keeper import DirectoryKeeper
+from agent.directories.model import SHARED
+from agent.directories.start import keep_directories
 from agent.dns.listening import ROUTED
 from agent.dns.start import serve_names
 from agent.docker import DockerRuntime
@@ -35,6 +38,7 @@ from agent.host.folder import AgentFolder, FolderError
 from agent.host.size import Size, measure
 from agent.logs.engine import of_engine
 from agent.logs.keeper import LogKeeper
+from agent.logs.preface import with_preface
 from agent.logs.retention import Limits
 from agent.logs.rules import read_rules
 from agent.logs.serve import answering, listen_for_logs
@@ -189,7 +193,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             log=log,
             lease_ttl_s=options.lease_ttl_s,
             keep_stopped_s=options.keep_stopped_s,
-            file_systems=options.file_systems,
+            file_systems=options.task_file_systems,
         )
         agent.confinement = options.confinement
         agent.is_time_certain, agent.machine_wall = clock.certain.is_set, time.time
@@ -248,7 +252,6 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             strays=agent.strays,
             log=log,
         )
-        agent.leaving = partial(_leave, volumes, keeper)
         agent.giver.of_volumes = volumes.provide
         nursery.start_soon(volumes.run, agent.presence.has_connected)
         port = Port(
@@ -260,6 +263,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             log,
             volumes,
         )
+        directories = await keep_directories(options, folder, agent, port, journal, access, nursery, log)
+        agent.leaving = partial(_leave, directories, volumes, keeper)
         nursery.start_soon(port.serve, sockets, journal)
         _show(agent, watched, options)
         if options.introspection != OFF:
@@ -274,7 +279,10 @@ async def _checkpoint(folder: AgentFolder) -> None:
     await trio.to_thread.run_sync(folder.checkpoint())
 
 
-async def _leave(volumes: VolumeKeeper, logs: LogKeeper, local: LocalTask) -> None:
+async def _leave(
+    directories: DirectoryKeeper, volumes: VolumeKeeper, logs: LogKeeper, local: LocalTask
+) -> None:
+    await directories.leave(local)
     await volumes.leave(local)
     await logs.leave(local)
 
@@ -297,7 +305,7 @@ async def _log_keeper(
         bytes_max=options.kept_logs_bytes_max,
         plain_bytes_max=options.log_bytes_max * options.log_files_max,
     )
-    source = None if engine is None else of_engine(engine)
+    source = None if engine is None else with_preface(folder.path, of_engine(engine))
     states = agent.machine.containers
     keeper = await trio.to_thread.run_sync(
         partial(LogKeeper, folder.path, source, lambda: agent.local, states, limits, wall=wall, log=log)
@@ -349,8 +357,8 @@ def registration_of(
         **(machine_attributes() if known is None else known),
         "os": "linux",
         "runtime": str(options.runtime),
-        JOB_DIRECTORIES.attribute: "",
-        **{FILE_SYSTEM + name: folder for name, folder in options.file_systems.items()},
+        JOB_DIRECTORIES.attribute: SHARED if options.shared_jobs else "",
+        **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},
         **options.attributes,
     }
     return ContainerInstance(

@@ -16,6 +16,7 @@ from agent.dns.listening import parse_server
 from agent.docker import Pull
 from agent.docker.api import SOCKET_DEFAULT
 from agent.docker.images import ImageLimits
+from agent.host import job_directories
 from agent.host.cgroups import PARENT_DEFAULT
 from agent.logs.archive import BYTES_MAX_DEFAULT, KEEP_DAYS_DEFAULT
 from agent.process.spec import (
@@ -71,6 +72,12 @@ class AgentOptions(ProgramOptions):
     """Without ``awslogs``, a log is kept in this many files of this size, unless its definition sets them."""
     log_buffer_bytes_max: int = LOG_BUFFER_BYTES_DEFAULT
     """How much of a container's ``awslogs`` output can wait for the agent to collect it."""
+    job_directory_bytes_max: int = job_directories.DIRECTORY_BYTES_MAX_DEFAULT
+    """Of the files in a task's ``SYNOD_OUTPUT``, and of those in its ``SYNOD_CHECKPOINT``."""
+    kept_job_bytes_max: int = job_directories.KEPT_BYTES_MAX_DEFAULT
+    """What saved outputs and checkpoints may take on this machine together."""
+    job_data_wait_s: float = job_directories.WAIT_S_DEFAULT
+    """How long an agent that has an input or a checkpoint may be unreachable before that counts as lost."""
     runtime: RuntimeKind = RuntimeKind.PROCESS
     confine: bool = False
     """Run only tasks that cannot take this machine over: ``cluster.confinement``."""
@@ -113,11 +120,13 @@ class AgentOptions(ProgramOptions):
             "log_bytes_max",
             "log_files_max",
             "log_buffer_bytes_max",
+            "job_directory_bytes_max",
+            "kept_job_bytes_max",
         ):
             value = getattr(self, name)
             if value is not None and value <= 0:
                 raise ValueError(f"{name} must be positive, not {value}")
-        for name in ("keep_stopped_s", "keep_logs_days", "kept_logs_bytes_max"):
+        for name in ("keep_stopped_s", "keep_logs_days", "kept_logs_bytes_max", "job_data_wait_s"):
             if getattr(self, name) < 0:
                 raise ValueError(f"{name} must not be negative, but is {getattr(self, name)}")
         if self.cgroup_parent and not _CGROUP.fullmatch(self.cgroup_parent):
@@ -166,6 +175,16 @@ class AgentOptions(ProgramOptions):
                 unprivileged_user(user)
             except Unfit as error:
                 raise ValueError(f"--allow-user {user!r}: {error}") from None
+
+    @property
+    def shared_jobs(self) -> str | None:
+        """Return the mount point of the shared file system for jobs' outputs and checkpoints."""
+        return self.file_systems.get(job_directories.SHARED_VOLUME)
+
+    @property
+    def task_file_systems(self) -> dict[str, str]:
+        """Return those that tasks may use. That of jobs has every team's data."""
+        return {name: at for name, at in self.file_systems.items() if name != job_directories.SHARED_VOLUME}
 
     @property
     def confinement(self) -> Confinement | None:

@@ -61,7 +61,7 @@ async def open_runtime(
             # What is collected is deleted from a spool, so it can be as large as the store at no cost.
             logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
             cgroups=cgroups,
-            file_systems=options.file_systems,
+            file_systems=options.task_file_systems,
             network=network,
             is_confined=options.confine,
         )
@@ -99,7 +99,7 @@ async def open_runtime(
         # systemd's driver wants slices, which are systemd's to make: then limits are each container's.
         cgroups=cgroups if driver == "cgroupfs" else None,
         credentials=Credentials(log),
-        file_systems=options.file_systems,
+        file_systems=options.task_file_systems,
         network=network,
         gpus_total=options.resources.get(GPU, 0),
         is_confined=options.confine,
@@ -111,7 +111,7 @@ async def open_runtime(
     size = Size(info["NCPU"] * CPU_UNITS_A_CORE, info["MemTotal"] >> 20)
     known = machine_attributes(info.get("Architecture", ""), info.get("OSType", LINUX))
     able = docker_capabilities(
-        engine, info, has_file_systems=bool(options.file_systems), is_confined=options.confine
+        engine, info, has_file_systems=bool(options.task_file_systems), is_confined=options.confine
     )
     known |= await at_docker.sandboxes.probe(info, instance)
     if reason := at_docker.sandboxes.gvisor_error:

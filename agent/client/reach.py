@@ -9,7 +9,8 @@ import trio
 
 from agent.net.keepalive import notice_loss
 from cluster.ops import ClusterError
-from journal.endpoints import host_of
+from journal.endpoints import host_of, host_port
+from journal.security.access import Access
 from journal.security.credentials import Credentials, host_name_of, identity_of
 from journal.security.identity import Role
 
@@ -19,6 +20,22 @@ SPEAKS_PLAIN = "it has no TLS: start it with an identity"
 
 class AgentAway(ClusterError):
     """An agent cannot be spoken to; the text says why."""
+
+
+async def connect(access: Access | None, address: str, instance: str) -> trio.abc.Stream:
+    """Return a connection to an instance's agent; without ``access``, in plaintext. Raises ``AgentAway``."""
+    peer = f"the agent of instance {instance}"
+    if not address:
+        raise AgentAway(f"{peer} has no port: it runs with --logs off")
+    if access is not None:
+        return await reach(access.credentials, address, instance)
+    try:
+        with trio.fail_after(OPEN_S_MAX):
+            stream = await trio.open_tcp_stream(*host_port(address))
+    except (OSError, ValueError, trio.TooSlowError) as error:
+        raise AgentAway(f"{peer} at {address} cannot be reached: {str(error) or 'timeout'}") from None
+    notice_loss(stream)
+    return stream
 
 
 async def reach(credentials: Credentials, address: str, instance: str) -> trio.SSLStream[trio.SocketStream]:

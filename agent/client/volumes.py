@@ -10,9 +10,8 @@ from typing import Any
 
 import trio
 
-from agent.client.reach import OPEN_S_MAX, AgentAway, reach
+from agent.client.reach import AgentAway, connect
 from agent.client.sessions import upgraded
-from agent.net.keepalive import notice_loss
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import FROM_AGENT, Frame, Kind
 from agent.volumes.archive import Checksum, piped
@@ -20,7 +19,6 @@ from agent.volumes.serve import PATH, Channel, Operation, VolumeRequest
 from agent.volumes.store import Receive, Send, VolumeError
 from cluster.ops import ClusterError
 from cluster.state import InstanceView
-from journal.endpoints import host_port
 from journal.program.process import leaves
 from journal.security.access import Access
 
@@ -111,7 +109,7 @@ class VolumeClient:
         request = VolumeRequest(
             operation=operation, instance=instance.id, name=name, revision=revision, labels=labels or {}
         )
-        stream = await self._connect(instance, peer)
+        stream = await connect(self._access, address, instance.id)
         try:
             yield Channel(
                 stream, FROM_AGENT, await upgraded(stream, request.pack(), peer, PATH, {"host": address})
@@ -122,20 +120,6 @@ class VolumeClient:
             ) from None
         finally:
             await trio.aclose_forcefully(stream)
-
-    async def _connect(self, instance: InstanceView, peer: str) -> trio.abc.Stream:
-        address = instance.record.logs
-        if not address:
-            raise AgentAway(f"{peer} has no port: it runs with --logs off")
-        if self._access is not None:
-            return await reach(self._access.credentials, address, instance.id)
-        try:
-            with trio.fail_after(OPEN_S_MAX):
-                stream = await trio.open_tcp_stream(*host_port(address))
-        except (OSError, ValueError, trio.TooSlowError) as error:
-            raise AgentAway(f"{peer} at {address} cannot be reached: {str(error) or 'timeout'}") from None
-        notice_loss(stream)
-        return stream
 
 
 async def _output(channel: Channel, send: Send | None) -> None:

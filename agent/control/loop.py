@@ -33,6 +33,7 @@ from agent.decide.reconcile import (
     KEEP_STOPPED_S_DEFAULT,
     Action,
     Confirm,
+    Decision,
     FetchDefinition,
     FetchSecrets,
     ForgetFolder,
@@ -47,6 +48,7 @@ from agent.decide.reconcile import (
     reconcile,
 )
 from agent.decide.resolvers import Resolvers
+from agent.decide.retention import KEEP_STOPPED_TASKS_MAX, surplus
 from agent.decide.stamps import Stamps
 from agent.decide.traffic import Traffic
 from agent.host.folder import AgentFolder
@@ -73,6 +75,9 @@ NOTHING = ContainerState()
 RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
+COUNT_AGAIN_S = 1.0
+OUTCOME_S = 15.0
+"""Between tries to forget a task whose outcome the job scheduler has not recorded."""
 GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
 """A round looks at every unsettled task. With many, news gathers between rounds, or starting n costs n²."""
 YOUNG_S = 0.1
@@ -121,6 +126,10 @@ class Agent:
         """The clock by which the runtime dates containers."""
         self.leaving: Callable[[LocalTask], Awaitable[None]] = _nothing_left
         """Called before a task is removed from this machine. Where it raises ``OSError`` the task stays."""
+        self.finishing: Callable[[LocalTask, TaskStatus], TaskStatus | None] = lambda _local, status: status
+        """Adds to STOPPED what a task has left in its directories. None: not yet, ``look_at`` follows."""
+        self.look_at = self._look_at
+        self.kept_tasks_max = KEEP_STOPPED_TASKS_MAX
         self.giver = Giver(journal, self.cluster, self.instance, file_systems or {})
         self.resolvers = Resolvers()
         """Whom containers are told to ask for names."""
@@ -160,6 +169,8 @@ class Agent:
             pause=self._pause,
             log=log,
         )
+        self._surplus: set[str] = set()
+        self._counted_at, self._counted = float("-inf"), Revision(0)
         self._deregistered = False
         self._empty = trio.Event()
         # What is under way: an offer or read is not made twice at once.
@@ -224,10 +235,11 @@ class Agent:
                 del self._young[task]
                 self._unsettled.add(task)
                 self._steady.pop(task, None)
+            self._find_surplus(now)
             view = self._view()
             if self._deregistered and is_empty(view):
                 self._empty.set()
-            decision = reconcile(view)
+            decision = self._with_directories(reconcile(view))
             self._unsettled.difference_update(decision.settled, decision.steady)
             self._steady.update((task, self._local[task]) for task in decision.steady)
             self._report([each for each in decision.actions if isinstance(each, Report)])
@@ -274,8 +286,37 @@ class Agent:
             now=now,
             wall=self.wall(),
             keep_stopped_s=self._keep_stopped_s if self.is_time_certain() else float("inf"),
+            surplus=self._surplus,
             confinement=self.confinement,
         )
+
+    def _find_surplus(self, now: float) -> None:
+        """Pick the stopped tasks above the limit. Their folders go after their records."""
+        records = self._records
+        if len(records.reported) <= self.kept_tasks_max:
+            return
+        if now < self._counted_at + COUNT_AGAIN_S:
+            if self._counted != self.revision:
+                self._retry_at = self._counted_at + COUNT_AGAIN_S
+            return
+        self._counted_at, self._counted = now, self.revision
+        found = surplus(records.desired or {}, records.reported, self.kept_tasks_max)
+        self._surplus = {*found, *(task for task in self._surplus if task in self._local)}
+        for task in found:
+            self._look_at(task)
+
+    def _with_directories(self, decision: Decision) -> Decision:
+        """Hold back the report that a task has stopped until its output and checkpoint are durable."""
+        actions: list[Action] = []
+        for action in decision.actions:
+            if isinstance(action, Report) and action.status.last_status is LastStatus.STOPPED:
+                local = self._local.get(action.task)
+                if local is not None and local.has_directories:
+                    status = self.finishing(local, action.status)
+                    actions += [replace(action, status=status)] if status else []
+                    continue
+            actions.append(action)
+        return replace(decision, actions=tuple(actions))
 
     def _is_to_stop(self, task: str) -> bool:
         at = (self._records.desired or {}).get(task)
@@ -480,6 +521,7 @@ class Agent:
         return True
 
     async def _forget_records(self, action: ForgetRecords) -> None:
+        job = action.desired.record.job
         offer = offers.forget(
             self.cluster,
             self.instance,
@@ -487,11 +529,13 @@ class Agent:
             action.desired.revision,
             action.reported.record,
             action.reported.revision,
+            job=job.job if job else "",
         )
         try:
             await self._journal.offer(offer)
         except OfferRejected as rejected:  # the tail brings what was newer
             self._log.info("forget.rejected", task=action.task, reason=str(rejected))
+            await trio.sleep(OUTCOME_S if job else 0)
             await self._pause()
         except JournalError as error:
             self._log.info("forget.delayed", task=action.task, reason=str(error))

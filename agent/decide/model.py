@@ -109,6 +109,18 @@ class LocalTask:
         return next(container for container in self.containers if container.name == name)
 
     @property
+    def has_directories(self) -> bool:
+        return self.task.job is not None and self.task.job.directories
+
+    @property
+    def needs_data(self) -> bool:
+        """Say whether it has inputs, or may have a checkpoint."""
+        job = self.task.job
+        return (
+            job is not None and job.directories and bool(job.attempt > 1 or job.inputs or job.paired_inputs)
+        )
+
+    @property
     def role(self) -> str:
         return task_role(self.task, self.definition)
 

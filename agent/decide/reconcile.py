@@ -96,6 +96,8 @@ class View:
     now: float = 0.0
     wall: float = 0.0
     keep_stopped_s: float = KEEP_STOPPED_S_DEFAULT
+    surplus: Set[str] = frozenset()
+    """Stopped tasks to forget before their time: ``agent.decide.retention``."""
     confinement: Confinement | None = None
 
 
@@ -144,7 +146,7 @@ class FetchDefinition:
 
 @dataclass(frozen=True, slots=True)
 class FetchSecrets:
-    """Get the secrets and environment files that a task refers to."""
+    """Get the secrets and environment files that a task refers to, and a job's inputs and checkpoint."""
 
     local: LocalTask
 
@@ -384,7 +386,7 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
     if desired is None:
         if view.desired is not None and not here.is_gone and local.id not in view.unreadable:
             plan.actions.append(Confirm(local.id))
-        elif here.is_gone and not here.left and _is_old(view, stopped_last(here.states) or 0.0):
+        elif here.is_gone and not here.left and _is_due(view, local.id, stopped_last(here.states) or 0.0):
             plan.actions.append(ForgetFolder(local.id))
     elif not here.was_stopped:
         _report(view, plan, here, desired, waits_for)
@@ -393,7 +395,7 @@ def _reconcile_local(view: View, plan: _Plan, host: Host, here: _Here) -> None:
 
 
 def _forget(view: View, plan: _Plan, task_id: str, desired: At[Task], stopped: At[TaskStatus]) -> None:
-    if _is_old(view, stopped.record.told_at or stopped.record.stopped_at):
+    if _is_due(view, task_id, stopped.record.told_at or stopped.record.stopped_at):
         plan.actions.append(ForgetRecords(task_id, desired, stopped))
     else:
         plan.settled.append(task_id)
@@ -470,7 +472,9 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
 
 def needs_more(local: LocalTask) -> bool:
     """Say whether a task's containers are to be given what is not in its definition."""
-    return any(needs(local.definition)) or bool(local.files or local.role or shared_volumes(local.definition))
+    if local.needs_data or any(needs(local.definition)):
+        return True
+    return bool(local.files or local.role or shared_volumes(local.definition))
 
 
 def _stop(view: View, plan: _Plan, here: _Here) -> None:
@@ -495,6 +499,6 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             plan.wake(deadline)
 
 
-def _is_old(view: View, since: float | None) -> bool:
+def _is_due(view: View, task_id: str, since: float | None) -> bool:
     """Say whether the time is over for which a task is kept whose end was told then."""
-    return since is not None and view.wall - since > view.keep_stopped_s
+    return task_id in view.surplus or (since is not None and view.wall - since > view.keep_stopped_s)

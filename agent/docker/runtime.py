@@ -33,6 +33,7 @@ from agent.docker.answers import digest_of, image_volumes, network_interfaces, s
 from agent.docker.api import DockerApi, DockerAway, DockerError, DockerRefused, DockerTimeout
 from agent.docker.confined import confined
 from agent.docker.credentials import Credentials
+from agent.docker.directories import with_directories
 from agent.docker.firelens import routed
 from agent.docker.images import Images
 from agent.docker.log_driver import LogDefaults
@@ -381,6 +382,7 @@ class DockerRuntime:
             host_ports=pick_ports(local, container),
             logs=self._logs,
         )
+        config = with_directories(config, local, self._task_folder(local.id))
         config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
         if self._is_confined:
             config = await confined(config, self._api)

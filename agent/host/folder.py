@@ -7,6 +7,7 @@
 ``tasks/<task>/task.json``              a task as it is desired, and its definition
 ``tasks/<task>/<container>/``           what ``agent.supervisor`` keeps of a container
 ``redo/``                               recent writes, for after a power loss
+``jobs/``, ``fetched/``                 jobs' outputs and checkpoints (``agent.directories``)
 ``logs/<task>.<container>/``            a log stream (``agent.logs.store``)
 ======================================  ================================================
 

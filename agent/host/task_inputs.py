@@ -50,12 +50,16 @@ class Giver:
         """Returns the variables of a task that has a role. Raises ``JournalError``."""
         self.of_volumes: Callable[[LocalTask], Awaitable[str]] | None = None
         """Provides a task's pinned volumes, or returns why it cannot. Raises ``JournalError``."""
+        self.of_directories: Callable[[LocalTask], Awaitable[str]] | None = None
+        """The same for the inputs and the checkpoint of a job's task."""
 
     async def given(self, local: LocalTask) -> Given:
         """Return all that the containers of a task are given, or why they cannot have it. Raises
         ``JournalError`` where that is not known at present."""
         try:
             if self.of_volumes and (problem := await self.of_volumes(local)):
+                return Given(problem=problem)
+            if self.of_directories and local.needs_data and (problem := await self.of_directories(local)):
                 return Given(problem=problem)
             variables = await self.of_role(local) if self.of_role and local.role else {}
             return Given({**await self._secrets(local), **await self._files(local)}, variables=variables)

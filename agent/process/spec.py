@@ -19,6 +19,7 @@ from typing import Any
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
+from agent.host import job_directories
 from agent.host.cgroups import Group
 from agent.host.folder import volume_directory
 from agent.host.task_inputs import own_address, variables_of
@@ -89,6 +90,7 @@ def make_spec(
             "USER": container.user.partition(":")[0] or str(account),
             **environment,
         }
+    environment = {**environment, **job_directories.for_process(local, base.parent, user)}
     limits = logs.of_buffer() if group_of(container) else log_limits(container, logs)
     # A restart goes on in the files of its first start, which an earlier agent may have begun.
     log = SPOOL if group_of(container) and not (base / "log").exists() else "log"
@@ -119,8 +121,11 @@ def make_spec(
     if not is_sandbox:
         return spec
     inside = {mount.source_volume: Path(mount.container_path) for mount in container.mount_points}
-    spec["env"] = _environment(local, container, environment, (), inside, inherited=())
     mounts = [(str(volumes[name]), str(target), False) for name, target in inside.items()]
+    for name, path in job_directories.create(local, base.parent).items():
+        target = environment[job_directories.VARIABLES[name]] = f"{job_directories.IN_CONTAINER}/{name}"
+        mounts.append((path, target, False))
+    spec["env"] = _environment(local, container, environment, (), inside, inherited=())
     return guarded(spec, local, container, base, group, mounts)
 
 

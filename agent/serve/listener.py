@@ -45,11 +45,13 @@ class Port:
         log: FilteringBoundLogger,
         keeper: VolumeKeeper | None = None,
     ) -> None:
-        self._audit = Audit(folder / AUDIT)
+        self.audit = Audit(folder / AUDIT)
+        self.routes: dict[str, Respond] = {}
+        """Further paths, which check their callers themselves."""
         self._volumes = (
-            volumes.VolumeServer(keeper, self._audit, log, secure=access is not None) if keeper else None
+            volumes.VolumeServer(keeper, self.audit, log, secure=access is not None) if keeper else None
         )
-        self._sessions = Sessions(start, knows, self._is_revoked, self._audit, log)
+        self._sessions = Sessions(start, knows, self._is_revoked, self.audit, log)
         self._logs = logs
         self._access = access
         self._log = log
@@ -71,10 +73,12 @@ class Port:
         """Answer a request. Who came plain may read logs, where plain is heard, and nothing else."""
         if request.path == volumes.PATH and self._volumes is not None:
             return await self._volumes.respond(request)
+        if request.path in self.routes:
+            return await self.routes[request.path](request)
         is_session = request.path == PATH
         why = why_not(request.caller, plain_too=not is_session)
         if why:
-            self._audit.write("refused", request.caller, what=f"{request.method} {request.path}", why=why)
+            self.audit.write("refused", request.caller, what=f"{request.method} {request.path}", why=why)
             return text(why, HTTPStatus.FORBIDDEN)
         return await (self._sessions.respond if is_session else self._logs)(request)
 

@@ -21,6 +21,8 @@ from agent.volumes.store import Export, Receive, Send, VolumeError
 from journal.program.process import leaves
 
 T = TypeVar("T")
+Check = Callable[[str, tarfile.TarInfo | None], None]
+"""Gets each entry, with its name, before it is packed; None for a socket. It may change it, or raise."""
 TOP = VOLUME_DATA
 PIECE_BYTES = 1024 * 1024
 """What passes between trio and the thread at a time: each passage waits for both to be scheduled."""
@@ -42,23 +44,30 @@ async def pack(directory: Path, send: Send) -> None:
     """Send a directory. Links are not followed; sockets are left out."""
 
     def run() -> None:
-        writer, top = _Writer(send), directory.resolve()
-        with (
-            _opened(str(top.parent), os.O_PATH) as parent,
-            tarfile.open(fileobj=cast(IO[bytes], writer), mode="w|", bufsize=TAR_BUFFER_BYTES) as tar,
-        ):
-            _add(tar, parent, top.name, TOP)
+        writer = _Writer(send)
+        write_tar(directory.resolve(), cast(IO[bytes], writer), lambda _name, _member: None)
         writer.flush()
 
     await _in_thread(run)
 
 
-def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str) -> None:
+def write_tar(directory: Path, file: IO[bytes], check: Check) -> int:
+    """Write a directory's archive; return its size without the padding at its end. Blocks."""
+    with (
+        _opened(str(directory.parent), os.O_PATH) as parent,
+        tarfile.open(fileobj=file, mode="w|", bufsize=TAR_BUFFER_BYTES) as tar,
+    ):
+        _add(tar, parent, directory.name, TOP, check)
+    return tar.offset
+
+
+def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str, check: Check) -> None:
     """Add an entry of an open directory, and all below it.
 
     ``TarFile.add`` opens by path, so it would read whatever a task swaps in a link for, as root.
     """
     member = tar.gettarinfo(f"/proc/self/fd/{parent}/{name}", packed_as)
+    check(packed_as, member)
     if member is None:  # a socket
         return
     cast(Any, tar).members.clear()  # it would remember every entry
@@ -75,7 +84,7 @@ def _add(tar: tarfile.TarFile, parent: int, name: str, packed_as: str) -> None:
             raise VolumeError(f"it has more than {DEPTH_MAX} levels of directories")
         with _opened(name, os.O_DIRECTORY, parent) as handle:
             for each in sorted(os.listdir(handle)):  # noqa: PTH208  (an open directory)
-                _add(tar, handle, each, f"{packed_as}/{each}")
+                _add(tar, handle, each, f"{packed_as}/{each}", check)
 
 
 @contextmanager
@@ -89,14 +98,15 @@ def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
 
 async def unpack(parent: Path, receive: Receive) -> None:
     """Unpack a stream into ``parent/data``, with owners and modes, and nothing outside of it."""
+    await _in_thread(lambda: extract(parent, cast(IO[bytes], _Reader(receive)), lambda _member: None))
 
-    def run() -> None:
-        with _reading(receive) as tar:
-            # The standard filters drop what a volume must keep; ``_confined`` checks the paths.
-            cast(Any, tar).extraction_filter = lambda member, _path: member
-            tar.extractall(parent, _confined(tar, parent.resolve()), numeric_owner=True)
 
-    await _in_thread(run)
+def extract(parent: Path, file: IO[bytes], check: Callable[[tarfile.TarInfo], None]) -> None:
+    """Do what ``unpack`` does, from a file. ``check`` may change an entry, or raise. Blocks."""
+    with tarfile.open(fileobj=file, mode="r|", bufsize=TAR_BUFFER_BYTES) as tar:
+        # The standard filters drop what a volume must keep; ``_confined`` checks the paths.
+        cast(Any, tar).extraction_filter = lambda member, _path: member
+        tar.extractall(parent, _confined(tar, parent.resolve(), check), numeric_owner=True)
 
 
 async def checksum(receive: Receive) -> Checksum:
@@ -153,7 +163,9 @@ async def piped(export: Export, consume: Callable[[Receive], Awaitable[T]]) -> T
     return result
 
 
-def _confined(tar: tarfile.TarFile, parent: Path) -> Iterator[tarfile.TarInfo]:
+def _confined(
+    tar: tarfile.TarFile, parent: Path, check: Callable[[tarfile.TarInfo], None]
+) -> Iterator[tarfile.TarInfo]:
     """Yield the entries of a stream; raise ``VolumeError`` at one that would touch anything outside."""
 
     def place(name: str) -> Path:
@@ -164,6 +176,7 @@ def _confined(tar: tarfile.TarFile, parent: Path) -> Iterator[tarfile.TarInfo]:
         return path
 
     for member in tar:
+        check(member)
         path = place(member.name)
         if os.path.lexists(path) and not (member.name == TOP and member.isdir()):
             raise VolumeError(f"the archive names {member.name[:200]!r} twice")

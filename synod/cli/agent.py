@@ -63,7 +63,7 @@ def _introspection_address(text: str) -> str:
     "file_systems",
     metavar="FILE-SYSTEM=DIR",
     help="Mount point of a shared file system that task definitions name, such as"
-    " fs-0123456789abcdef0=/mnt/shared",
+    " fs-0123456789abcdef0=/mnt/shared. The one named synod-jobs holds jobs' outputs and checkpoints.",
 )
 @option(
     "--lease-ttl",
@@ -153,6 +153,28 @@ def _introspection_address(text: str) -> str:
     type=Mebibytes(0),
     default=1024,
     help="Disk space for all awslogs lines. When it is full, the largest group loses its oldest.",
+)
+@option(
+    "--job-directory-mib",
+    "job_directory_bytes_max",
+    type=Mebibytes(1),
+    default=1024,
+    help="Most that a job's task may leave in SYNOD_OUTPUT, and in SYNOD_CHECKPOINT.",
+)
+@option(
+    "--keep-job-mib",
+    "kept_job_bytes_max",
+    type=Mebibytes(1),
+    default=20480,
+    help="Disk space for jobs' outputs and checkpoints. When it is full, ended jobs lose theirs.",
+)
+@option(
+    "--job-data-wait",
+    "job_data_wait_s",
+    type=click.FloatRange(0, 86_400),
+    default=60,
+    metavar="SECONDS",
+    help="How long to try an unreachable agent that has a task's input or checkpoint.",
 )
 @option(
     "--introspection",

@@ -1,0 +1,62 @@
+"""What a job's directories add to the report that a task has stopped. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from agent.decide.model import LocalTask
+from cluster.codec import Record, empty_map
+from cluster.records import ContainerStatus, StopCode, TaskStatus
+
+RESTARTED = "ContainerVanishedError: the machine was restarted before SYNOD_OUTPUT was saved"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Saved(Record):
+    """What became of a task's directories."""
+
+    output_bytes: int = 0
+    checkpoint_bytes: int = 0
+    failure: str = ""
+    """Why the task has not succeeded, whatever its exit code: ``Name: message``."""
+    lost_inputs: Mapping[str, str] = empty_map()
+
+
+NOTHING_SAVED = Saved()
+
+
+def may_have_succeeded(local: LocalTask, status: TaskStatus) -> bool:
+    """Say whether a stopped task's output is worth saving."""
+    essential = {each.name for each in local.containers if each.essential}
+    return any(each.exit_code == 0 for each in status.containers if each.name in essential)
+
+
+def has_run(status: TaskStatus) -> bool:
+    """Say whether a stopped task may have written anything."""
+    return any(each.runtime_id is not None or each.exit_code is not None for each in status.containers)
+
+
+def with_saved(local: LocalTask, status: TaskStatus, saved: Saved) -> TaskStatus:
+    """Return the status to report."""
+    if saved is NOTHING_SAVED:
+        return status
+    status = replace(
+        status,
+        output_bytes=saved.output_bytes or None,
+        checkpoint_bytes=saved.checkpoint_bytes or None,
+        lost_inputs=saved.lost_inputs if status.stop_code is StopCode.TASK_FAILED_TO_START else {},
+    )
+    if not saved.failure:
+        return status
+    essential = {each.name for each in local.containers if each.essential}
+
+    def failed(container: ContainerStatus) -> ContainerStatus:
+        is_affected = container.name in essential and not container.reason
+        if is_affected and saved.failure == RESTARTED:
+            return replace(container, reason=RESTARTED, exit_code=None)
+        return replace(container, reason=saved.failure) if is_affected else container
+
+    is_cause = status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED and may_have_succeeded(local, status)
+    reason = saved.failure if is_cause else status.stopped_reason
+    return replace(status, containers=tuple(map(failed, status.containers)), stopped_reason=reason)

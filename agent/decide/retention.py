@@ -1,0 +1,23 @@
+"""Which stopped tasks an agent forgets before their time. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from cluster.records import LastStatus, Task, TaskStatus
+from cluster.state import At
+
+KEEP_STOPPED_TASKS_MAX = 3_000
+"""Of one agent. Every replica of the cluster's state holds them."""
+
+
+def surplus(
+    desired: Mapping[str, At[Task]], reported: Mapping[str, At[TaskStatus]], kept_max: int
+) -> list[str]:
+    """Return the stopped tasks above the limit: the oldest first, and those of services last."""
+    stopped = [
+        (bool(desired[task].record.service), at.revision, task)
+        for task, at in reported.items()
+        if at.record.last_status is LastStatus.STOPPED and task in desired
+    ]
+    return [task for *_, task in sorted(stopped)[: max(len(stopped) - kept_max, 0)]]

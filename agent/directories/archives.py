@@ -1,0 +1,161 @@
+"""A job's directory as a tar file with a CRC-32 at its end. Packing and unpacking check the same rules.
+
+All of this blocks. ``tick`` is called for each entry, and may raise to end the work.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tarfile
+import tempfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum
+from pathlib import Path
+from typing import IO
+
+from agent.volumes.archive import TOP, extract, write_tar
+from agent.volumes.store import VolumeError
+from journal.files import sync_path
+
+ENTRIES_MAX = 100_000
+"""Files, directories and links of one directory."""
+MIB = 1 << 20
+CHECKSUM_BYTES = 4
+
+
+class Invalid(Exception):
+    """A directory or an archive breaks a rule. The text goes on from its name."""
+
+
+class Use(Enum):
+    """What an archive is unpacked for, with the permissions of its files and its directories."""
+
+    INPUT = 0o444, 0o755
+    CHECKPOINT = 0o666, 0o777
+    DOWNLOAD = 0o644, 0o755
+
+
+class _Rules:
+    """Checks the entries of one archive, in their order."""
+
+    def __init__(self, bytes_max: int, tick: Callable[[], None]) -> None:
+        self._bytes_max, self._tick = bytes_max, tick
+        self._size = 0
+        self._kinds: dict[str, bytes] = {}
+
+    def check(self, name: str, member: tarfile.TarInfo | None) -> None:
+        self._tick()
+        parent, _, last = name.rpartition("/")
+        shown = repr(name.removeprefix(TOP + "/")[:200])
+        if name == TOP:
+            if member is None or not member.isdir():
+                raise Invalid("is not a directory")
+        elif last in ("", ".", "..") or self._kinds.get(parent) != tarfile.DIRTYPE:
+            raise Invalid(f"has an entry outside of its directories: {shown}")
+        if member is None or member.sparse is not None or member.type not in _ALLOWED:
+            raise Invalid(f"has a special file, {shown}: only files, directories and links are kept")
+        if member.issym() and not _stays_inside(member.linkname, depth=name.count("/") - 1):
+            raise Invalid(f"has a link that may lead outside: {shown} -> {member.linkname[:200]!r}")
+        if member.islnk() and self._kinds.get(member.linkname) != tarfile.REGTYPE:
+            raise Invalid(f"has a hard link to something other than its files: {shown}")
+        self._kinds[name] = member.type
+        self._size += max(member.size, 0)
+        if self._size > self._bytes_max:
+            raise Invalid(f"is over {self._bytes_max / MIB:g} MiB (synod agent --job-directory-mib)")
+        if len(self._kinds) > ENTRIES_MAX + 1:
+            raise Invalid(f"has more than {ENTRIES_MAX} files, directories and links")
+
+
+_ALLOWED = (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE)
+
+
+def _stays_inside(target: str, depth: int) -> bool:
+    """Only a leading ``..`` is certain: after a name, which may be another link, it can be anywhere."""
+    parts = [part for part in target.split("/") if part not in ("", ".")]
+    ups = parts.count("..")
+    return not target.startswith("/") and ups <= depth and ".." not in parts[ups:]
+
+
+def pack(directory: Path, file: IO[bytes], bytes_max: int, tick: Callable[[], None]) -> int:
+    """Write a directory's archive to an empty file; return its size. Raises ``Invalid`` and ``OSError``."""
+    rules = _Rules(bytes_max, tick)
+
+    def check(name: str, member: tarfile.TarInfo | None) -> None:
+        rules.check(name, member)
+        if member is not None:
+            member.mtime = int(member.mtime)  # a fraction takes two more blocks
+
+    with _as_invalid("cannot be packed"):
+        size = write_tar(directory, file, check)
+    file.truncate(size)  # tar's padding to 10 KiB would be most of a small output
+    checksum = _checksum(file, size, tick)
+    file.seek(size)
+    return size + file.write(checksum)
+
+
+def _checksum(file: IO[bytes], size: int, tick: Callable[[], None]) -> bytes:
+    """Tar's own checksums do not cover contents, and ``tarfile`` takes a damaged header for the end."""
+    file.seek(0)
+    crc = 0
+    for start in range(0, size, MIB):
+        tick()
+        crc = zlib.crc32(file.read(min(MIB, size - start)), crc)
+    return crc.to_bytes(CHECKSUM_BYTES)
+
+
+def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lambda: None) -> None:
+    """Create ``target`` from an archive, whole or not at all. Raises ``Invalid`` and ``OSError``."""
+    size = archive.stat().st_size
+    rules, written = _Rules(size, tick), []
+    file_mode, directory_mode = use.value
+    owner = os.geteuid(), os.getegid()
+
+    def check(member: tarfile.TarInfo) -> None:
+        rules.check(member.name, member)
+        member.mode = directory_mode if member.isdir() else file_mode | (0o111 if member.mode & 0o100 else 0)
+        if use is not Use.CHECKPOINT:
+            member.uid, member.gid = owner
+        elif not member.issym():
+            written.append(member.name)
+
+    staging = Path(tempfile.mkdtemp(prefix=".unpack-", dir=target.parent))
+    try:
+        with archive.open("rb") as file, _as_invalid("is damaged"):
+            if _checksum(file, size - CHECKSUM_BYTES, tick) != file.read():
+                raise Invalid("is damaged: its checksum is wrong")
+            file.seek(0)
+            extract(staging, file, check)
+        # The task's agent saves a checkpoint again after a power loss, in place of the intact one.
+        for name in written:
+            tick()
+            sync_path(staging / name)
+        if not (staging / TOP).is_dir():
+            raise Invalid("is damaged: it is empty")
+        (staging / TOP).rename(target)
+    finally:
+        remove(staging)
+
+
+def remove(directory: Path) -> None:
+    """Delete a directory, whatever a task has made of it, as far as that is allowed."""
+    try:
+        shutil.rmtree(directory)
+    except (PermissionError, RecursionError):
+        with suppress(OSError):
+            if not directory.is_symlink():
+                for command in (("chmod", "-R", "u+rwX"), ("rm", "-rf")):
+                    subprocess.run([*command, "--", directory], capture_output=True, check=False)
+    except OSError:
+        pass
+
+
+@contextmanager
+def _as_invalid(what: str) -> Iterator[None]:
+    try:
+        yield
+    except (VolumeError, tarfile.TarError, ValueError, OverflowError, RecursionError) as error:
+        raise Invalid(f"{what}: {error}") from None

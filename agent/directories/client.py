@@ -1,0 +1,66 @@
+"""Downloads archives from an agent (``agent.directories.serve``)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from agent.client.reach import AgentAway, connect
+from agent.client.sessions import upgraded
+from agent.directories.model import ArchiveRequest, Source
+from agent.directories.serve import PATH
+from agent.sessions.command import CannotRun
+from agent.sessions.frames import Frame, Kind
+from agent.volumes.archive import PIECE_BYTES
+from agent.volumes.serve import Channel
+from agent.volumes.store import VolumeError
+from journal.security.access import Access
+
+SILENT_S_MAX = 30.0
+
+Take = Callable[[Source, int, bytes], Awaitable[None]]
+"""Gets the bytes of an archive at an offset. It is complete once they reach its size."""
+
+
+async def download(
+    access: Access | None,
+    instance: str,
+    address: str,
+    cluster: str,
+    sources: Sequence[Source],
+    take: Take,
+    reader: str = "",
+) -> list[Source]:
+    """Pass on one of ``model.batches``; return those that the agent does not have. Raises ``AgentAway``."""
+    peer, request = f"the agent of instance {instance}", ArchiveRequest.of(cluster, sources, reader)
+    stream = await connect(access, address, instance)
+    try:
+        first = await upgraded(stream, request.pack(), peer, PATH, {"host": address})
+        channel = Channel(stream, frozenset({Kind.OUTPUT, Kind.EXIT}), first)
+        return [source for source in sources if not await _receive(channel, source, take)]
+    except (VolumeError, CannotRun) as error:
+        raise AgentAway(f"{peer}: {error}") from None
+    finally:
+        await trio.aclose_forcefully(stream)
+
+
+async def _receive(channel: Channel, source: Source, take: Take) -> bool:
+    offset, piece = 0, bytearray()
+    while (frame := await _next(channel)).kind is Kind.OUTPUT:
+        piece += frame.data
+        if offset + len(piece) > source.size:
+            raise VolumeError(f"it sent more than the {source.size} bytes of an archive")
+        if len(piece) >= PIECE_BYTES and offset + len(piece) < source.size:
+            await take(source, offset, bytes(piece))
+            offset, piece = offset + len(piece), bytearray()
+    is_whole = frame.number == 0 and offset + len(piece) == source.size
+    if is_whole:
+        await take(source, offset, bytes(piece))
+    return is_whole
+
+
+async def _next(channel: Channel) -> Frame:
+    with trio.move_on_after(SILENT_S_MAX):
+        return await channel.receive()
+    raise VolumeError(f"no data came for {SILENT_S_MAX:g} s")

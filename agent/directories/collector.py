@@ -1,0 +1,113 @@
+"""Deletes the archives of jobs that are gone, and those that a later attempt has superseded.
+
+It goes by consistent reads only. While the journal is unreachable nothing is deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.directories.model import Archive, Content, is_obsolete
+from agent.directories.sources import PAGE_TASKS
+from agent.directories.store import LocalStore, Store
+from cluster import keys
+from cluster.codec import RecordInvalid
+from cluster.jobs import ended_attempts
+from cluster.kinds import Kind
+from cluster.records.jobs import Attempt, JobState, JobStatus, StepProgress
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.versions import Record
+
+COLLECT_S = 30.0
+READ_KEYS_MAX = 500
+
+
+class Collector:
+    """Of one store."""
+
+    def __init__(self, journal: Journal, cluster: str, store: Store, log: FilteringBoundLogger) -> None:
+        self._journal, self._cluster, self._store, self._log = journal, cluster, store, log
+        self._collected: dict[str, int] = {}
+        """By job: the revision of its status, which changes with every outcome, at the last pass."""
+        self._turn = trio.Lock()
+
+    async def collect(self) -> dict[str, JobStatus]:
+        """Make one pass; return the status of each job that is left. Raises ``JournalError``, ``OSError``."""
+        async with self._turn:
+            jobs, left = await trio.to_thread.run_sync(self._store.jobs), {}
+            records = await self._read([keys.job_status(self._cluster, job) for job in jobs])
+            for job, record in zip(jobs, records, strict=True):
+                if record is None:
+                    if await self._journal.get(keys.job(self._cluster, job)) is None:
+                        await trio.to_thread.run_sync(self._store.delete_job, job)
+                    continue
+                with suppress(RecordInvalid):
+                    left[job] = JobStatus.unpack(record.value)
+                    if self._collected.get(job) != record.mod:
+                        await self._collect_in(job, left[job])
+                        self._collected[job] = record.mod
+            self._collected = {job: self._collected[job] for job in left if job in self._collected}
+            return left
+
+    async def make_room(self, size: int) -> None:
+        """Delete what is obsolete, then the data of the jobs that ended first, until ``size`` bytes fit."""
+        store = self._store
+        assert isinstance(store, LocalStore)
+        if size > store.bytes_max:
+            return
+        try:
+            left = await self.collect()
+            ended = sorted((it.ended_at or 0.0, job) for job, it in left.items() if it.state.has_ended)
+            for _, job in ended:
+                if store.used + size > store.bytes_max:
+                    self._log.warning("job.data_evicted", job=job, why="--keep-job-mib is used up")
+                    await trio.to_thread.run_sync(store.delete_job, job)
+        except (JournalError, OSError) as error:
+            self._log.warning("job.data_not_collected", reason=str(error))
+
+    async def _collect_in(self, job: str, status: JobStatus) -> None:
+        archives = await trio.to_thread.run_sync(lambda: list(self._store.archives(job)))
+        doomed = []
+        if status.state is JobState.SUCCEEDED:  # it cannot be retried
+            doomed = [each for each in archives if each.content is Content.CHECKPOINT]
+            archives = [each for each in archives if each.content is Content.OUTPUT]
+        by_step: dict[str, list[Archive]] = {}
+        for archive in archives:
+            by_step.setdefault(archive.step, []).append(archive)
+        records = await self._read([Kind.STEP.key(self._cluster, job, step) for step in by_step])
+        for step, record in zip(by_step, records, strict=True):
+            if record is not None and StepProgress.unpack(record.value).highest_attempt > 1:
+                doomed += await self._obsolete(by_step[step])
+        await trio.to_thread.run_sync(partial(self._delete, doomed))
+
+    async def _obsolete(self, archives: Sequence[Archive]) -> list[Archive]:
+        """Return those of one step's archives that can never count again."""
+        job, step = archives[0].job, archives[0].step
+        pages: dict[int, list[Archive]] = {}
+        for archive in archives:
+            pages.setdefault(archive.task_index // PAGE_TASKS, []).append(archive)
+        obsolete = []
+        for page in pages.values():
+            indexes = [each.task_index for each in page]
+            by_index: dict[int, list[Attempt]] = {}
+            span = range(min(indexes), max(indexes) + 1)
+            for attempt in await ended_attempts(self._journal, self._cluster, job, step, span):
+                by_index.setdefault(attempt.index, []).append(attempt)
+            obsolete += [each for each in page if is_obsolete(each, by_index.get(each.task_index, ()))]
+        return obsolete
+
+    def _delete(self, archives: Sequence[Archive]) -> None:
+        for archive in archives:
+            self._store.delete(archive)
+
+    async def _read(self, wanted: Sequence[bytes]) -> list[Record | None]:
+        records: list[Record | None] = []
+        for start in range(0, len(wanted), READ_KEYS_MAX):
+            records += (await self._journal.get_many(wanted[start : start + READ_KEYS_MAX])).records
+        return records

@@ -1,0 +1,298 @@
+"""Fills a task's directories before it starts, and saves them when it has stopped.
+
+Both may be cut short by the agent's death, and are then done again. A directory is renamed into place when it
+is complete, so one that exists is left alone: a container may be using it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
+from agent.decide.model import LocalTask
+from agent.directories.archives import MIB, Invalid, pack, remove
+from agent.directories.fetcher import Fetcher, Lost
+from agent.directories.model import Archive, Content, Source
+from agent.directories.sources import JobGone, Sources
+from agent.directories.store import Full, LocalStore, Store
+from agent.host.job_directories import (
+    BOOT,
+    CHECKPOINT,
+    INPUTS,
+    OUTPUT,
+    VARIABLES,
+    create_home,
+    home_of,
+    is_of_this_boot,
+)
+from agent.supervisor import write_json
+from cluster import index_sets
+from cluster.codec import RecordInvalid
+from cluster.records import TaskStatus
+from cluster.records.tasks import JobTask
+from journal.files import sync_path
+
+T = TypeVar("T")
+SAVED = "saved.json"
+THREADS = 4
+FAILED = "ResourceInitializationError: "
+STOPPED = FAILED + "the task was stopped while its data was fetched"
+
+
+@dataclass
+class _Fetch:
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    done: trio.Event = field(default_factory=trio.Event)
+
+
+@dataclass(kw_only=True)
+class DirectoryKeeper:
+    """Of one agent."""
+
+    task_folder: Callable[[str], Path]
+    sources: Sources
+    fetcher: Fetcher
+    store: LocalStore
+    shared: Store | None
+    bytes_max: int
+    """Of one directory."""
+    links_inputs: bool
+    """Whether tasks cannot write to the agent's files, so that hard links can stand in for copies."""
+    is_stopping: Callable[[str], bool]
+    make_room: Callable[[int], Awaitable[None]]
+    tell: Callable[[LocalTask, str], None]
+    """Puts a line at the start of a task's log."""
+    finished: Callable[[str], None]
+    """Hears of a task for which ``finish`` has a status now."""
+    nursery: trio.Nursery
+    log: FilteringBoundLogger
+    _fetches: dict[str, _Fetch] = field(default_factory=dict)
+    _saved: dict[str, Saved | None] = field(default_factory=dict)
+    _threads: trio.CapacityLimiter = field(default_factory=partial(trio.CapacityLimiter, THREADS))
+
+    # -- before the start -----------------------------------------------------------------
+
+    async def provide(self, local: LocalTask) -> str:
+        """Fetch a task's inputs and checkpoint, or return why it cannot start. Raises ``JournalError``."""
+        task = local.task.job
+        if task is None or self.is_stopping(local.id):
+            return STOPPED
+        fetch = self._fetches[local.id] = _Fetch()
+        try:
+            with fetch.scope:
+                home = await self.fetcher.in_thread(partial(self._open, local))
+                if problem := await self._provide_inputs(local.id, task, home):
+                    return FAILED + problem
+                if task.attempt > 1 and local.definition.sandbox is None and not (home / CHECKPOINT).exists():
+                    await self._provide_checkpoint(local, task, home)
+                return ""
+            return STOPPED
+        except (OSError, JobGone, RecordInvalid) as error:
+            return f"{FAILED}cannot provide the task's directories: {_text(error)}"
+        finally:
+            del self._fetches[local.id]
+            fetch.done.set()
+
+    async def _cancel(self, local: LocalTask) -> None:
+        """End a task's fetch, and wait for that."""
+        if fetch := self._fetches.get(local.id):
+            fetch.scope.cancel()
+            await fetch.done.wait()
+
+    def _open(self, local: LocalTask) -> Path:
+        home = create_home(self.task_folder(local.id))
+        (home / SAVED).unlink(missing_ok=True)
+        if not is_of_this_boot(home):  # inputs are never synced
+            if _has_entries(f"{home}/{OUTPUT}"):
+                raise OSError("the machine was restarted while the task ran")
+            remove(home / INPUTS)
+            (home / BOOT).unlink()
+            create_home(home.parent)
+        return home
+
+    async def _provide_inputs(self, reader: str, task: JobTask, home: Path) -> str:
+        if not (task.inputs or task.paired_inputs) or (home / INPUTS).exists():
+            return ""
+        places = await self.sources.inputs(task)
+        while True:
+            if (size := sum(each.size for each in places)) > self.store.bytes_max:
+                return (
+                    f"its inputs take {size / MIB:.0f} MiB, and the limit is {self.store.bytes_max / MIB:g}"
+                    " (synod agent --keep-job-mib)"
+                )
+            with self.fetcher.using(list(places)):
+                lost = await self.fetcher.outputs(list(places), reader)
+                if not lost:
+                    await self.fetcher.in_thread(partial(self._assemble, places, home))
+                    return ""
+            places = await self.sources.inputs(task)
+            if lost := {source: why for source, why in lost.items() if source in places}:
+                return await self._note_lost(lost, home)
+            # All have been computed again meanwhile.
+
+    def _assemble(self, places: Mapping[Source, str], home: Path) -> None:
+        def copy(source: str, target: str) -> None:
+            trio.from_thread.check_cancelled()
+            if self.links_inputs:
+                with suppress(OSError):  # too many links, or another file system
+                    os.link(source, target)
+                    return
+            shutil.copy2(source, target)
+
+        staging = home / f"{INPUTS}.partial"
+        remove(staging)
+        _open_directory(staging)
+        for source, place in places.items():
+            if not (staging / place).parent.exists():
+                _open_directory((staging / place).parent)
+            shutil.copytree(self.fetcher.tree(source), staging / place, symlinks=True, copy_function=copy)
+        staging.rename(home / INPUTS)
+
+    async def _note_lost(self, lost: Lost, home: Path) -> str:
+        by_step: dict[str, int] = {}
+        for source in lost:
+            step = source.archive.step
+            by_step[step] = by_step.get(step, 0) | 1 << source.archive.task_index
+        saved = Saved(lost_inputs={step: index_sets.packed(indexes) for step, indexes in by_step.items()})
+        await self.fetcher.in_thread(partial(_write, home, saved))
+        first, why = next(iter(lost.items()))
+        step = first.archive.step
+        return f"the output of {step}[{index_sets.shown(by_step[step])}] is lost: {why}"
+
+    async def _provide_checkpoint(self, local: LocalTask, task: JobTask, home: Path) -> None:
+        source = await self.sources.checkpoint(task)
+        if source and (lost := await self.fetcher.checkpoint(source, local.id, home / CHECKPOINT)):
+            line = f"starting without the checkpoint of attempt {source.archive.number}: {lost[source]}"
+            self.log.warning("checkpoint.lost", task=local.id, job=task.job, reason=lost[source])
+            self.tell(local, line)
+
+    # -- after the end --------------------------------------------------------------------
+
+    def finish(self, local: LocalTask, status: TaskStatus) -> TaskStatus | None:
+        """Return a stopped task's status with what it has left. None: that is being saved."""
+        if local.id not in self._saved:
+            home = home_of(self.task_folder(local.id))
+            is_idle = not local.needs_data and not any(_has_entries(f"{home}/{it}") for it in Content)
+            if is_idle and not os.path.lexists(f"{home}/{SAVED}"):
+                self._saved[local.id] = _before_saving(local, status, home)
+            else:
+                self._saved[local.id] = None
+                self.nursery.start_soon(self._finish, local, status, home)
+        saved = self._saved[local.id]
+        return saved and with_saved(local, status, saved)
+
+    async def leave(self, local: LocalTask) -> None:
+        """Let go of a task that is being removed from this machine."""
+        await self._cancel(local)
+        self._saved.pop(local.id, None)
+
+    async def _finish(self, local: LocalTask, status: TaskStatus, home: Path) -> None:
+        await self._cancel(local)
+        saved, is_recorded = _read(home), True
+        if saved is None:
+            saved = _before_saving(local, status, home)
+            wanted = {Content.CHECKPOINT: has_run(status), Content.OUTPUT: may_have_succeeded(local, status)}
+            contents = [it for it in Content if wanted[it] and _has_entries(f"{home}/{it}")]
+            for content in contents:
+                saved = await self._save(local, content, home, saved)
+            try:
+                if contents:
+                    await self._in_thread(partial(_write, home, saved))
+            except OSError:
+                is_recorded = False  # the next agent may have to save them again
+        if local.id in self._saved:
+            self._saved[local.id] = saved
+        self.finished(local.id)
+        if is_recorded:
+            await self._in_thread(partial(_clear, home))
+
+    async def _save(self, local: LocalTask, content: Content, home: Path, saved: Saved) -> Saved:
+        task = local.task.job
+        assert task is not None
+        if content is Content.OUTPUT and saved.failure:
+            return saved
+        archive = Archive(task.job, task.step, task.index, task.attempt, content)
+        save = partial(self._store, archive, home / content)
+        try:
+            try:
+                size = await self._in_thread(save)
+            except Full as full:
+                await self.make_room(full.size)
+                size = await self._in_thread(save)
+        except Invalid as error:
+            why = str(error)
+        except (Full, OSError) as error:
+            why = f"cannot be saved: {_text(error)}"
+        else:
+            is_output = content is Content.OUTPUT
+            return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
+        return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
+
+    def _store(self, archive: Archive, directory: Path) -> int:
+        write = partial(pack, directory, bytes_max=self.bytes_max, tick=trio.from_thread.check_cancelled)
+        if self.shared is not None:
+            try:
+                return self.shared.save(archive, write)
+            except OSError as error:
+                self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
+        return self.store.save(archive, write)
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        return await trio.to_thread.run_sync(work, limiter=self._threads)
+
+
+def _before_saving(local: LocalTask, status: TaskStatus, home: Path) -> Saved:
+    """After a power loss, an output that was never synced may be empty or damaged."""
+    is_doubtful = local.definition.sandbox is None and may_have_succeeded(local, status)
+    return Saved(failure=RESTARTED) if is_doubtful and not is_of_this_boot(home) else NOTHING_SAVED
+
+
+def _open_directory(path: Path) -> None:
+    path.mkdir()
+    path.chmod(0o755)  # whatever the umask
+
+
+def _has_entries(directory: str) -> bool:
+    """What cannot be listed counts as used: saving it will tell why."""
+    try:
+        with os.scandir(directory) as entries:
+            return next(entries, None) is not None
+    except FileNotFoundError:
+        return False
+    except OSError:
+        return True
+
+
+def _read(home: Path) -> Saved | None:
+    try:
+        with open(f"{home}/{SAVED}", "rb") as file:  # noqa: PTH123
+            return Saved.from_map(json.load(file))
+    except (OSError, ValueError, RecordInvalid):
+        return None
+
+
+def _write(home: Path, saved: Saved) -> None:
+    write_json(str(home / SAVED), saved.to_map())
+    sync_path(home.parent)
+
+
+def _clear(home: Path) -> None:
+    with suppress(OSError):
+        for path in list(home.iterdir()):
+            if path.name != BOOT and path.is_dir():
+                remove(path)
+
+
+def _text(error: Exception) -> str:
+    return (error.strerror if isinstance(error, OSError) else "") or str(error)[:300]

@@ -1,0 +1,105 @@
+"""Reads from the journal which archives a task needs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from agent.directories.model import Source, checkpoints, outputs, place_of, without_failed
+from cluster import keys
+from cluster.jobs import ended_attempts
+from cluster.kinds import Kind
+from cluster.records.jobs import Job, StepProgress, When
+from cluster.records.tasks import JobTask
+from journal.client import Journal
+
+K = TypeVar("K")
+V = TypeVar("V")
+REMEMBERED_MAX = 16
+"""Jobs, and steps with their outputs."""
+PAGE_TASKS = 1_000
+"""Their attempts are decoded at a time, while the agent does nothing else."""
+
+
+class JobGone(Exception):
+    """The record of a task's job, or of a step in it, does not exist."""
+
+
+class _Read(NamedTuple):
+    revision: int
+    """Of the step's progress, which changes with every outcome."""
+    sources: list[Source]
+
+
+class Sources:
+    """Of one agent. Methods raise ``JournalError`` and ``RecordInvalid``."""
+
+    def __init__(self, journal: Journal, cluster: str) -> None:
+        self._journal, self._cluster = journal, cluster
+        self._jobs: dict[tuple[str, int], Job] = {}
+        self._steps: dict[tuple[str, str], _Read] = {}
+        self._scanning = trio.Lock()
+
+    async def checkpoint(self, task: JobTask) -> Source | None:
+        attempts = await ended_attempts(self._journal, self._cluster, task.job, task.step, _own(task))
+        earlier = (each for each in attempts if each.number < task.attempt)
+        return next(iter(checkpoints(task.job, earlier)), None)
+
+    async def inputs(self, task: JobTask) -> dict[Source, str]:
+        """Return a task's inputs, with their places. Raises ``JobGone``."""
+        names = list(dict.fromkeys((*task.inputs, *task.paired_inputs)))
+        wanted = [keys.job(self._cluster, task.job)]
+        wanted += [Kind.STEP.key(self._cluster, task.job, name) for name in names]
+        stored, *progresses = (await self._journal.get_many(wanted)).records
+        if stored is None:
+            raise JobGone(f"job {task.job} no longer exists")
+        job = self._jobs.get((task.job, stored.mod)) or Job.unpack(stored.value)
+        _remember(self._jobs, (task.job, stored.mod), job)
+        own, places = job.step(task.step), {}
+        for name, progress in zip(names, progresses, strict=True):
+            step = job.step(name)
+            if own is None or step is None or progress is None:
+                raise JobGone(f"job {task.job} has no record of step {name}")
+            if name in task.inputs:
+                sources = await self._all_outputs(task.job, name, step.count, progress.mod)
+            else:
+                sources = await step_outputs(self._journal, self._cluster, task.job, name, _own(task))
+            if own.when is not When.SUCCESS:  # any other task must not start with a part of its inputs
+                sources = without_failed(sources, StepProgress.unpack(progress.value))
+            places.update({source: place_of(source.archive, step.count) for source in sources})
+        return places
+
+    async def _all_outputs(self, job: str, step: str, count: int, revision: int) -> Sequence[Source]:
+        """Return a step's outputs; read them once for all tasks of an array."""
+        if count == 1:
+            return await step_outputs(self._journal, self._cluster, job, step, range(count))
+        async with self._scanning:
+            read = self._steps.get((job, step))
+            if read is None or read.revision < revision:
+                read = _Read(
+                    revision, await step_outputs(self._journal, self._cluster, job, step, range(count))
+                )
+            _remember(self._steps, (job, step), read)
+            return read.sources
+
+
+async def step_outputs(journal: Journal, cluster: str, job: str, step: str, indexes: range) -> list[Source]:
+    """Return the outputs of some tasks of a step. Raises ``JournalError``."""
+    sources = []
+    for start in range(0, len(indexes), PAGE_TASKS):
+        page = indexes[start : start + PAGE_TASKS]
+        sources += outputs(job, await ended_attempts(journal, cluster, job, step, page))
+    return sources
+
+
+def _own(task: JobTask) -> range:
+    return range(task.index, task.index + 1)
+
+
+def _remember(recent: dict[K, V], key: K, value: V) -> None:
+    recent.pop(key, None)
+    recent[key] = value
+    if len(recent) > REMEMBERED_MAX:
+        del recent[next(iter(recent))]

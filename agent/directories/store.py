@@ -1,0 +1,136 @@
+"""Archives in a directory: ``<job>/<step>/<index>.<attempt>.<content>.tar``. All of this blocks."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+from agent.directories.archives import MIB, remove
+from agent.directories.model import Archive, Content
+from cluster.kinds import NAME
+from journal.files import sync_path
+
+_FILE = re.compile(r"([0-9]{1,6})\.([0-9]{1,4})\.(checkpoint|output)\.tar")
+_PARTIAL = ".partial-"
+
+
+class Full(Exception):
+    """The store has no room for an archive of ``size`` bytes."""
+
+    def __init__(self, size: int, bytes_max: int) -> None:
+        super().__init__(
+            f"jobs' data on this machine is at {bytes_max / MIB:g} MiB (synod agent --keep-job-mib)"
+        )
+        self.size = size
+
+
+class Store:
+    """Threads and machines may share one. Every method may raise ``OSError``."""
+
+    def __init__(self, root: Callable[[], Path]) -> None:
+        self._root = root
+
+    def find(self, archive: Archive, size: int) -> Path | None:
+        """Return the file of an archive, unless it is missing or has another size."""
+        path = self._path(archive)
+        with suppress(OSError):
+            return path if path.stat().st_size == size else None
+        return None
+
+    def save(self, archive: Archive, write: Callable[[IO[bytes]], int]) -> int:
+        """Store durably what ``write`` writes; return the size that it returns."""
+        path = self._path(archive)
+        for directory in (self._root(), path.parent.parent, path.parent):
+            directory.mkdir(0o700, parents=True, exist_ok=True)
+        handle, name = tempfile.mkstemp(prefix=_PARTIAL, dir=path.parent)
+        try:
+            with os.fdopen(handle, "w+b") as file:
+                size = write(file)
+                file.flush()
+                os.fsync(handle)
+            self._install(Path(name), path, size)
+        finally:
+            Path(name).unlink(missing_ok=True)
+        for directory in path.parents[:4]:  # whoever created one may not have synced it yet
+            sync_path(directory)
+        return size
+
+    def _install(self, written: Path, path: Path, size: int) -> None:
+        written.replace(path)
+
+    def jobs(self) -> list[str]:
+        return _names(self._root())
+
+    def archives(self, job: str) -> Iterator[Archive]:
+        for step in _names(self._root() / job):
+            for name in _listed(self._root() / job / step):
+                if found := _FILE.fullmatch(name):
+                    yield Archive(job, step, int(found[1]), int(found[2]), Content(found[3]))
+
+    def delete(self, archive: Archive) -> None:
+        self._path(archive).unlink(missing_ok=True)
+
+    def delete_job(self, job: str) -> None:
+        remove(self._root() / job)
+
+    def _path(self, archive: Archive) -> Path:
+        job, step, index, number, content = archive
+        return self._root() / f"{job}/{step}/{index}.{number}.{content}.tar"
+
+
+class LocalStore(Store):
+    """An agent's own, which has a limit."""
+
+    def __init__(self, root: Path, bytes_max: int) -> None:
+        super().__init__(lambda: root)
+        self.bytes_max = bytes_max
+        self.used = 0
+        self._counting = threading.Lock()
+        for path in root.glob("*/*/*"):
+            if path.name.startswith(_PARTIAL):  # its agent was killed
+                path.unlink()
+            else:
+                self.used += _size(path)
+
+    def _install(self, written: Path, path: Path, size: int) -> None:
+        with self._counting:
+            used = self.used + size - _size(path)
+            if used > self.bytes_max:
+                raise Full(size, self.bytes_max)
+            written.replace(path)
+            self.used = used
+
+    def delete(self, archive: Archive) -> None:
+        with self._counting:
+            size = _size(self._path(archive))
+            super().delete(archive)
+            self.used -= size
+
+    def delete_job(self, job: str) -> None:
+        for archive in list(self.archives(job)):
+            self.delete(archive)
+        super().delete_job(job)
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def _listed(directory: Path) -> list[str]:
+    try:
+        return sorted(os.listdir(directory))  # noqa: PTH208
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def _names(directory: Path) -> list[str]:
+    return [name for name in _listed(directory) if NAME.fullmatch(name)]

@@ -1,0 +1,81 @@
+"""Where a task of a job has its three directories. ``agent.directories`` fills and saves them.
+
+They are below ``tasks/<task>/.job/``. That directory decides who gets to them; they themselves are open to
+any user, because only an image knows which user its container runs as.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from agent.decide.model import LocalTask
+from agent.supervisor import boot_id
+
+CHECKPOINT, OUTPUT, INPUTS = "checkpoint", "output", "inputs"
+VARIABLES = {CHECKPOINT: "SYNOD_CHECKPOINT", OUTPUT: "SYNOD_OUTPUT", INPUTS: "SYNOD_INPUTS"}
+IN_CONTAINER = "/synod"
+BOOT = "boot"
+"""A link that names the boot of the machine in which the directories were created."""
+NOTICE = "notice"
+"""A line for the start of the task's log."""
+SHARED_VOLUME = "synod-jobs"
+"""The file system (``synod agent --volume``) on which agents keep checkpoints and outputs."""
+DIRECTORY_BYTES_MAX_DEFAULT = 1 << 30
+KEPT_BYTES_MAX_DEFAULT = 20 << 30
+WAIT_S_DEFAULT = 60.0
+
+_this_boot = cache(boot_id)
+
+
+def home_of(task_folder: Path) -> Path:
+    return task_folder / ".job"
+
+
+def create_home(task_folder: Path) -> Path:
+    """Create the directory above the three, unless it exists. Raises ``OSError``."""
+    home = home_of(task_folder)
+    with suppress(FileExistsError):
+        home.mkdir(0o700)
+    with suppress(FileExistsError):
+        os.symlink(_this_boot(), f"{home}/{BOOT}")  # noqa: PTH211
+    return home
+
+
+def is_of_this_boot(home: Path) -> bool:
+    """Say whether what was written there is intact even if it was never synced."""
+    try:
+        return os.readlink(f"{home}/{BOOT}") == _this_boot()  # noqa: PTH115
+    except OSError:
+        return False
+
+
+def create(local: LocalTask, task_folder: Path) -> dict[str, str]:
+    """Create those that are missing; return all by their names, none if the task has none.
+
+    Raises ``OSError``.
+    """
+    if not local.has_directories:
+        return {}
+    home = create_home(task_folder)
+    # Nothing limits what is written to them while a task runs, and a sandbox promises a limit.
+    paths = {name: f"{home}/{name}" for name in (VARIABLES if local.definition.sandbox is None else [INPUTS])}
+    for name, path in paths.items():
+        with suppress(FileExistsError):
+            os.mkdir(path)  # noqa: PTH102
+            os.chmod(path, 0o555 if name == INPUTS else 0o777)  # noqa: PTH101
+    return paths
+
+
+def for_process(
+    local: LocalTask, task_folder: Path, user: tuple[int, int, list[int]] | None
+) -> dict[str, str]:
+    """Create the directories and let a process's user in; return its variables. Raises ``OSError``."""
+    paths = create(local, task_folder)
+    if paths and user is not None:
+        home = home_of(task_folder)
+        os.chown(home, -1, user[1])
+        home.chmod(0o710 if len({each.user for each in local.containers}) == 1 else 0o711)
+    return {VARIABLES[name]: path for name, path in paths.items()}

@@ -1,0 +1,149 @@
+"""What an archive may contain, whoever made it."""
+
+from __future__ import annotations
+
+import io
+import os
+import random
+import socket
+import stat
+import subprocess
+import tarfile
+import zlib
+from pathlib import Path
+
+import pytest
+
+from agent.directories import archives
+from agent.directories.archives import Invalid, Use, pack, remove, unpack
+from agent.directories.model import Archive, Content
+from agent.directories.store import Full, LocalStore
+
+
+def packed(directory, bytes_max=1 << 20):
+    file = io.BytesIO()
+    assert pack(directory, file, bytes_max, lambda: None) == len(file.getvalue())
+    return file.getvalue()
+
+
+def unpacked(tmp_path, data, use=Use.INPUT):
+    (tmp_path / "archive").write_bytes(data)
+    unpack(tmp_path / "archive", tmp_path / "target", use)
+    return tmp_path / "target"
+
+
+@pytest.fixture
+def source(tmp_path):
+    (tmp_path / "source/d").mkdir(parents=True)
+    return tmp_path / "source"
+
+
+@pytest.mark.parametrize(
+    ("use", "mode"), [(Use.INPUT, 0o555), (Use.CHECKPOINT, 0o777), (Use.DOWNLOAD, 0o755)]
+)
+def test_names_contents_and_times_survive_and_setuid_does_not(tmp_path, source, use, mode):
+    name = "d/" + os.fsdecode(b"caf\xe9 \n" + b"long" * 50)
+    (source / name).write_bytes(b"\0\1")
+    (source / name).chmod(0o4700)
+    os.utime(source / name, (5, 5))
+    target = unpacked(tmp_path, packed(source), use)
+    about = (target / name).stat()
+    assert ((target / name).read_bytes(), stat.S_IMODE(about.st_mode), about.st_mtime) == (b"\0\1", mode, 5)
+
+
+@pytest.mark.parametrize("target", ["x", "../d/x", "./..", "x/./y/"])
+def test_a_link_within_is_kept(tmp_path, source, target):
+    (source / "d/link").symlink_to(target)
+    assert (unpacked(tmp_path, packed(source)) / "d/link").readlink() == Path(target)
+
+
+@pytest.mark.parametrize("target", ["/x", "../../x", "up/..", "../d/up/../x"])
+def test_a_link_that_may_lead_outside_is_refused(source, target):
+    (source / "d/up").symlink_to("..")
+    (source / "d/link").symlink_to(target)
+    with pytest.raises(Invalid, match="a link that may lead outside: 'd/link'"):
+        packed(source)
+
+
+def test_a_socket_too_many_entries_and_a_replaced_directory_are_refused(tmp_path, source, monkeypatch):
+    (tmp_path / "link").symlink_to(source)
+    with pytest.raises(Invalid, match="is not a directory"):
+        packed(tmp_path / "link")
+    monkeypatch.setattr(archives, "ENTRIES_MAX", 2)
+    (source / "e").write_bytes(b"x" * 10)
+    packed(source, 10)
+    with pytest.raises(Invalid, match="is over"):
+        packed(source, 9)
+    (source / "f").touch()
+    with pytest.raises(Invalid, match="more than 2 files"):
+        packed(source)
+    monkeypatch.chdir(source)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("a")
+    with pytest.raises(Invalid, match="special file, 'a'"):
+        packed(source)
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [("data/../escaped", tarfile.REGTYPE, "")],
+        [("escaped", tarfile.REGTYPE, "")],
+        [("data/./link", tarfile.SYMTYPE, "..")],
+        [("data/link", tarfile.SYMTYPE, "."), ("data/link/up", tarfile.SYMTYPE, "..")],
+        [
+            ("data/d", tarfile.DIRTYPE, ""),
+            ("data/d/up", tarfile.SYMTYPE, ".."),
+            ("data/up", tarfile.LNKTYPE, "data/d/up"),
+        ],
+        [("data/same", tarfile.LNKTYPE, "../archive")],
+        [("data/pipe", tarfile.FIFOTYPE, "")],
+        [("data/f", tarfile.REGTYPE, ""), ("data/f", tarfile.REGTYPE, "")],
+    ],
+)
+def test_an_invalid_archive_leaves_nothing(tmp_path, entries):
+    file = io.BytesIO()
+    with tarfile.open(fileobj=file, mode="w") as tar:
+        for name, kind, link in [("data", tarfile.DIRTYPE, ""), *entries]:
+            member = tarfile.TarInfo(name)
+            member.type, member.linkname = kind, link
+            tar.addfile(member)
+    with pytest.raises(Invalid, match=r"^has |twice"):
+        unpacked(tmp_path, file.getvalue() + zlib.crc32(file.getvalue()).to_bytes(4))
+    assert [path.name for path in tmp_path.iterdir()] == ["archive"]
+
+
+def test_a_flipped_bit_is_noticed_wherever_it_is(tmp_path, source):
+    (source / "d/f").write_bytes(b"x" * 700)
+    (source / "z").write_bytes(b"y")
+    data, rng = packed(source), random.Random(1)
+    for _ in range(200):
+        damaged = bytearray(data)
+        damaged[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+        with pytest.raises(Invalid, match="damaged"):
+            unpacked(tmp_path, damaged)
+
+
+def test_a_tree_of_any_depth_is_removed(source):
+    subprocess.run(["mkdir", "-p", "d/" * 1500], cwd=source, check=True)
+    with pytest.raises(Invalid, match="levels of directories"):
+        packed(source)
+    remove(source)
+    assert not source.exists()
+
+
+def test_an_archive_is_synced_before_it_has_its_name_and_counts_against_the_limit(tmp_path, monkeypatch):
+    first, second = (Archive("job", "step", index, 1, Content.OUTPUT) for index in (0, 1))
+    store, synced = LocalStore(tmp_path, 10), []
+    monkeypatch.setattr(os, "fsync", lambda handle: synced.append(os.path.realpath(f"/proc/self/fd/{handle}")))
+    store.save(first, lambda file: file.write(b"123456"))
+    assert ".partial-" in synced[0]
+    assert synced[1:4] == [str(tmp_path / "job/step"), str(tmp_path / "job"), str(tmp_path)]
+    (tmp_path / "job/step/.partial-x").write_bytes(b"1")
+    store = LocalStore(tmp_path, 10)
+    store.save(first, lambda file: file.write(b"123456"))
+    with pytest.raises(Full):
+        store.save(second, lambda file: file.write(b"12345"))
+    assert [path.name for path in tmp_path.glob("*/*/*")] == ["0.1.output.tar"]
+    store.delete_job("job")
+    assert (store.used, store.jobs()) == (0, [])
