@@ -190,7 +190,7 @@ class DirectoryKeeper:
                 self._saved[local.id] = None
                 self.nursery.start_soon(self._finish, local, status, home)
         saved = self._saved[local.id]
-        return saved and with_saved(local, status, saved)
+        return None if saved is None else with_saved(local, status, saved)
 
     async def leave(self, local: LocalTask) -> None:
         """Let go of a task that is being removed from this machine."""

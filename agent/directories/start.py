@@ -80,8 +80,10 @@ async def keep_directories(
     agent.giver.of_directories, agent.finishing = keeper.provide, keeper.finish
     port.routes[PATH] = ArchiveServer(journal, cluster, stores, port.audit, secure=access is not None).respond
     failed = partial(log.warning, "job.data_not_collected")
-    for chore in (fetcher.trim, *(partial(_collect, agent, each) for each in collectors)):
-        nursery.start_soon(repeat, chore, COLLECT_S, (JournalError, OSError), failed)
+    nursery.start_soon(repeat, fetcher.trim, COLLECT_S, OSError, failed)
+    for collector in collectors:
+        collect = partial(_collect, agent, collector)
+        nursery.start_soon(repeat, collect, COLLECT_S, (JournalError, OSError), failed)
     return keeper
 
 

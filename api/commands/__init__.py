@@ -28,6 +28,7 @@ OPERATIONS = {
         "queue": ("ListQueue", "DequeueRuns"),
         "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts", "CancelJob", "RetryJob"),
         "job_logs": ("GetJobLogs",),
+        "job_outputs": ("GetJobOutputs",),
         "services": (
             *("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
             "WaitDeployment",

@@ -34,6 +34,7 @@ from cluster.feed import SharedFeed
 from cluster.ops import ClusterError
 from journal.errors import JournalError
 from journal.http import Reply
+from journal.security.access import Access
 
 RUNNING_MAX = 512
 RUNNING_OF_USER_MAX = 64
@@ -135,6 +136,9 @@ class _Remote(Session, AsyncIterator[bytes]):
     async def invoke(self, service: str, operation: str, params: Mapping[str, Any]) -> Mapping[str, Any]:
         assert self.visit.invoke is not None
         return await self.visit.invoke(service, operation, params)
+
+    def agent_access(self) -> Access | None:
+        return access_of(self.visit)
 
     def log_reader(self) -> LogReader:
         return LogReader(access=access_of(self.visit))

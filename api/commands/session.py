@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from api.stream.hub import Hub
     from cluster.feed import Feed
     from cluster.state import ClusterState
+    from journal.security.access import Access
 
 Json = dict[str, Any]
 
@@ -127,6 +128,10 @@ class Session(ABC):
     @abstractmethod
     def log_reader(self) -> LogReader:
         """Return what asks agents for logs, under this process's identity. It checks no permissions."""
+
+    @abstractmethod
+    def agent_access(self) -> Access | None:
+        """Return the identity under which this process asks agents; None: in plaintext."""
 
     def reading_events(self) -> AbstractContextManager[Hub | None]:
         """Take a place among an API process's readers of events, and enter with their hub, if any."""

@@ -26,6 +26,7 @@ from synod.cli.failures import api_failure
 if TYPE_CHECKING:
     from agent.client.logs import LogReader
     from api.core.calls import Call
+    from journal.security.access import Access
 
 T = TypeVar("T")
 
@@ -89,6 +90,9 @@ class _Local(Session):
 
         app = App((await self.context()).api, [import_module(f"api.{service}").SERVICE])
         return await app.invoke(Request(), ROOT, service, operation, params)
+
+    def agent_access(self) -> Access | None:
+        return self.target.access()
 
     def log_reader(self) -> LogReader:
         from agent.client.fallback import FallbackReader

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 from collections import Counter
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -262,3 +262,48 @@ def job_logs(target: AnyTarget, name: str, cluster_name: str, **params: Any) -> 
             )
             raise CommandFailed(f"{counts['expired']} {of} have expired", hint=hint)
     return DONE
+
+
+@job.command(
+    "fetch",
+    epilog=examples("synod job fetch nightly", "synod job fetch nightly crunch --index 17 --to results"),
+)
+@workload_options
+@job_argument
+@step_argument
+@index_option
+@option(
+    "--to",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Where to put them.  [default: the job's id]",
+)
+def fetch_outputs(
+    target: AnyTarget, name: str, cluster_name: str, directory: Path | None, **params: Any
+) -> None:
+    """Download what a job's tasks left in SYNOD_OUTPUT.
+
+    Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX. Exit code 1 if there is none or one is lost,
+    3 if an agent does not answer.
+    """
+    from synod.cli.job_fetch import Download
+
+    with closing(Download(directory)) as download:
+        given = {"cluster": cluster_name, "job": name, **params}
+        call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
+    fetched, missing, to = download.fetched, download.missing, str(download.directory)
+    if target.as_json:
+        emit_json({"job": download.job, "directory": to, "fetched": fetched, "missing": missing})
+    elif fetched:
+        click.echo(f"fetched {fetched} output{'s' * (fetched != 1)} of job {download.job} to {to}")
+    if missing:
+        code = FAILED if all(each["lost"] for each in missing) else UNAVAILABLE
+        raise CommandFailed(
+            f"{len(missing)} of {fetched + len(missing)} outputs could not be fetched", code=code
+        )
+    if not fetched:
+        hint = "A task has an output once it has succeeded, if it left something in $SYNOD_OUTPUT."
+        raise CommandFailed(f"job {download.job} is {download.state} and has no such output", hint=hint)
+    if download.state in ("WAITING", "RUNNING"):
+        warn(f"job {download.job} has not ended: more outputs may follow")

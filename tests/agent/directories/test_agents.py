@@ -146,7 +146,7 @@ def test_outputs_reach_their_dependents_on_every_kind_of_machine(job):
         CONFINED,
         "one",
         'cd "$SYNOD_OUTPUT"; umask 077; mkdir d; echo echo 7 > d/tool; chmod +x d/tool;'
-        ' ln -s d/tool link; ln d/tool same',
+        " ln -s d/tool link; ln d/tool same",
     )
     for index, agent in enumerate((PLAIN, CONFINED, DOCKER)):
         script = f'echo $(($(sh "$SYNOD_INPUTS/one/link") + {index})) > "$SYNOD_OUTPUT/n"'

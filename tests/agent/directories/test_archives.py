@@ -135,7 +135,9 @@ def test_a_tree_of_any_depth_is_removed(source):
 def test_an_archive_is_synced_before_it_has_its_name_and_counts_against_the_limit(tmp_path, monkeypatch):
     first, second = (Archive("job", "step", index, 1, Content.OUTPUT) for index in (0, 1))
     store, synced = LocalStore(tmp_path, 10), []
-    monkeypatch.setattr(os, "fsync", lambda handle: synced.append(os.path.realpath(f"/proc/self/fd/{handle}")))
+    monkeypatch.setattr(
+        os, "fsync", lambda handle: synced.append(os.path.realpath(f"/proc/self/fd/{handle}"))
+    )
     store.save(first, lambda file: file.write(b"123456"))
     assert ".partial-" in synced[0]
     assert synced[1:4] == [str(tmp_path / "job/step"), str(tmp_path / "job"), str(tmp_path)]

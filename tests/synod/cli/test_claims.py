@@ -43,6 +43,7 @@ REFUSES = {
     "stop 3f2a": "has no task 3f2a",
     "unqueue 3f2a": "no run 3f2a",
     "job run nothing.yaml": "cannot read nothing.yaml",
+    "job fetch nightly": "has no job nightly",
     "job cancel nightly": "has no job nightly",
     "job retry nightly": "has no job nightly",
     "cron add @daily --definition run-ture": "did you mean run-true:1?",

@@ -1,0 +1,90 @@
+"""What a job's tasks have left in ``SYNOD_OUTPUT``, on its way from agents to ``synod job fetch``."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from agent.client.reach import AgentAway
+from agent.directories.client import download
+from agent.directories.model import SHARED, Source, batches, place_of, without_failed
+from agent.directories.sources import step_outputs
+from api.commands.jobs import selected, visible_job
+from api.commands.session import Json, Session
+from cluster import index_sets
+from cluster.demands import JOB_DIRECTORIES
+from cluster.records import InstanceStatus
+from cluster.state import ClusterState, InstanceView
+
+PART_BYTES = 192 * 1024
+STAND_INS_MAX = 2
+"""Agents with the shared file system that are asked for what another one has saved."""
+
+
+async def get_job_outputs(
+    session: Session,
+    *,
+    cluster: str,
+    job: str,
+    step: str = "",
+    index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+) -> Json:
+    """Send the ``steps`` that have outputs; then each archive, as ``data`` in Base64, or the ``trouble``."""
+    view, state = await visible_job(session, cluster, job), (await session.feed()).state
+    chosen = []
+    for each, indexes in selected(view, step, index):
+        sources = await step_outputs(session.journal, cluster, view.id, each.name, indexes)
+        if sources := without_failed(sources, view.progress(each.name)):
+            chosen.append((each, sources))
+    await session.send({"job": view.id, "state": str(view.state), "steps": [it.name for it, _ in chosen]})
+    away: dict[str, str] = {}
+    for each, sources in chosen:
+        for batch in batches(sources):
+            await _Transfer(session, state, cluster, each.count, away).send(batch)
+    return {}
+
+
+@dataclass
+class _Transfer:
+    """Of one batch."""
+
+    session: Session
+    state: ClusterState
+    cluster: str
+    count: int
+    away: dict[str, str]
+    """Why instances did not answer. They are not asked again."""
+    _sent: set[Source] = field(default_factory=set)
+
+    async def send(self, batch: Sequence[Source]) -> None:
+        owner = self.state.instance(self.cluster, batch[0].instance)
+        if owner is not None and owner.status is InstanceStatus.INACTIVE:
+            owner = None
+        for instance in filter(None, (owner, *self._stand_ins(batch[0].instance))):
+            pending = [each for each in batch if each not in self._sent]
+            if pending and instance.id not in self.away:
+                access, address = self.session.agent_access(), instance.record.logs
+                try:
+                    await download(access, instance.id, address, self.cluster, pending, self._pass_on)
+                except AgentAway as error:
+                    self.away[instance.id] = str(error)
+        gone = f"instance {batch[0].instance} {'no longer has it' if owner else 'was deregistered'}"
+        unreachable = self.away.get(batch[0].instance)
+        for source in (each for each in batch if each not in self._sent):
+            place = place_of(source.archive, self.count)
+            await self.session.send({"place": place, "trouble": unreachable or gone, "lost": not unreachable})
+
+    def _stand_ins(self, owner: str) -> list[InstanceView]:
+        others = (it for it in self.state.instances(self.cluster) if it.id != owner and it.connected)
+        sharing = (it for it in others if it.record.attribute(JOB_DIRECTORIES.attribute) == SHARED)
+        return [it for it in sharing if it.id not in self.away][:STAND_INS_MAX]
+
+    async def _pass_on(self, source: Source, offset: int, piece: bytes) -> None:
+        about = {"place": place_of(source.archive, self.count), "size": source.size}
+        for start in range(0, len(piece), PART_BYTES):
+            data = base64.b64encode(piece[start : start + PART_BYTES]).decode()
+            await self.session.send({**about, "offset": offset + start, "data": data})
+        if offset + len(piece) == source.size:
+            self._sent.add(source)
