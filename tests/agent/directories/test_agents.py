@@ -19,8 +19,9 @@ from agent.directories.archives import pack
 from agent.directories.client import download
 from agent.directories.model import Archive, Content, Source
 from agent.logs.lines import Lines
+from agent.main import AgentOptions, registration_of
 from cluster import keys
-from cluster.records import ContainerInstance, InstanceStatus, LogConfiguration, StopCode
+from cluster.records import ContainerInstance, LogConfiguration, StopCode
 from cluster.records.jobs import Outcome
 from journal.endpoints import host_port
 from journal.offers import Offer, Put
@@ -359,30 +360,21 @@ def test_a_join_gets_more_outputs_than_one_request_or_one_page_holds(job, cluste
     driven.must(CONFINED, "join", f'cd "$SYNOD_INPUTS/make"; test $(cat */n | wc -l) = {count}')
 
 
-def test_a_shared_file_system_outlives_a_machine_and_without_it_the_input_is_lost(tmp_path):
-    shared = ("--volume", f"synod-jobs={tmp_path}", "--job-data-wait", "0")
-    with (
-        machines({1: shared, 2: shared, 3: ("--job-data-wait", "0")}, {}) as cluster,
-        connected(cluster) as journal,
-    ):
-        driven = Driven(
-            cluster,
-            journal,
-            step("make"),
-            step("train"),
-            step("late"),
-            step("use", 2, ("make",)),
-            step("end", 1, ("late",)),
-        )
-        assert registration(driven, 1).attribute("volume.synod-jobs") is None, "no task may mount it"
-        driven.must(1, "make", BIG)
-        driven.must(1, "late", BIG)
-        driven.run(1, "train", 'touch "$SYNOD_CHECKPOINT/f"; exit 1')
-        driven.must(3, "use", CHECK_BIG, 0)
-        cluster.kill_agent(1)
-        driven.must(2, "use", CHECK_BIG, 1)
-        driven.must(2, "train", 'test -f "$SYNOD_CHECKPOINT/f"', number=2)
-        status = driven.run(3, "end", "true")
-        assert (status.lost_inputs, "cannot be reached" in status.stopped_reason) == ({"late": "0"}, True)
-        with registered(driven, 1, status=InstanceStatus.INACTIVE):
-            assert "was deregistered" in driven.run(3, "end", "true", number=2).stopped_reason
+def test_the_inputs_on_an_instance_that_was_deregistered_are_lost_at_once(job):
+    driven = job(step("make"), step("use", 1, ("make",)))
+    driven.record(
+        replace(driven.attempt(PLAIN, "make", output_bytes=9), instance="gone", outcome=Outcome.SUCCEEDED)
+    )
+    status = driven.run(PLAIN, "use", "true")
+    assert (status.lost_inputs, "instance gone was deregistered" in status.stopped_reason) == (
+        {"make": "0"},
+        True,
+    )
+
+
+def test_no_task_can_use_the_file_system_of_jobs(tmp_path):
+    options = AgentOptions(
+        endpoints=("127.0.0.1:1",), folder=tmp_path, file_systems={"synod-jobs": "/a", "fs": "/b"}
+    )
+    assert options.task_file_systems == {"fs": "/b"}
+    assert registration_of(options).attribute("volume.synod-jobs") is None

@@ -1,0 +1,134 @@
+"""Job files with directories, through the scheduler, and ``synod job fetch``, in a secure cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from synod.cli.app import run
+from synod.local.api import wait_api
+from synod.local.state import free_ports
+from tests.agent.directories.driven import machines
+from tests.support.waiting import DEADLINE_S, until
+from tests.synod.cli.conftest import synod
+
+__all__ = ["synod"]
+
+SHARING, ALSO_SHARING, ALONE = 1, 2, 3
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    home, quick = tmp_path_factory.mktemp("home"), ("--job-data-wait", "0")
+    shared = ("--volume", f"synod-jobs={home}/shared", *quick)
+    options = {SHARING: shared, ALSO_SHARING: shared, ALONE: quick}
+    with pytest.MonkeyPatch.context() as patch, machines(options, {}, tls="require", schedulers=1) as cluster:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "SYNOD_", "REQUESTS_CA"))]:
+            patch.delenv(name)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        patch.setenv("SYNOD_DIR", str(cluster.folder))
+        cluster.start_api(free_ports(1)[0])
+        wait_api(cluster, DEADLINE_S)
+        assert run(["user", "create", "ann", "--team", "default"]) == 0
+        assert run(["user", "create", "bob", "--team", "other"]) == 0
+        yield cluster
+
+
+@pytest.fixture
+def submit(cluster, synod, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+
+    def submit(name, *options, **tasks):
+        done = synod("job", "run", "-", *options, stdin=json.dumps({"name": name, "tasks": tasks}))
+        assert done.code == 0, done
+
+    return submit
+
+
+def on(*agents):
+    return {"constraints": [" or ".join(f"attribute:machine == {agent}" for agent in agents)]}
+
+
+def outcomes(synod, job):
+    rows = synod("job", "attempts", job, "--json").json["attempts"]
+    return [(row["step"], row["state"]) for row in rows]
+
+
+def test_the_example_of_the_docs(submit, synod):
+    page = (Path(__file__).parents[3] / "docs/job-directories.md").read_text()
+    done = synod("job", "run", "-", "--wait", stdin=re.search("```yaml\n(.*?)```", page, re.S)[1])
+    assert done.code == 0, done
+    assert synod("job", "fetch", "squares", "join", "--to", "results").code == 0
+    assert [str(path) for path in sorted(Path("results").rglob("*"))] == ["results/join", "results/join/all"]
+    assert Path("results/join/all").read_text() == "0\n1\n4\n"
+    again = synod("job", "fetch", "squares", "--to", "results")
+    assert (again.code, "results/join exists" in again.err, Path("results/square").exists()) == (
+        64,
+        True,
+        False,
+    )
+    fetched = synod("job", "fetch", "squares", "--json").json
+    assert (fetched["fetched"], Path(fetched["job"], "square/2/result").read_text()) == (4, "4\n")
+
+
+def test_a_key_fetches_what_its_user_may_see(submit, synod):
+    big = 'cd "$SYNOD_OUTPUT"; yes | head -c 3000000 > big'
+    submit("big", "--wait", make={"command": big, **on(ALONE)}, idle={"command": "true"})
+    assert synod("job", "fetch", "big", "--to", "ann", "--profile", "ann").code == 0
+    assert Path("ann/make/big").read_bytes() == b"y\n" * 1_500_000
+    refused = synod("job", "fetch", "big", "--to", "bob", "--profile", "bob")
+    assert (refused.code, "is not authorized" in refused.err, Path("bob").exists()) == (1, True, False)
+    nothing = synod("job", "fetch", "big", "idle")
+    assert (nothing.code, "has no such output" in nothing.err) == (1, True)
+
+
+def test_a_checkpoint_outlives_a_failure_and_a_retry_of_the_job(submit, synod):
+    script = 'echo $SYNOD_ATTEMPT >> "$SYNOD_CHECKPOINT/n"'
+    script += '; cp "$SYNOD_CHECKPOINT/n" "$SYNOD_OUTPUT"; exit $((SYNOD_ATTEMPT < 3))'
+    submit("train", train={"command": script, "retry_delay": "0s", "attempts": 2})
+    assert synod("job", "wait", "train").code == 1
+    assert synod("job", "retry", "train", "--wait").code == 0
+    assert synod("job", "fetch", "train", "--to", ".").code == 0
+    assert Path("train/n").read_text().split() == ["1", "2", "3"]
+
+
+def test_a_sandbox_reads_its_inputs_and_has_nowhere_to_write(submit, synod):
+    script = 'grep -q 42 "$SYNOD_INPUTS/make/f" && ! touch "$SYNOD_INPUTS/x" && [ -z "$SYNOD_OUTPUT" ]'
+    submit(
+        "graded",
+        "--wait",
+        make={"command": 'echo 42 > "$SYNOD_OUTPUT/f"'},
+        grade={"command": script, "after": ["make"], "sandbox": True},
+    )
+
+
+@pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])
+def test_what_a_lost_machine_had_is_computed_again_unless_it_was_shared(submit, synod, cluster, lost, made):
+    name, gate = f"lost-{lost}", Path("gate").resolve()
+    # The first attempt must run on the machine that is lost, and the second elsewhere.
+    instances = {agent: str(cluster.instance_of(agent)) for agent in (lost, ALSO_SHARING)}
+    assert synod("instance", "drain", instances[ALSO_SHARING]).code == 0
+    make = {"command": 'echo 42 > "$SYNOD_OUTPUT/f"', **on(lost, ALSO_SHARING)}
+    hold = {"command": f"until [ -e {gate} ]; do sleep 0.1; done", **on(ALSO_SHARING)}
+    submit(
+        name,
+        make=make,
+        hold=hold,
+        use={"command": 'grep 42 "$SYNOD_INPUTS/make/f"', "after": ["make", "hold"], **on(ALSO_SHARING)},
+    )
+    until(lambda: ("make", "SUCCEEDED") in outcomes(synod, name))
+    cluster.kill_agent(lost)
+    assert synod("instance", "activate", instances[ALSO_SHARING]).code == 0
+    fetched = synod("job", "fetch", name, "--to", "early")
+    assert (fetched.code, Path("early/make/f").exists()) == ((3, False) if lost == ALONE else (0, True))
+    assert synod("instance", "remove", instances[lost]).code == 0
+    gate.touch()
+    assert synod("job", "wait", name).code == 0
+    assert outcomes(synod, name).count(("make", "SUCCEEDED")) == made
