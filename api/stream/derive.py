@@ -15,9 +15,11 @@ from typing import Any, NamedTuple
 
 from api.aws.model import load
 from api.aws.shapes import answer
+from api.batch.arns import BatchArns
+from api.batch.find import job_in
 from api.ecs import present
 from api.ecs.arns import EcsArns
-from api.stream import jobs
+from api.stream import batch, jobs
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
@@ -29,6 +31,7 @@ from journal.commits import Commit
 from schedulers.service.rollout import BACK, STARTED
 
 SCHEDULED_SOURCE = "aws.events"
+_VERSIONS = {"ecs": "2014-11-13", "batch": "2016-08-10"}
 DETAIL_TYPES = {
     Type.TASK: "ECS Task State Change",
     Type.INSTANCE: "ECS Container Instance State Change",
@@ -36,6 +39,7 @@ DETAIL_TYPES = {
     Type.DEPLOYMENT: "ECS Deployment State Change",
     Type.JOB: "Job State Change",
     Type.STEP: "Job Step State Change",
+    Type.BATCH: "Batch Job State Change",
 }
 
 
@@ -68,6 +72,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     services = sorted({(one.cluster, one.service) for one in changed if one.kind is Kind.ROLLOUT})
     before = [state.service(*name) for name in services]
     jobs_before = jobs.before(state, changed)
+    batch_before = batch.before(state, changed)
     state.apply(commit)
     call = Describing(state, arns)
     updated_at = iso(commit.time_ms / 1000)
@@ -77,6 +82,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
             drafts += _of_service(arns, view, old.rollout if old else Rollout())
     drafts += _published(commit)
     drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
+    drafts += _batch_jobs(call, batch_before)
     return [
         _event(draft, Position(commit.revision, LAST if number == len(drafts) else number), commit, arns)
         for number, draft in enumerate(drafts, 1)
@@ -174,6 +180,15 @@ def _jobs(call: Describing, before: Sequence[jobs.Before]) -> Iterator[_Draft]:
                 yield _Draft(kind, [arn], _json(detail), view.cluster, own=own)
 
 
+def _batch_jobs(call: Describing, before: Sequence[batch.Before]) -> Iterator[_Draft]:
+    arns, own = BatchArns(call.arns.region, call.arns.account), {"source": batch.SOURCE}
+    for was in before:
+        if job := job_in(call.state, was.cluster, was.job):
+            for shown in batch.changes(call.state, job, was, arns):
+                detail = _detail(_shape("DescribeJobs", "jobs", "batch"), shown)
+                yield _Draft(Type.BATCH, [shown["jobArn"]], detail, was.cluster, own=own)
+
+
 def _published(commit: Commit) -> Iterator[_Draft]:
     value = next((change.value for change in commit.changes if change.key == PUBLISHED), None)
     published = readable(Published, value)
@@ -184,8 +199,8 @@ def _published(commit: Commit) -> Iterator[_Draft]:
 
 
 @cache
-def _shape(operation: str, member: str) -> Any:
-    return load("ecs", "2014-11-13").operations[operation].output.members[member].member
+def _shape(operation: str, member: str, service: str = "ecs") -> Any:
+    return load(service, _VERSIONS[service]).operations[operation].output.members[member].member
 
 
 def _detail(shape: Any, shown: dict[str, Any], **more: str) -> str:

@@ -21,6 +21,7 @@ class Type(StrEnum):
     DEPLOYMENT = "deployment"
     JOB = "job"
     STEP = "step"
+    BATCH = "batch"
     SCHEDULED = "scheduled"
     CUSTOM = "custom"
 

@@ -102,6 +102,8 @@ def _summary(kind: Type, envelope: dict[str, Any]) -> str:
             state = f"{detail.get('step', '')} {detail['state']}".strip()
             tasks = ", ".join(f"{count} {name}" for name, count in detail["tasks"].items() if int(count))
             return "; ".join(filter(None, (state, tasks, detail["reason"])))
+        case Type.BATCH:
+            return "; ".join(filter(None, (detail["status"], detail.get("statusReason"))))
     return f"{envelope['source']}: {envelope['detail-type']}"
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections import defaultdict
 from contextlib import asynccontextmanager
 
 import pytest
@@ -11,7 +13,10 @@ from api.auth.gate import OPEN
 from api.auth.policy.principals import ROOT, Attached, Principal, User
 from api.auth.policy.teams import Teams
 from api.batch.sweep import Sweep
+from api.commands.events import event_row
+from api.ecs.arns import EcsArns
 from api.services import BUILTIN
+from api.stream.reading import read_after
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.offers.shares import set_share
@@ -19,10 +24,13 @@ from cluster.records.shares import Share
 from journal.offers import Delete, Offer
 from schedulers.job import why
 from schedulers.main import controllers
+from synod.cli.events import line
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.api.virtual import Client, Failed, api_process
 from tests.support.api.batch import definition, resources
 from tests.support.controllers import run_controllers
+
+AWSLOGS = {"com.amazonaws.ecs.capability.logging-driver.awslogs": ""}
 
 
 def on(cluster=CLUSTER):
@@ -219,8 +227,7 @@ async def test_queues_go_by_priority_then_shares_take_turns_and_order_their_own_
 
 async def test_an_attempt_that_times_out_is_not_retried(tmp_path, autojump_clock):
     async with serving(tmp_path) as (here, batch), trio.open_nursery() as nursery:
-        attributes = {"com.amazonaws.ecs.capability.logging-driver.awslogs": ""}
-        await here.start_agent(memory_runtime(), attrs=attributes)
+        await here.start_agent(memory_runtime(), attrs=AWSLOGS)
         nursery.start_soon(run_controllers, here.journal, controllers())
         always = {"attempts": 3, "evaluateOnExit": [{"onReason": "*", "action": "RETRY"}]}
         job_id = await batch.submit(timeout={"attemptDurationSeconds": 60}, retryStrategy=always)
@@ -229,6 +236,42 @@ async def test_an_attempt_that_times_out_is_not_retried(tmp_path, autojump_clock
         assert (job["status"], job["statusReason"]) == ("FAILED", "Job attempt duration exceeded timeout")
         assert [round((it["stoppedAt"] - it["startedAt"]) / 1000) for it in job["attempts"]] == [60]
         nursery.cancel_scope.cancel()
+
+
+async def test_each_change_of_status_is_one_event_and_waiting_children_have_none(tmp_path, autojump_clock):
+    async with serving(tmp_path) as (here, batch), trio.open_nursery() as nursery:
+        runtime = memory_runtime()
+        await here.start_agent(runtime, attrs=AWSLOGS)
+        nursery.start_soon(run_controllers, here.journal, controllers())
+        single = await batch.submit("single", retryStrategy={"attempts": 2})
+        array = await batch.submit(
+            "array", arrayProperties={"size": 10_000}, dependsOn=[{"type": "SEQUENTIAL"}]
+        )
+        for _ in range(2):
+            await trio.sleep(5)
+            for task, container in runtime.starts:
+                runtime.finish(task, container, exit_code=7)
+        await trio.sleep(5)
+        events, last = [], await here.journal.revision()
+        async with read_after(here.journal, 0, EcsArns("us-east-1", "123456789012")) as reading:
+            while reading.revision < last:
+                events += [
+                    it for _, of_commit in await reading.step() for it in of_commit if it.type == "batch"
+                ]
+        [described] = await batch.jobs(single)
+        nursery.cancel_scope.cancel()
+
+    statuses, envelopes = defaultdict(list), [json.loads(event.json) for event in events]
+    for envelope in envelopes:
+        assert (envelope["source"], envelope["detail-type"]) == ("aws.batch", "Batch Job State Change")
+        statuses[envelope["detail"]["jobId"]].append(envelope["detail"]["status"])
+    assert statuses == {
+        single: [*["RUNNABLE", "STARTING", "RUNNING"] * 2, "FAILED"],
+        array: ["PENDING", "FAILED"],
+        f"{array}:0": ["STARTING", "RUNNING", "FAILED"],
+    }
+    assert envelopes[-1]["detail"] == {**described, "attempts": described["attempts"][1:]}
+    assert line(event_row(events[-1])).endswith("FAILED; Essential container in task exited")
 
 
 async def test_listings_filter_and_page(tmp_path, autojump_clock):
