@@ -62,6 +62,7 @@ def main(config: dict[str, Any], command: list[str]) -> int:
     meter = Meter(config)
     try:
         meter.scratch = _stage(config)
+        meter.directories = [f"{STAGE}/{number}" for number, mount in enumerate(config["mounts"]) if mount[2]]
         verdict = _guard(config, command, meter)
     except OSError as error:
         verdict = _not_started(str(error))

@@ -33,6 +33,7 @@ class Guard:
     def __init__(self, config: dict[str, Any]) -> None:
         self._config = config
         self._meter = Meter(config)
+        self._meter.directories = config["directories"]
         self._reason: str | None = None
         self._has_started = False
         self._killed_at = float("-inf")

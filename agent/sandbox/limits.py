@@ -20,6 +20,10 @@ READ_BYTES = 65536
 SCRATCH = "/tmp"
 SHARED_MEMORY_BYTES = 1 << 20
 OPEN_FILES_MAX = 1024
+ENTRY_BYTES = 4096
+"""What a file, link or directory counts at least. That also bounds the work of measuring them."""
+MEASURING_PART = 5
+"""A guard spends at most this part of its time measuring directories."""
 
 
 class Meter:
@@ -36,6 +40,9 @@ class Meter:
         self._output_bytes = 0
         self.scratch: int | None = None
         """The sandbox's ``/tmp``, open."""
+        self.directories: list[str] = []
+        """Those on the machine's disk that it may write to: a job's checkpoint and output."""
+        self._measure_at = 0.0
 
     def begin(self) -> None:
         self._deadline = time.monotonic() + self._limits["timeout"]
@@ -56,11 +63,46 @@ class Meter:
             return _reason(f"process limit of {limits['processes']}")
         if self._output_bytes > limits["output"]:
             return _reason(f"output limit of {limits['output']} bytes")
-        if self.scratch is not None and not os.fstatvfs(self.scratch).f_bavail:
+        is_full = self.scratch is not None and not os.fstatvfs(self.scratch).f_bavail
+        if is_full or self._are_directories_full(is_running=is_running):
             return _reason(f"scratch limit of {limits['scratch']} MiB")
         if is_running and time.monotonic() >= self._deadline:
             return _reason(f"time limit of {limits['timeout']} s")
         return None
+
+    def _are_directories_full(self, *, is_running: bool) -> bool:
+        began = time.monotonic()
+        if not self.directories or (is_running and began < self._measure_at):
+            return False
+        is_full = _reach(self.directories, self._limits["scratch"] << 20)
+        self._measure_at = began + max(TICK_S, MEASURING_PART * (time.monotonic() - began))
+        return is_full
+
+
+def _reach(directories: list[str], size: int) -> bool:
+    """Say whether directories hold ``size`` bytes. What cannot be measured counts as that much."""
+    left = list(directories)
+    while left:
+        try:
+            with os.scandir(left.pop()) as entries:
+                for entry in entries:
+                    if entry.is_dir(follow_symlinks=False):
+                        left.append(entry.path)
+                    if (size := size - _size_of(entry)) <= 0:
+                        return True
+        except (FileNotFoundError, NotADirectoryError):
+            pass  # the task has just removed it
+        except OSError:
+            return True
+    return False
+
+
+def _size_of(entry: os.DirEntry[str]) -> int:
+    try:
+        facts = entry.stat(follow_symlinks=False)
+    except FileNotFoundError:
+        return ENTRY_BYTES
+    return max(facts.st_size, facts.st_blocks * 512, ENTRY_BYTES)
 
 
 def _reason(limit: str) -> str:
