@@ -94,7 +94,7 @@ class DirectoryKeeper:
                 home = await self.fetcher.in_thread(partial(self._open, local))
                 if problem := await self._provide_inputs(local.id, task, home):
                     return FAILED + problem
-                if task.attempt > 1 and local.definition.sandbox is None and not (home / CHECKPOINT).exists():
+                if task.attempt > 1 and not (home / CHECKPOINT).exists():
                     await self._provide_checkpoint(local, task, home)
                 return ""
             return STOPPED
@@ -254,7 +254,7 @@ class DirectoryKeeper:
 
 def _before_saving(local: LocalTask, status: TaskStatus, home: Path) -> Saved:
     """After a power loss, an output that was never synced may be empty or damaged."""
-    is_doubtful = local.definition.sandbox is None and may_have_succeeded(local, status)
+    is_doubtful = may_have_succeeded(local, status)
     return Saved(failure=RESTARTED) if is_doubtful and not is_of_this_boot(home) else NOTHING_SAVED
 
 

@@ -20,6 +20,7 @@ from agent.decide.volumes import Unfit
 from agent.docker import pause
 from agent.docker.api import DockerApi, DockerError, DockerRefused
 from agent.docker.spec import MEMORY_MIB_MIN, MIB
+from agent.host import job_directories
 from agent.host.cgroups import Cgroups
 from agent.sandbox import container as guard
 from agent.sandbox.limits import (
@@ -93,7 +94,9 @@ class Sandboxes:
     async def guard(self, local: LocalTask, folder: Path, container_id: str) -> None:
         """Have a guard attached to a container that is about to start. Raises ``OSError``."""
         has_peak = self._cgroups is not None and not self._has_gvisor
+        directories = job_directories.create(local, folder.parent)
         config = {
+            "directories": [path for name, path in directories.items() if name != job_directories.INPUTS],
             "limits": checked_limits(local).to_map(),
             "folder": str(folder),
             "socket": str(self._api.socket),

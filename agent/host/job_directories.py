@@ -60,8 +60,7 @@ def create(local: LocalTask, task_folder: Path) -> dict[str, str]:
     if not local.has_directories:
         return {}
     home = create_home(task_folder)
-    # Nothing limits what is written to them while a task runs, and a sandbox promises a limit.
-    paths = {name: f"{home}/{name}" for name in (VARIABLES if local.definition.sandbox is None else [INPUTS])}
+    paths = {name: f"{home}/{name}" for name in VARIABLES}
     for name, path in paths.items():
         with suppress(FileExistsError):
             os.mkdir(path)  # noqa: PTH102

@@ -124,7 +124,7 @@ def make_spec(
     mounts = [(str(volumes[name]), str(target), False) for name, target in inside.items()]
     for name, path in job_directories.create(local, base.parent).items():
         target = environment[job_directories.VARIABLES[name]] = f"{job_directories.IN_CONTAINER}/{name}"
-        mounts.append((path, target, False))
+        mounts.append((path, target, name != job_directories.INPUTS))
     spec["env"] = _environment(local, container, environment, (), inside, inherited=())
     return guarded(spec, local, container, base, group, mounts)
 

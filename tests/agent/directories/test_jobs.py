@@ -99,14 +99,20 @@ def test_a_checkpoint_outlives_a_failure_and_a_retry_of_the_job(submit, synod):
     assert Path("train/n").read_text().split() == ["1", "2", "3"]
 
 
-def test_a_sandbox_reads_its_inputs_and_has_nowhere_to_write(submit, synod):
-    script = 'grep -q 42 "$SYNOD_INPUTS/make/f" && ! touch "$SYNOD_INPUTS/x" && [ -z "$SYNOD_OUTPUT" ]'
+def test_a_sandbox_has_its_inputs_its_checkpoint_and_an_output(submit, synod):
+    script = """
+        touch "$SYNOD_INPUTS/x" && exit 1
+        cat "$SYNOD_INPUTS/make/f" >> "$SYNOD_CHECKPOINT/f"
+        [ "$SYNOD_ATTEMPT" = 2 ] && cp "$SYNOD_CHECKPOINT/f" "$SYNOD_OUTPUT/f"
+    """
     submit(
         "graded",
         "--wait",
         make={"command": 'echo 42 > "$SYNOD_OUTPUT/f"'},
-        grade={"command": script, "after": ["make"], "sandbox": True},
+        grade={"command": script, "after": ["make"], "sandbox": True, "attempts": 2},
     )
+    assert synod("job", "fetch", "graded", "grade", "--to", ".").code == 0
+    assert Path("grade/f").read_text() == "42\n42\n"
 
 
 @pytest.mark.parametrize(("lost", "made"), [(ALONE, 2), (SHARING, 1)])

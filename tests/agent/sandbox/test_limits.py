@@ -10,6 +10,7 @@ import pytest
 from agent.sandbox.limits import OUT_OF_MEMORY
 from agent.sandbox.task import user_of
 from cluster.records import KeyValue, MountPoint, Volume
+from cluster.records.tasks import JobTask
 from tests.support.waiting import eventually
 
 READ_ONLY = {
@@ -98,6 +99,23 @@ async def test_scratch(boxes, kind):
     assert "wrote 2" not in output and "wrote 3" not in output
     if kind != "gvisor":  # its /tmp cannot be measured from outside
         assert (state.exit_code, state.reason) == reached("scratch limit of 2 MiB")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "head -c 600000 /dev/zero | tee $SYNOD_CHECKPOINT/a >$SYNOD_OUTPUT/b; sleep 1000",
+        "mkdir $SYNOD_OUTPUT/d && cd $SYNOD_OUTPUT/d && touch $(seq 256)",
+    ],
+    ids=["bytes", "entries"],
+)
+async def test_a_job_s_directories_count_as_scratch(boxes, script):
+    local = boxes.task(f"touch $SYNOD_INPUTS/x && exit; {script}", scratch=1)
+    job = JobTask(job="j", step="s", index=0, attempt=1, directories=True)
+    (boxes.folder / "tasks" / local.id).mkdir(parents=True)
+    await boxes.runtime.start(replace(local, task=replace(local.task, job=job)), "main")
+    state = await boxes.ended(local)
+    assert (state.exit_code, state.reason) == reached("scratch limit of 1 MiB")
 
 
 async def test_sigterm_reaches_the_command(boxes):
