@@ -14,6 +14,8 @@ from cluster.state import ClusterState, JobView
 from cluster.state.jobs import Tally
 
 RUNNING_SHOWN = 20
+_EXITED = "Essential container in task exited"
+"""ECS's stop reason that says no more than the exit code does."""
 
 
 def in_order(job: Job) -> list[Step]:
@@ -105,7 +107,7 @@ def running_rows(state: ClusterState, view: JobView) -> list[Json]:
 def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
     """Its ``state`` is its outcome, or its task's status until it has one."""
     shown, started_at = str(attempt.outcome or LastStatus.PENDING), attempt.started_at
-    reasons = [attempt.reason, attempt.stopped_reason]
+    reasons = [attempt.reason, "" if attempt.stopped_reason == _EXITED else attempt.stopped_reason]
     if attempt.outcome is None and (task := state.task(cluster, attempt.task)):
         shown = str(task.phase)
         started_at = task.status.started_at if task.status else None

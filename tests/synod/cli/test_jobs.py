@@ -17,6 +17,7 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from synod.local.api import wait_api
 from synod.local.state import free_ports
+from tests.dockerd import IMAGE
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import FAST, synod_process
 
@@ -124,23 +125,45 @@ def test_each_attempts_output_and_exit_code_can_be_read(job):
     assert "did you mean a?" in job("logs flaky aa").err
 
 
-def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, synod, tmp_path, monkeypatch):
-    options = {"node_args": FAST, "agent_args": ("--keep-stopped-hours", "0")}
-    cluster = LocalCluster.create(tmp_path / "cluster", nodes=1, agents=1, schedulers=1, **options)
-    monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+@pytest.fixture
+def own(job, tmp_path, monkeypatch):
+    """Start a cluster for this test alone, with these options for its agents."""
+    with ExitStack() as stack:
+
+        def start(*agent_args):
+            options = {"nodes": 1, "agents": 1, "schedulers": 1, "node_args": FAST, "agent_args": agent_args}
+            cluster = LocalCluster.create(tmp_path / "cluster", **options)
+            monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
+            stack.callback(cluster.stop)
+            cluster.start()
+            cluster.wait_ready(DEADLINE_S)
+            return cluster
+
+        yield start
+
+
+def test_a_log_that_has_expired_is_named_and_awslogs_outlasts_the_task(job, own, synod):
+    own("--keep-stopped-hours", "0")
     kept = "{logConfiguration: {logDriver: awslogs, options: {awslogs-group: jobs}}}"
     file = f"tasks:\n a: {{command: exit 3}}\n b: {{command: echo kept, container: {kept}}}"
-    try:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        assert job("run old.yaml --wait", file).code == 1
-        until(lambda: not synod("ps", "--all", "--json").json["tasks"] and job("logs old").code)
-        done = job("logs old")
-        assert (done.code, done.out) == (1, "b[0]#1 | kept\n") and "a[0]#1: its log has expired" in done.err
-        shown = job("show old").out
-        assert "exit code 3" in shown and "its log has expired" in shown
-    finally:
-        cluster.stop()
+    assert job("run old.yaml --wait", file).code == 1
+    until(lambda: not synod("ps", "--all", "--json").json["tasks"] and job("logs old").code)
+    done = job("logs old")
+    assert (done.code, done.out) == (1, "b[0]#1 | kept\n") and "a[0]#1: its log has expired" in done.err
+    shown = job("show old").out
+    assert "exit code 3" in shown and "its log has expired" in shown
+
+
+def test_one_job_has_processes_and_containers_and_a_script_runs_in_an_image(job, own, docker):
+    cluster = own("--pull", "prefer-cached")
+    cluster.start_agent(2, docker_socket=str(docker.socket))
+    cluster.wait_agents(DEADLINE_S)
+    where = f"test -d {Path.cwd()} && echo machine || echo container"
+    tasks = {"a": {"command": where, "count": 3}, "b": {"command": where, "image": IMAGE, "count": 3}}
+    assert job("run both.json --wait", json.dumps({"tasks": tasks})).code == 0
+    assert job("logs both").out.split()[2::3] == ["machine"] * 3 + ["container"] * 3
+    assert job("run in.sh --wait", f"#!/bin/sh -e\r\n#SYNOD image={IMAGE}\r\n{where}\r\nfalse\r\n:").code == 1
+    assert job("logs in --attempt 1").out == "container\n"
 
 
 def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(job):
