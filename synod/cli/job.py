@@ -181,7 +181,7 @@ def list_jobs(target: AnyTarget, active: bool, team: str, cluster_name: str) -> 
 @workload_options
 @job_argument
 def show_job(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """Show a job's steps: what runs, what waits and why, and what failed."""
+    """Show what runs, what waits and why, and what failed."""
     result = call(target, "synod", "DescribeJob", {"cluster": cluster_name, "job": name})
     if target.as_json:
         emit_json(result)

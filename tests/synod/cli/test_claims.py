@@ -44,6 +44,7 @@ REFUSES = {
     "unqueue 3f2a": "no run 3f2a",
     "job run nothing.yaml": "cannot read nothing.yaml",
     "job fetch nightly": "has no job nightly",
+    "job run job.yaml": "job.yaml:1: tasks.a: TaskDefinition not found",
     "job cancel nightly": "has no job nightly",
     "job retry nightly": "has no job nightly",
     "cron add @daily --definition run-ture": "did you mean run-true:1?",
@@ -209,6 +210,7 @@ def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pyte
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "offer.json").write_text('{"mutations": [{"put": "a", "value": "b"}]}')
+    (tmp_path / "job.yaml").write_text("tasks: {a: {task_definition: web}}")
     places = {"node": furnished.endpoint(1), "dead": f"127.0.0.1:{free_ports(1)[0]}"}
 
     def run(line: str, options: str = "") -> Done:
