@@ -54,7 +54,7 @@ class Operator(Session):
     def note(self, line):
         self.notes.append(line)
 
-    invoke = log_reader = None
+    invoke = log_reader = agent_access = None
 
     async def submit(self, tasks, **keys):
         """Return the job's id, and the definition of each step."""
