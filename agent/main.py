@@ -33,7 +33,7 @@ from agent.dns.start import serve_names
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
 from agent.host.attributes import ZONE, machine_attributes
-from agent.host.confine import prepare
+from agent.host.confine import prepare, prepare_for_tenants
 from agent.host.folder import AgentFolder, FolderError
 from agent.host.size import Size, measure
 from agent.logs.engine import of_engine
@@ -68,6 +68,7 @@ from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
 from cluster.aliases import FOR_CONTAINERS
+from cluster.confinement import CONFINES
 from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
@@ -164,7 +165,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             services = (ROUTED, FOR_CONTAINERS) if options.dns != OFF else ()
             network.allow(own[0].socket.getsockname()[1] if own else 0, services)
         runtime, size, known = await open_runtime(options, folder, stack, log, told, network)
-        known |= prepare(folder, options.confinement, log)
+        known |= prepare(folder, options.confinement, log) | prepare_for_tenants(folder, log)
         cluster = folder.identity.history or folder.identity.journal
         journal = await stack.enter_async_context(program.connect(cluster))
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
@@ -195,7 +196,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             keep_stopped_s=options.keep_stopped_s,
             file_systems=options.task_file_systems,
         )
-        agent.confinement = options.confinement
+        agent.confinement, agent.confines = options.confinement, known.get(CONFINES, "")
         agent.is_time_certain, agent.machine_wall = clock.certain.is_set, time.time
         if isinstance(runtime, DockerRuntime):
             runtime.is_over = partial(_is_over, agent)

@@ -32,6 +32,11 @@ class Alias(NamedTuple):
     number: int = 0
     """Of its addresses; one for each name of a namespace."""
 
+    @property
+    def is_qualified(self) -> bool:
+        """All tasks of a cluster share a resolver, so a tenant adds only names within the namespace."""
+        return self.name.endswith(f".{self.namespace}")
+
 
 def addresses_of(number: int) -> tuple[str, str]:
     """Return an alias's address for the machine's own network, and that for containers."""
@@ -95,14 +100,15 @@ def aliases_of(state: ClusterState) -> list[Alias]:
 
 def seen_by_clusters(state: ClusterState) -> dict[str, dict[str, int]]:
     """Return by cluster the numbers of the names in its services' namespaces; its own aliases come first."""
-    joined: dict[str, set[str]] = {}
+    joined: dict[str, set[tuple[str, bool]]] = {}
     for view, namespace, _ in connected(state):
-        joined.setdefault(namespace, set()).add(view.cluster)
+        joined.setdefault(namespace, set()).add((view.cluster, view.service.confined))
     aliases = aliases_of(state)
     seen: dict[str, dict[str, int]] = {}
     for alias in aliases:
         seen.setdefault(alias.cluster, {}).setdefault(alias.name, alias.number)
     for alias in aliases:
-        for cluster in sorted(joined[alias.namespace]):
-            seen.setdefault(cluster, {}).setdefault(alias.name, alias.number)
+        for cluster, by_tenant in sorted(joined[alias.namespace]):
+            if alias.is_qualified or not by_tenant:
+                seen.setdefault(cluster, {}).setdefault(alias.name, alias.number)
     return seen

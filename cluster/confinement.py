@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
+from cluster.records.logs import group_of
 from cluster.sandbox import MARK
 
 CONFINED = "synod.confined"
@@ -55,6 +56,7 @@ class Confinement:
     runtime: str
     users: frozenset[str] = frozenset()
     is_of_task: bool = False
+    """Then a process gets no ``user`` at all: two teams that ran as nobody could read each other's memory."""
 
     @classmethod
     def of(cls, attributes: Mapping[str, str]) -> Confinement | None:
@@ -80,7 +82,7 @@ class Confinement:
             found += tuple(
                 f"user {_quoted(user)} (container {container}; without `user` it runs unprivileged)"
                 for container, user in hazards.users
-                if user not in NOBODY and user not in self.users
+                if self.is_of_task or (user not in NOBODY and user not in self.users)
             )
         return found
 
@@ -100,14 +102,17 @@ class Hazards:
 
 
 def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[str] = ()) -> Hazards:
-    """``tenant``: the team of a confined task, which gets only its own volumes; ``tenants``: the others."""
+    """``tenant``: the team of a confined task, which gets only its own volumes and log groups.
+
+    ``tenants``: the other teams, whose names may begin with that one's.
+    """
     containers = definition.container_definitions
     return Hazards(
         everywhere=(
             *(f"{what} (container {c.name})" for c in containers for what in _privileges(c)),
             *(f"{what} (volume {_quoted(v.name)})" for v in definition.volumes for what in _host_paths(v)),
             *_namespaces(definition),
-            *(_foreign_volumes(definition, tenant, (tenant, *tenants)) if tenant else ()),
+            *(_foreign(definition, tenant, (tenant, *tenants)) if tenant else ()),
         ),
         in_docker=tuple(_in_docker(definition)),
         users=tuple((container.name, container.user) for container in containers if container.user),
@@ -120,23 +125,28 @@ def tenant_refusal(definition: TaskDefinition, team: str, tenants: Iterable[str]
     A definition with images is judged as Docker would run it, and one without as processes.
     """
     runtime = DOCKER if all(each.image for each in definition.container_definitions) else "process"
-    return next(iter(Confinement(runtime).refused(hazards_of(definition, team, tenants))), None)
+    return next(
+        iter(Confinement(runtime, is_of_task=True).refused(hazards_of(definition, team, tenants))), None
+    )
 
 
-def owner_of(name: str, teams: Iterable[str]) -> str:
+def owner_of(name: str, teams: Iterable[str], separators: str = "-/:") -> str:
     """Return the team that a name is, or begins with before a separator; the longest if several fit."""
-    fitting = (it for it in teams if name.startswith(it) and name[len(it) :][:1] in ("", *"-_/:"))
+    fitting = (it for it in teams if name.startswith(it) and name[len(it) :][:1] in ("", *separators))
     return max(fitting, key=len, default="")
 
 
-def _foreign_volumes(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> Iterator[str]:
+def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> Iterator[str]:
     for volume in definition.volumes:
         docker = volume.docker_volume_configuration
         names = [("shared volume", volume.name)] if docker and docker.scope == "shared" else []
         names += [("file system", volume.file_system.id)] if volume.file_system else []
         for kind, name in names:
-            if owner_of(name, teams) != team:
-                yield f"{kind} {_quoted(name)}, which is not named {team} or {team}-*"
+            if owner_of(name, teams, "-_") != team:  # Compose names them PROJECT_VOLUME
+                yield f"{kind} {_quoted(name)}, which is not named {team}, {team}-* or {team}_*"
+    for group in filter(None, map(group_of, definition.container_definitions)):
+        if owner_of(re.sub("^(/aws)?/ecs/", "", group), teams) != team:
+            yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"
 
 
 def _privileges(container: ContainerDefinition) -> Iterator[str]:

@@ -101,7 +101,7 @@ def demands_of(definition: TaskDefinition, tenant: str = "") -> tuple[Demand, ..
     """Return what a definition demands of each instance. ``tenant``: the team, if the task is confined."""
     hazards = hazards_of(definition, tenant)
     privileges: tuple[Demand, ...] = (_NotRefused(CONFINED, None, hazards=hazards),) if hazards else ()
-    if tenant:
+    if tenant:  # which is stricter
         privileges = (_Confines(CONFINES, None, hazards=hazards),)
     return (*_file_systems(definition), *_platform(definition), *privileges, *_sandbox(definition))
 

@@ -316,7 +316,9 @@ def _resources(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal
         return
     left, claim = view.capacity.record, judge.need.claim
     holds = judge.state.holds_on(view.cluster, view.id).values()
-    held = f" (room is held for {', '.join(sorted({at.record.claimant for at in holds}))})" if holds else ""
+    team = judge.need.team  # its members read the reason
+    names = {at.record.claimant if team in ("", at.record.team) else "others" for at in holds}
+    held = f" (room is held for {', '.join(sorted(names))})" if names else ""
     yield from _short("RESOURCE:CPU", "CPU units", claim.cpu, left.cpu - taken * claim.cpu, held)
     yield from _short("RESOURCE:MEMORY", "MiB", claim.memory, left.memory - taken * claim.memory, held)
     for code, what, wanted, used in (

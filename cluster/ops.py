@@ -146,14 +146,18 @@ def list_tasks(state: ClusterState, cluster: str, *, include_stopped: bool = Tru
     return task_rows(state, [view for view in state.tasks(cluster) if include_stopped or not view.stopped])
 
 
-def find_task(state: ClusterState, cluster: str, prefix: str) -> TaskView:
-    """Return the one task whose id is or begins with ``prefix``.
+def find_task(
+    state: ClusterState, cluster: str, prefix: str, keep: Callable[[str], bool] | None = None
+) -> TaskView:
+    """Return the one task whose id is or begins with ``prefix``. ``keep``: the only ids that may be told of.
 
     Raises ``TaskNotFound`` or ``TaskAmbiguous``.
     """
     found = state.tasks_with_prefix(cluster, prefix) if prefix else []
+    found = [view for view in found if keep is None or keep(view.id)]
     if not found:
-        elsewhere = [other for other in state.clusters if prefix and state.tasks_with_prefix(other, prefix)]
+        others = state.clusters if prefix and keep is None else ()
+        elsewhere = [other for other in others if state.tasks_with_prefix(other, prefix)]
         hint = f": it is in cluster {elsewhere[0]}" if elsewhere else ""
         raise TaskNotFound(f"cluster {cluster} has no task {prefix}{hint}")
     if len(found) > 1:

@@ -9,7 +9,7 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from cluster.feasible import VOLUME, Judge, Need, Refusal
+from cluster.feasible import VOLUME, Judge, Need, Refusal, over_quota
 from cluster.state import ClusterState, InstanceView
 from schedulers.placement import ZONE_ATTRIBUTE, Plan, Request, place, registered
 
@@ -53,6 +53,10 @@ def dry_run(state: ClusterState, request: Request, rng: random.Random) -> DryRun
     plan = place(state, request, rng)
     if not plan.unplaced:
         return DryRun(plan=plan, refusals={}, changes=())
+    if over_quota(state, request.cluster, request.need, len(plan.placements)):
+        refused = {instance: (refusal,) for instance, refusal in plan.refused.items()}
+        more = Change(needs=(f"a higher maximum for team {request.need.team}",), instances=())
+        return DryRun(plan=plan, refusals=refused, changes=(more,))
     judge = Judge(state, request.need, first=plan.placements[0] if plan.placements else "")
     views = {view.id: view for view in registered(state, request.cluster)}
     refusals = {

@@ -60,6 +60,9 @@ class RunRequest:
     """"": ``family:<family>``, as in ECS."""
     gang: bool = False
     """All of the tasks or none, by one offer. The journal limits how large one is."""
+    team: str = ""
+    confined: bool = False
+    """As in ``Task``."""
 
 
 class TakesOffers(Protocol):
@@ -207,6 +210,8 @@ async def run_command(
     attributes: Mapping[str, str] | None = None,
     started_by: str = "",
     gang: bool = False,
+    team: str = "",
+    confined: bool = False,
     **definition_options: Any,
 ) -> RunResult:
     """Run a command as ``count`` tasks. Other options, and errors, are those of ``define_command``."""
@@ -220,6 +225,8 @@ async def run_command(
         attributes=attributes or {},
         started_by=started_by,
         gang=gang,
+        team=team,
+        confined=confined,
     )
     return await run_tasks(journal, feed, request, rng=rng, wall=wall)
 
@@ -253,6 +260,8 @@ def _request(request: RunRequest, count: int) -> Request:
         group=request.group,
         constraints=request.constraints,
         attributes=request.attributes,
+        team=request.team,
+        confined=request.confined,
     )
     return Request(cluster=request.cluster, need=need, count=count, strategy=request.strategy)
 
@@ -267,6 +276,8 @@ async def _offer(
         started_by=request.started_by,
         group=request.group,
         created_at=now,
+        team=request.team,
+        confined=request.confined,
     )
     # A task's id is never offered twice: an offer whose verdict is unknown may still place it.
     tasks = [(f"{rng.getrandbits(TASK_ID_BITS):032x}", instance) for instance in plan.placements]

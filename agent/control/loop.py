@@ -134,6 +134,7 @@ class Agent:
         self.resolvers = Resolvers()
         """Whom containers are told to ask for names."""
         self.confinement: Confinement | None = None
+        self.confines = ""
         self._journal = journal
         self._folder = folder
         self.wall = wall
@@ -288,6 +289,7 @@ class Agent:
             keep_stopped_s=self._keep_stopped_s if self.is_time_certain() else float("inf"),
             surplus=self._surplus,
             confinement=self.confinement,
+            confines=self.confines,
         )
 
     def _find_surplus(self, now: float) -> None:

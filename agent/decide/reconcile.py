@@ -99,6 +99,8 @@ class View:
     surplus: Set[str] = frozenset()
     """Stopped tasks to forget before their time: ``agent.decide.retention``."""
     confinement: Confinement | None = None
+    confines: str = ""
+    """Its runtime, if it can confine single tasks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -455,7 +457,7 @@ def _start(view: View, plan: _Plan, host: Host, here: _Here, waits_for: dict[str
         starts = [
             it for it in starts if not picks_port(here.local.definition, here.local.container(it.container))
         ]
-    if starts and view.confinement and (why := view.confinement.refusal(hazards_of(here.local.definition))):
+    if starts and (why := _refusal(view, here.local)):
         return End(StopCode.TASK_FAILED_TO_START, f"CannotCreateContainerError: this instance {why}")
     if starts and here.is_untouched:
         host.hold(here.local)
@@ -502,3 +504,13 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
 def _is_due(view: View, task_id: str, since: float | None) -> bool:
     """Say whether the time is over for which a task is kept whose end was told then."""
     return task_id in view.surplus or (since is not None and view.wall - since > view.keep_stopped_s)
+
+
+def _refusal(view: View, local: LocalTask) -> str | None:
+    """Return why confinement keeps a task from starting, whoever placed it."""
+    if not local.task.confined:
+        return view.confinement.refusal(hazards_of(local.definition)) if view.confinement else None
+    if not view.confines:
+        return "cannot confine a team's task: its agent runs processes without being root"
+    hazards = hazards_of(local.definition, local.task.team)
+    return Confinement(view.confines, is_of_task=True).refusal(hazards)

@@ -20,8 +20,8 @@ async def confined(config: Mapping[str, Any], api: DockerApi) -> dict[str, Any]:
         volume = await api.volume(name)
         if volume is not None and (volume.get("Driver") != "local" or volume.get("Options")):
             raise Unfit(
-                f"this instance is confined (synod agent --confine) and refuses volume {name}, which exists"
-                " with a driver or driver options"
+                f"the task is confined, so this instance refuses volume {name}, which exists with a driver or"
+                " driver options"
             )
     limits = {"SecurityOpt": ["no-new-privileges"], "CapDrop": [*host.get("CapDrop", ()), "MKNOD"]}
     return {**config, "HostConfig": {**host, **limits}}

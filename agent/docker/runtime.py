@@ -384,7 +384,7 @@ class DockerRuntime:
         )
         config = with_directories(config, local, self._task_folder(local.id))
         config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
-        if self._is_confined:
+        if self._is_confined or local.task.confined:
             config = await confined(config, self._api)
         config["Image"] = image
         if local.definition.sandbox is not None:

@@ -1,18 +1,22 @@
-"""Prepares the directory of a confined agent (``--confine``). ``cluster.confinement`` has the rules."""
+"""Prepares an agent's directory for confined tasks. ``cluster.confinement`` has the rules."""
 
 from __future__ import annotations
 
+import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 from structlog.typing import FilteringBoundLogger
 
 from agent.host.folder import AgentFolder, FolderError
 from agent.supervisor import write_json
-from cluster.confinement import DOCKER, Confinement
+from cluster.confinement import CONFINES, DOCKER, Confinement
 
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""
+TENANTS_NOTE = "tenants.json"
+"""Exists once a tenant's process has come. From then on the directory is closed as with ``--confine``."""
 PRIVATE = ("streams", "logs")
 """Directories that are created on demand, and hold what other tasks wrote."""
 SEARCHABLE = ("tasks", "volumes")
@@ -41,6 +45,28 @@ def prepare(
         raise FolderError(f"--confine: {error.filename or folder}: {error.strerror}") from error
 
 
+def prepare_for_tenants(opened: AgentFolder, log: FilteringBoundLogger) -> dict[str, str]:
+    """Return the attribute of an agent that can confine single tasks, if it can. Raises ``FolderError``."""
+    runtime, note = opened.identity.runtime, opened.path / TENANTS_NOTE
+    if runtime == DOCKER:
+        return {CONFINES: runtime}
+    if os.geteuid() != 0:
+        return {}
+
+    def close() -> None:
+        write_json(str(note), {})
+        _close(opened.path, log)
+        opened.task_mode, opened.before_confined = 0o700, lambda: None
+
+    opened.before_confined = close
+    try:
+        if note.exists():
+            close()
+    except OSError as error:
+        raise FolderError(f"{error.filename or opened.path}: {error.strerror}") from error
+    return {CONFINES: runtime}
+
+
 def _close(folder: Path, log: FilteringBoundLogger) -> None:
     for name in PRIVATE:
         (folder / name).mkdir(exist_ok=True)
@@ -50,8 +76,9 @@ def _close(folder: Path, log: FilteringBoundLogger) -> None:
     folder.chmod(0o711)
     for task in (folder / "tasks").iterdir():
         # Tasks that run as other users, confined or from before, need to get to their own directories.
-        if task.stat().st_gid == 0 and not any(each.lstat().st_uid for each in _own_directories(task)):
-            task.chmod(0o700)
+        with suppress(FileNotFoundError):  # it is being removed
+            if task.stat().st_gid == 0 and not any(each.lstat().st_uid for each in _own_directories(task)):
+                task.chmod(0o700)
     if closed := next((above for above in folder.parents if not above.stat().st_mode & stat.S_IXOTH), None):
         log.warning(
             "confine.directory_closed",

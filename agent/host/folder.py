@@ -83,6 +83,8 @@ class AgentFolder:
         self.identity = identity
         self.task_mode = 0o777
         """Of new tasks' directories, before the umask."""
+        self.before_confined: Callable[[], None] = lambda: None
+        """Called before a confined task is written down."""
         self._lock = lock
         self._redo = redo.RedoLog(str(path), OWNER)
         self._on_disk = identity
@@ -194,6 +196,8 @@ class AgentFolder:
         files, staged = {}, {}
         for local in tasks:
             folder = self.task_folder(local.id)
+            if local.task.confined:
+                self.before_confined()
             with suppress(FileExistsError):
                 folder.mkdir(mode=self.task_mode)
             path = f"{folder}/task.json"

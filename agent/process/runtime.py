@@ -30,11 +30,12 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
 from agent.host.cgroups import Cgroups
+from agent.host.confine import TENANTS_NOTE
 from agent.host.folder import container_folder
 from agent.net.network import TaskNetwork, address_of
 from agent.process.accounts import family_id, reserve
 from agent.process.files import RESTART, attempt_folder, is_alive, read_json, restarts
-from agent.process.spec import LogLimits, bind_ports, given_to, make_spec
+from agent.process.spec import LogLimits, bind_ports, close_volumes, given_to, make_spec
 from agent.process.supervisors import Supervisors
 from agent.sandbox.limits import read_verdict
 from agent.supervision.container import SUPERVISOR_KILLED
@@ -258,8 +259,10 @@ class ProcessRuntime:
         told = tuple(NetworkBinding.from_map(each) for each in first.get("networkBindings", ()))
         group = self._cgroups.make(local, container) if self._cgroups is not None else None
         own = self._network.told if has_network and self._network is not None else {}
-        account = None
-        if self._is_confined:
+        account, is_confined = None, self._is_confined or local.task.confined
+        if local.task.confined:
+            close_volumes(self._folder)
+        if is_confined or (self._folder / TENANTS_NOTE).exists():
             account = family_id(self._folder, local.definition.family)
             reserve(base.parent, account)
         return make_spec(
@@ -275,6 +278,7 @@ class ProcessRuntime:
             has_network=has_network,
             has_resolver=self.gives_resolvers and bool(container.dns_servers),
             account=account,
+            is_confined=is_confined,
         )
 
 

@@ -21,7 +21,7 @@ from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit, mounts_of, shared_folder, volume_of
 from agent.host import job_directories
 from agent.host.cgroups import Group
-from agent.host.folder import volume_directory
+from agent.host.folder import VOLUMES, volume_directory
 from agent.host.task_inputs import own_address, variables_of
 from agent.net.ports import pick_port, pick_range
 from agent.process.accounts import volume_group
@@ -77,14 +77,17 @@ def make_spec(
     has_network: bool = False,
     has_resolver: bool = False,
     account: int | None = None,
+    is_confined: bool = True,
 ) -> dict[str, Any]:
     """Return what a supervisor needs to know. ``base``: the container's folder. ``has_network``: its task has
-    one of its own. ``account``: on a confined agent, its family's user id. Raises ``Unfit``."""
+    one of its own. ``account``: if the agent's directory is closed, its family's group; and if the task
+    ``is_confined``, its user too. Raises ``Unfit``."""
     is_sandbox = local.definition.sandbox is not None
     check_fit(container, is_sandbox=is_sandbox)
     account = None if is_sandbox else account  # it has a user of its own
-    user = resolve_user(container.user) if account is None else _confined_user(container.user, account)
-    if account is not None:
+    is_confined &= account is not None
+    user = resolve_user(container.user) if account is None else _user_in(container.user, account, is_confined)
+    if is_confined:
         environment = {
             "HOME": str(_own_folder(base / "work", user)),
             "USER": container.user.partition(":")[0] or str(account),
@@ -109,7 +112,7 @@ def make_spec(
         "logBytesMax": limits.bytes_max,
         "logFilesMax": limits.files_max,
         "user": user,
-        "noNewPrivileges": account is not None,
+        "noNewPrivileges": is_confined,
         "limits": rlimits(container),
         "cgroups": list(group.procs) if group else [],
         "memoryEvents": group.events if group else None,
@@ -254,10 +257,13 @@ def unprivileged_user(text: str) -> tuple[int, int, list[int]]:
     return uid, gid or uid, [group for group in groups if group != 0]
 
 
-def _confined_user(text: str, account: int) -> tuple[int, int, list[int]]:
+def _user_in(text: str, account: int, is_confined: bool) -> tuple[int, int, list[int]] | None:
     """Every container is in its family's group, which opens the task's directory."""
-    uid, gid, groups = unprivileged_user(text) if text else (account, account, [])
-    return uid, gid, [*groups, account]
+    if is_confined:
+        uid, gid, groups = unprivileged_user(text) if text else (account, account, [])
+        return uid, gid, [*groups, account]
+    user = resolve_user(text)
+    return user and (user[0], user[1], [*user[2], account])
 
 
 def volume_paths(
@@ -321,6 +327,15 @@ def _open_pinned(
             if owner is not None:
                 _own_folder(path, owner)
     return groups
+
+
+def close_volumes(agent_folder: Path) -> None:
+    """Close the pinned volumes that were last used while the agent's directory was open."""
+    for folder in (agent_folder / VOLUMES).glob("*/"):
+        if folder.stat().st_mode & stat.S_IXOTH and not _has_unconfined_user(
+            agent_folder, volume_directory(agent_folder, folder.name)
+        ):
+            folder.chmod(0o710)
 
 
 def _has_unconfined_user(agent_folder: Path, volume: Path) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from api.auth.policy.charging import shown_families
 from api.aws import tags
 from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
@@ -140,8 +141,9 @@ async def describe_job_definitions(call: Call) -> Json:
         found = list(filter(None, (find.definition(state, given) for given in named)))
     else:
         found = find.revisions(state, name) if name else list(state.records(Kind.JOB_DEFINITION).values())
+    is_shown = shown_families(call.who, state)
     records, more = call.paginate(
-        {at.record.id: at.record for at in found}.values(),
+        {at.record.id: at.record for at in found if is_shown(at.record.name)}.values(),
         lambda record: f"{record.name} {10**10 - record.revision:010d}",
         keep=lambda record: status in (None, _status(record)) and name in (None, "", record.name),
     )

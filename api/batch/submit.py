@@ -108,7 +108,7 @@ def _job(call: Call, job_id: str, queue_name: str, queue: JobQueue, definition: 
     settings, share = submission.settings, submission.share_identifier
     team = submission.tags.get(TEAM_TAG) or (share if share in call.state.shares(cluster) else "")
     payer, task = payer_of(call.who, call.state, cluster, team), _task_definition(call.state, definition)
-    check_log_groups(call.api.teams.names(), task, cluster)
+    check_log_groups(call.api.teams.names(), task, cluster, call.state.shares(cluster))
     container = containers.override(
         task.container_definitions[0], call.get("containerOverrides", {}), settings.parameters
     )

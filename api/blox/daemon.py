@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
+from api.auth.policy.charging import payer_of, stored_payer
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.protocols import json
@@ -55,6 +56,7 @@ class _Body(Record):
     minimum_healthy_percent: int | None = None
     deployment_token: str = ""
     health: str = ""
+    team: str = ""
 
     def problem(self) -> str | None:
         if strange := [*self.extra, *self.instance_group.extra]:  # a mistyped query would mean all instances
@@ -84,11 +86,14 @@ async def create_environment(visit: Visit) -> Reply:
         token=_new_id(visit),
         release=_release(body, Release(task_definition="")),
     )
+    payer = payer_of(visit.who, visit.api.live.state, new.cluster, body.team)
+    new = replace(new, team=payer.team, confined=payer.confined)
     visit.require(_need(visit, "CreateService", new))
+    payer.check_name("environment", new.name)
     new = _runnable(visit, new)
     owner = visit.api.teams.owner
-    owners = [owner(other.cluster) for other in await _all(visit)]
-    if why := share_refusal(owner(new.cluster), owners, ENVIRONMENTS_MAX, "environments"):
+    owners = [other.team or owner(other.cluster) for other in await _all(visit)]
+    if why := share_refusal(new.team or owner(new.cluster), owners, ENVIRONMENTS_MAX, "environments"):
         raise invalid(why)
     if not await TABLE.create(visit.api.journal, new.name, new, label=f"blox environment {new.name}"):
         raise invalid(f"An environment with name {new.name} already exists")
@@ -116,6 +121,8 @@ async def update_environment(visit: Visit, name: str) -> Reply:
         cluster = cluster_named(body.instance_group.cluster or old.cluster)
         if body.name not in ("", name) or cluster != old.cluster:
             raise invalid("The name and the cluster of an environment cannot be changed")
+        if body.team not in ("", old.team):
+            raise invalid("The team of an environment cannot be changed")
         new = replace(old, token=_new_id(visit), release=_release(body, old.release))
         return Change(_runnable(visit, new))
 
@@ -281,12 +288,14 @@ def _runnable(visit: Visit, environment: Environment) -> Environment:
         definition = definition_of(state, arns, release.task_definition)
     except ApiError as error:
         raise not_found(error.message) from None
-    return replace(environment, release=replace(release, task_definition=definition.name))
+    confined = environment.confined or environment.team in visit.who.tenant_of(environment.cluster)
+    stored_payer(state, environment.cluster, environment.team, confined).check(definition)
+    return replace(environment, confined=confined, release=replace(release, task_definition=definition.name))
 
 
 def _need(visit: Visit, action: str, environment: Environment) -> Need:
     service = arns_of(visit).service(environment.cluster, environment.service_name)
-    return need(visit, action, environment.cluster, service)
+    return need(visit, action, environment.cluster, service, environment.team)
 
 
 def _new_id(visit: Visit) -> str:
@@ -299,6 +308,7 @@ def _environment(visit: Visit, environment: Environment) -> Mapping[str, Any]:
     query = {"query": release.query} if release.query else {}
     return {
         "name": environment.name,
+        **({"team": environment.team} if environment.team else {}),
         "deploymentToken": environment.token,
         "instanceGroup": {"cluster": arns.cluster(environment.cluster), **query},
         "taskDefinition": arns.definition(release.task_definition),

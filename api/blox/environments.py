@@ -110,6 +110,8 @@ def _deploying(
     service = replace(
         before,
         task_definition=definition,
+        team=environment.team,
+        confined=environment.confined or before.confined,
         placement_constraints=(constraint,) if query else (),
         deployments=(primary, *(still_needed(state, view) if view else ())),
     )

@@ -9,6 +9,7 @@ from dataclasses import replace
 from urllib.parse import parse_qsl, unquote
 
 from api.auth.policy.needs import Need
+from api.auth.policy.tenants import TEAM
 from api.aws.errors import ApiError, invalid
 from api.core.app import App
 from api.core.routes import Route, Visit
@@ -69,9 +70,10 @@ def arns_of(visit: Visit) -> EcsArns:
     return visit.api.arns(EcsArns)
 
 
-def need(visit: Visit, action: str, cluster: str, arn: str) -> Need:
-    """Return the permission for an action of ECS on something in a cluster."""
-    return Need(f"ecs:{action}", arn, {"ecs:cluster": arns_of(visit).cluster(cluster)})
+def need(visit: Visit, action: str, cluster: str, arn: str, team: str | None = None) -> Need:
+    """Return the permission for an action of ECS on something in a cluster. ``team``: whose it is."""
+    known = {} if team is None else {TEAM: team}
+    return Need(f"ecs:{action}", arn, {"ecs:cluster": arns_of(visit).cluster(cluster), **known})
 
 
 def filters(visit: Visit, known: Collection[str], unsupported: str) -> dict[str, str]:

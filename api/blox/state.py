@@ -90,7 +90,7 @@ async def list_tasks(visit: Visit) -> Reply:
     ]
 
     def is_visible(view: TaskView) -> bool:
-        return visit.may(need(visit, _TASKS, view.cluster, arns.task(view.cluster, view.id)))
+        return visit.may(need(visit, _TASKS, view.cluster, arns.task(view.cluster, view.id), view.task.team))
 
     return _listed(visit, (_task(visit, view, version) for view, version in found if is_visible(view)))
 
@@ -128,7 +128,8 @@ async def stream(hub: Hub, kind: Type, visit: Visit) -> Reply:
                 yield b"".join(
                     _line(kind, event.json)
                     for event in events
-                    if event.type is kind and visit.may(need(visit, action, event.cluster, event.resource))
+                    if event.type is kind
+                    and visit.may(need(visit, action, event.cluster, event.resource, event.team))
                 )
 
     return Reply(b"", 200, "application/octet-stream", stream=lines(Position(after)))

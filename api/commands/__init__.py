@@ -35,6 +35,7 @@ OPERATIONS = {
         ),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": ("ListSchedules", "ListRuns", "PutSchedule", "EnableSchedule", "DeleteSchedule"),
+        "quotas": ("ListQuotas", "PutQuota", "DeleteQuota"),
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),
         "expose": ("ExposeService",),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cache
-
 import trio
 
 from api.commands.session import Json, Session, validating
@@ -11,7 +9,7 @@ from api.ecs.arns import EcsArns
 from api.stream.event import Event, Filter, Position, Type
 from api.stream.hub import Hub
 from api.stream.reading import earliest, revision_before
-from api.stream.route import to_read
+from api.stream.route import readable_by, to_read
 from cluster.records.events import PUBLISHED
 from journal.program.logs import get_logger
 
@@ -31,16 +29,15 @@ async def list_events(
     """Send the events that the caller may see. An API process has a region and an account of its own."""
     permissions, journal = session.permissions, session.journal
     arns = (await session.context()).arns if session.is_remote else EcsArns(region, account)
-    is_visible = cache(lambda cluster: permissions.allows(to_read(arns, cluster)))
+    is_visible = readable_by(permissions.who, arns)
     if cluster:
-        await permissions.require_all([to_read(arns, cluster)])
+        await permissions.require_own_work("ecs:DescribeTasks", cluster)
         await session.warn_unknown_cluster(cluster)
     if service:
         state = (await session.feed()).state
-        clusters = filter(is_visible, [cluster] if cluster else state.clusters)
-        session.warn_unknown(
-            "service", service, [it.name for each in clusters for it in state.services(each)]
-        )
+        views = (it for each in ([cluster] if cluster else state.clusters) for it in state.services(each))
+        known = [it.name for it in views if permissions.allows(to_read(arns, it.cluster, it.service.team))]
+        session.warn_unknown("service", service, known)
     position = await _start(session, after, since_ms)
     end = None if follow else Position(await journal.revision())
     wanted = Filter(types=frozenset(types), cluster=cluster, service=service)
@@ -57,7 +54,7 @@ async def list_events(
                 nursery.start_soon(hub.run)
             while end is None or position < end:
                 events, position = await hub.until(position, end)
-                shown = [event_row(it) for it in events if wanted.passes(it) and is_visible(it.cluster)]
+                shown = [event_row(it) for it in events if wanted.passes(it) and is_visible(it)]
                 await session.send(
                     {"events": shown, **resume()}
                 )  # even if empty: old positions are compacted

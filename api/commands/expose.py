@@ -226,7 +226,7 @@ def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, in
 
 
 def _group_name(view: ServiceView, container: str, port: int, wish: Exposure) -> str:
-    readable = re.sub(r"[_-]+", "-", f"{view.cluster}-{view.name}")[:25]
+    readable = re.sub(r"[_-]+", "-", f"{view.service.team or view.cluster}-{view.name}")[:25]
     kind = "grpc" if wish.routes_calls else wish.tcp
     suffix = keys.uuid_of(f"{view.cluster} {view.name} {container} {port} {kind}")[:6]
     return f"{readable}-{suffix}".lstrip("-")

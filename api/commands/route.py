@@ -26,6 +26,7 @@ from api.console.inside import access_of
 from api.console.viewer import Viewer
 from api.core.calls import Call
 from api.core.routes import Route, Visit
+from api.ecs.arns import EcsArns
 from api.ecs.rights import to_read, to_run
 from api.secretsmanager.lookup import exactly
 from api.stream.hub import Hub
@@ -170,6 +171,8 @@ class _Remote(Session, AsyncIterator[bytes]):
 
 class _Policy(Permissions):
     """What a user's policies allow."""
+
+    arns: EcsArns
 
     def __init__(self, visit: Visit, call: Call[Any]) -> None:
         self._visit, self._call, self.arns, self.who = visit, call, call.arns, visit.who

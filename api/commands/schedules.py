@@ -11,8 +11,11 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Annotated
 
+from api.auth.policy.charging import on_work
+from api.auth.policy.tenants import team_of_schedule
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
@@ -33,12 +36,17 @@ STARTED_BY_RULE = "events-rule/"
 
 
 async def list_schedules(session: Session, *, cluster: str) -> Json:
-    await session.permissions.require("ecs:ListTasks", cluster=cluster)
+    await session.permissions.require_own_work("ecs:ListTasks", cluster)
     await session.permissions.require("scheduler:ListSchedules")
     await session.warn_unknown_cluster(cluster)
     state = (await session.feed()).state
-    rows = [_row(view, state) for view in state.schedules(cluster).values()]
+    rows = [_row(view, state) for view in _visible(session, state, cluster)]
     return {"cluster": cluster, "revision": state.revision, "schedules": rows}
+
+
+def _visible(session: Session, state: ClusterState, cluster: str) -> list[ScheduleView]:
+    may = partial(session.permissions.may_work, "ecs:ListTasks", cluster)
+    return [view for view in state.schedules(cluster).values() if may(view.schedule.team)]
 
 
 async def list_runs(session: Session, *, cluster: str, name: str) -> Json:
@@ -66,13 +74,18 @@ async def put_schedule(
     command: tuple[str, ...] = (),
     definition: str = "",
     name: str = "",
+    team: str = "",
 ) -> Json:
     """Create a schedule of a command or a task definition. Only with a ``name`` does it update one."""
     is_named, now = bool(name), time.time()
-    name = name or (family_of_command(command) if command else definition.partition(":")[0])
+    feed = await session.feed()
+    payer = session.permissions.payer(feed.state, cluster, team)
+    prefix = f"{payer.team}-" if payer.confined else ""
+    name = name or (prefix + family_of_command(command) if command else definition.partition(":")[0])
     if overlap.upper() not in Overlap.__members__:
         raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
     run = QueuedRun(task_definition=definition, count=count, started_by=f"schedule/{name}")
+    run = replace(run, team=payer.team, confined=payer.confined)
     schedule = Schedule(
         expression=expression,
         timezone=timezone,
@@ -86,13 +99,12 @@ async def put_schedule(
     with validating():
         keys.check_name(name, "schedule")
         check_due(schedule, zone_of)
-    feed = await session.feed()
     action = "UpdateSchedule" if feed.state.schedule(cluster, name) else "CreateSchedule"
     state = await _permitted(session, action, cluster, name)
     with _as_failed(), session.suggesting("ecs:ListClusters"):
         find_cluster(state, cluster)
     if command:
-        family = await permitted_family(session, cluster, command)
+        family = await permitted_family(session, cluster, command, team=payer.team)
         with validating():
             registered = await define_command(
                 session.journal,
@@ -108,10 +120,16 @@ async def put_schedule(
     else:
         await session.permissions.require_run(cluster, definition)
         with _as_failed(), session.suggesting("ecs:ListTaskDefinitions"):
-            status = find_definition(state, definition).status
-        if status != "ACTIVE":
+            found = find_definition(state, definition)
+        payer.check(found)
+        if found.status != "ACTIVE":
             raise Failed(f"task definition {definition} is not ACTIVE, so it cannot start tasks")
-    await change(session.journal, feed, lambda state: (_put(state, cluster, name, schedule, is_named), None))
+
+    async def decide(state: ClusterState) -> tuple[Offer, None]:
+        await _require_own(session, state, cluster, name)
+        return _put(state, cluster, name, schedule, is_named), None
+
+    await change(session.journal, feed, decide)
     row = _row(_find(session, feed.state, cluster, name))
     await session.warn_no_scheduler()
     return row
@@ -179,9 +197,9 @@ async def delete_schedule(session: Session, *, cluster: str, name: str) -> Json:
 async def _permitted(session: Session, action: str, cluster: str, name: str) -> ClusterState:
     """Require an action on a schedule; and, to change one of Scheduler or of a rule, what those require."""
     require = session.permissions.require
-    await require("ecs:ListTasks", cluster=cluster)  # team web's names would also match a cluster web-x
-    await require(f"scheduler:{action}", f"schedule/default/{cluster}/{name}", cluster)
     state = (await session.feed()).state
+    await _require_own(session, state, cluster, name)
+    await require(f"scheduler:{action}", f"schedule/default/{cluster}/{name}", cluster)
     if action != "GetSchedule" and (view := state.schedule(cluster, name)):
         origin, run = view.schedule.origin, view.schedule.run
         if origin:
@@ -191,11 +209,17 @@ async def _permitted(session: Session, action: str, cluster: str, name: str) -> 
     return state
 
 
+async def _require_own(session: Session, state: ClusterState, cluster: str, name: str) -> None:
+    """Team web's policy alone would also match every schedule of a cluster web-x."""
+    permissions, team = session.permissions, team_of_schedule(state, cluster, name)
+    await permissions.require_all([on_work(permissions.arns, "ecs:ListTasks", cluster, team)])
+
+
 def _find(session: Session, state: ClusterState, cluster: str, name: str) -> ScheduleView:
     view = state.schedule(cluster, name)
     if view is None:
         may_list = session.permissions.may("scheduler:ListSchedules")
-        others = near(name, state.schedules(cluster)) if may_list else ""
+        others = near(name, (it.name for it in _visible(session, state, cluster))) if may_list else ""
         raise Failed(f"cluster {cluster} has no schedule {name}{others}", "See `synod cron list`.")
     return view
 

@@ -16,7 +16,7 @@ from schedulers.service.placing import desired_count
 
 
 async def list_services(session: Session, *, cluster: str, include_inactive: bool = False) -> Json:
-    await session.permissions.require("ecs:ListServices", cluster=cluster)
+    await session.permissions.require_own_work("ecs:ListServices", cluster)
     state = await _state(session, cluster)
     is_visible = session.permissions.visible("services", cluster)
     views = [it for it in state.services(cluster) if include_inactive or not _is_inactive(it)]

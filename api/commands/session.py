@@ -88,9 +88,9 @@ class Permissions:
         """Return who is charged for the caller's new work. ``team``: the one that it names."""
         return payer_of(self.who, state, cluster, team)
 
-    async def require_own_work(self, action: str, cluster: str) -> None:
+    async def require_own_work(self, action: str, cluster: str, name: str = "*") -> None:
         """Require an action on all tasks of a cluster, or a tenant's own. Then filter by ``may_work``."""
-        await self.require_all([on_own_work(self.who, self.arns, action, cluster)])
+        await self.require_all([on_own_work(self.who, self.arns, action, cluster, name)])
 
     def may_work(self, action: str, cluster: str, team: str, name: str = "*") -> bool:
         """Say whether an action of ECS's tasks is allowed on a job or a run that is charged to ``team``."""

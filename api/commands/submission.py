@@ -202,7 +202,7 @@ class _Checker:
         record = replace(record, placement_constraints=constraints)
         if given.sandbox is not None:
             record = sandbox.sandboxed(record, given.sandbox)
-        await self._require(rights.to_run_new(call.arns, self._cluster, record, self._teams))
+        await self._require(rights.to_run_new(call.state, call.arns, self._cluster, record, self._teams))
         if len(content := _content(record)) > DEFINITION_BYTES_MAX:
             raise Misused(f"its definition has more than {DEFINITION_BYTES_MAX >> 10} KiB")
         return replace(record, revision=0, job_digest=hashlib.sha256(content).hexdigest()[:32])

@@ -31,7 +31,7 @@ _ROW = [field.name for field in fields(ops.TaskRow)]
 
 async def list_tasks(session: Session, *, cluster: str, include_stopped: bool = False) -> Json:
     """Send the tasks in pages, oldest first; at least one page."""
-    await session.permissions.require("ecs:ListTasks", cluster=cluster)
+    await session.permissions.require_own_work("ecs:ListTasks", cluster)
     await session.warn_unknown_cluster(cluster)
     state, is_visible = (await session.feed()).state, session.permissions.visible("tasks", cluster)
     revision, views = state.revision, [it for it in state.tasks(cluster) if include_stopped or not it.stopped]
@@ -61,6 +61,7 @@ async def run_command(
     queue: bool = False,
     priority: Annotated[int, range(10_000)] = 0,
     owner: str = "",
+    team: str = "",
     wait: bool = False,
     sandbox: Mapping[str, int] | None = None,
 ) -> Json:
@@ -72,11 +73,12 @@ async def run_command(
     from schedulers import run_task
     from schedulers.job.people import queue_command
 
-    family = await permitted_family(session, cluster, command, family)
+    payer = session.permissions.payer((await session.feed()).state, cluster, team)
+    family = await permitted_family(session, cluster, command, family, payer.team)
     if session.is_remote:
         _check_placement(strategy, constraints, attributes, count if gang else 0)
     if wait:
-        await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/*", cluster)
+        await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     await session.warn_unknown_cluster(cluster)
     feed = await session.feed()
     options: dict[str, Any] = {"gang": gang}
@@ -104,6 +106,8 @@ async def run_command(
             family=family,
             sandbox=None if sandbox is None else limits_of(sandbox),
             started_by="synod-run",
+            team=payer.team,
+            confined=payer.confined,
             **options,
         )
         placed = await _in_batches(session, place, count, count if gang or queue else BATCH_TASKS)
@@ -116,11 +120,13 @@ async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) 
     """Send tasks in pages, once they have all stopped."""
     from schedulers import run_task
 
-    for task in ("*", *filterfalse(session.permissions.visible("tasks", cluster), tasks)):
+    await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
+    feed = await session.feed()
+    known = [task for task in tasks if feed.state.task(cluster, task)]
+    for task in filterfalse(session.permissions.visible("tasks", cluster), known):
         await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/{task}", cluster)
     await session.send({"resume": ("WaitTasks", {"cluster": cluster, "tasks": tasks})})
-    feed = await session.feed()
-    views = await run_task.wait_tasks(feed, cluster, tasks)
+    views = await run_task.wait_tasks(feed, cluster, known)
     for start in range(0, len(views) or 1, PAGE_ROWS):
         await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS]), "resume": None})
     return {}
@@ -164,7 +170,9 @@ def _check_placement(strategy: Sized, constraints: Sized, attributes: Sized, gan
         raise Misused(f"{options} can be given at most {CONSTRAINTS_MAX} times with an access key")
 
 
-async def permitted_family(session: Session, cluster: str, command: Sequence[str], family: str = "") -> str:
+async def permitted_family(
+    session: Session, cluster: str, command: Sequence[str], family: str = "", team: str = ""
+) -> str:
     """Return the family of a command's task definition, once the caller may register and run it.
 
     The default is ``run-PROGRAM``; for a team, which owns only what is named after it, ``TEAM-run-PROGRAM``.
@@ -177,7 +185,7 @@ async def permitted_family(session: Session, cluster: str, command: Sequence[str
     if not family:
         family = family_of_command(command)
         if not permissions.may(register, f"task-definition/{family}:*"):
-            family = f"{cluster}-{family}"
+            family = f"{team or next(iter(permissions.who.tenant_of(cluster)), cluster)}-{family}"
     with validating():
         check_name(cluster, "cluster")
         resource = f"task-definition/{check_name(family, 'family')}:*"
@@ -207,11 +215,14 @@ async def stop_tasks(
     from schedulers import run_task
 
     feed, views = await session.feed(), []
+    keep = (
+        session.permissions.visible("tasks", cluster) if session.permissions.who.tenant_of(cluster) else None
+    )
     for prefix in tasks:
         # First on the prefix, because a refusal must not reveal the rest of an id.
-        await session.permissions.require("ecs:StopTask", f"task/{cluster}/{prefix}", cluster)
+        await session.permissions.require_own_work("ecs:StopTask", cluster, prefix)
         with session.suggesting("ecs:ListTasks"):
-            views.append(ops.find_task(feed.state, cluster, prefix))
+            views.append(ops.find_task(feed.state, cluster, prefix, keep))
         await session.permissions.require("ecs:StopTask", f"task/{cluster}/{views[-1].id}", cluster)
     revisions = [await ops.stop_task(session.journal, view, now=time.time(), reason=reason) for view in views]
     await feed.reached(max(filter(None, revisions), default=0))

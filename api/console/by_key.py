@@ -100,6 +100,8 @@ class Inside:
             views: Sequence[TaskView]
             if one is None:
                 views = state.tasks(viewer.cluster, group=SERVICE_GROUP + service)
+                if visit.who.tenant_of(viewer.cluster):  # the name may have been another's before
+                    views = [view for view in views if visit.may(viewer.on("tasks", view.id))]
             else:
                 views = [state.task(viewer.cluster, one.id) or one]
             for view in views:
@@ -144,9 +146,10 @@ class Inside:
 def _task(visit: Visit, state: ClusterState) -> TaskView:
     """Return the task that a request names. Rights come first: a refusal must not complete an id."""
     viewer, start = wire.viewer_of(visit), wire.name(visit, "id")
-    visit.require(viewer.on("tasks", start))
+    visit.require(viewer.to_look_for("tasks", start))
     with translate(ClusterError, invalid):
-        view = find_task(state, viewer.cluster, start)
+        keep = viewer.sees("tasks") if visit.who.tenant_of(viewer.cluster) else None
+        view = find_task(state, viewer.cluster, start, keep)
         visit.require(viewer.on("tasks", view.id))
         names_of(state, view, visit.request.query.get("container"))
     return view
@@ -154,7 +157,7 @@ def _task(visit: Visit, state: ClusterState) -> TaskView:
 
 def _to_read(visit: Visit, state: ClusterState, view: TaskView, container: str | None) -> Iterator[Need]:
     viewer, at = wire.viewer_of(visit), state.definition(view.task.task_definition)
-    yield viewer.on("tasks", view.id)
+    yield viewer.in_state(state, "tasks", view.id)
     containers = at.record.container_definitions if at else ()
     for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
-        yield viewer.to_read_logs(group)
+        yield viewer.to_read_logs(group, view.task.team)

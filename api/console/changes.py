@@ -32,7 +32,12 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     visit.require(viewer.entry)
     have, at, time_ms = (wire.number(visit, name) for name in ("have", "at", "time"))
     # Rows of another history, cluster or set of rights are nothing to build on.
-    source = (visit.api.journal.history, viewer.cluster, visit.who.statements)
+    source = (
+        visit.api.journal.history,
+        viewer.cluster,
+        visit.who.statements,
+        visit.who.tenant_of(viewer.cluster),
+    )
     epoch = hashlib.sha256(repr(source).encode()).hexdigest()[:16]
     if visit.request.query.get("epoch") != epoch:
         have = None
@@ -89,10 +94,11 @@ def _parts(state: ClusterState, viewer: Viewer, written: set[bytes] | None) -> I
     cluster = viewer.cluster
     named = rows.everything(state, cluster) if written is None else rows.touched(state, cluster, written)
     taken = {kind: zip(ids, rows.rows(state, cluster, kind, ids), strict=True) for kind, ids in named.items()}
+    seeing = {kind: viewer.seen_among(state, kind, ids) for kind, ids in named.items()}
 
     def parts() -> Iterator[Json]:
         for kind, pairs in taken.items():
-            sees = viewer.sees(kind)
+            sees = seeing[kind]
             while some := list(islice(pairs, PART_ROWS)):
                 if seen := [row or name for name, row in some if sees(name)]:
                     yield {"kind": kind, "rows": seen}  # a bare id: that row is gone

@@ -60,8 +60,9 @@ async def session(alerts: Alerts, visit: Visit) -> Json:
 async def detail(past: Past, kind: str, visit: Visit) -> Json:
     """Say more of one row."""
     viewer, name = wire.viewer_of(visit), wire.name(visit, "id")
-    visit.require(viewer.on(kind, name))
+    visit.require(viewer.to_look_for(kind, name))
     async with past.at(wire.number(visit, "at")) as state:
+        visit.require(viewer.in_state(state, kind, name))
         found = _DETAILS[kind](state, viewer, name)
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")

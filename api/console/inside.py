@@ -33,7 +33,7 @@ ASK_TIMEOUT_S = 3.0
 def container_of(visit: Visit, state: ClusterState) -> tuple[TaskView, ContainerDefinition]:
     """Return the task and the container (else its first) that a request names. Raises ``ApiError``."""
     viewer, task = wire.viewer_of(visit), wire.name(visit, "id")
-    visit.require(viewer.on("tasks", task))
+    visit.require(viewer.in_state(state, "tasks", task))
     view = state.task(viewer.cluster, task)
     at = state.definition(view.task.task_definition) if view else None
     if view is None or at is None:
@@ -49,10 +49,10 @@ def container_of(visit: Visit, state: ClusterState) -> tuple[TaskView, Container
 async def logs(past: Past, visit: Visit) -> Json:
     """Return the newest lines of a container behind the place ``after``, and before the time ``until``."""
     viewer = wire.viewer_of(visit)
-    visit.require(viewer.on("tasks", wire.name(visit, "id")))
+    visit.require(viewer.to_look_for("tasks", wire.name(visit, "id")))
     async with past.at(wire.number(visit, "at")) as state:
         view, container = container_of(visit, state)
-    visit.require(viewer.to_read_logs(group_of(container)))
+    visit.require(viewer.to_read_logs(group_of(container), view.task.team))
     after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
     try:
         [deleted_ms] = await Deletions(visit.api.journal).times_ms([container])

@@ -138,7 +138,7 @@ def _machine(view: InstanceView | None) -> Json | None:
         "draining": record.status is InstanceStatus.DRAINING,
         "since": view.alive.record.connected_at if view.alive else view.away_since,
         "has": {"cpu": record.cpu, "memory": record.memory},
-        "left": {"cpu": left.cpu, "memory": left.memory},
+        "left": {"cpu": max(left.cpu, 0), "memory": max(left.memory, 0)},
     }
 
 

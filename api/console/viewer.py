@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import ROOT, Principal
+from api.auth.policy.tenants import TEAM, team_of, team_of_schedule
 from api.ecs.arns import EcsArns
 from cluster.iam.documents import Statement, Verdict, judge
+from cluster.state import ClusterState
 
 JOURNAL = Need("synod:DescribeJournal")
 """Nodes, and the labels and keys of all commits, whatever cluster they are of. Never their values."""
@@ -43,16 +45,54 @@ class Viewer(NamedTuple):
         describe, resource = _DESCRIBED[kind]
         return self.need(action or describe, self.arns.of(f"{resource}/{self.cluster}/{name}"))
 
-    def to_read_logs(self, group: str) -> Need:
+    def in_state(self, state: ClusterState, kind: str, name: str) -> Need:
+        """Return the need to see a row as ``state`` has it, which may be the past."""
+        return self._of_team(self.on(kind, name), self._team(state, kind, name))
+
+    def to_look_for(self, kind: str, name: str) -> Need:
+        """Return the need to look a row up. What is found needs ``on`` or ``in_state``."""
+        return self._of_team(self.on(kind, name), next(iter(self.who.tenant_of(self.cluster)), ""))
+
+    def to_read_logs(self, group: str, team: str = "") -> Need:
         """Return the need to read a container's logs. Without a log group, the cluster's name counts."""
-        return Need(
-            "logs:GetLogEvents", self.arns.arn("logs", f"log-group:{group or self.cluster}:log-stream:")
+        arn = self.arns.arn("logs", f"log-group:{group or self.cluster}:log-stream:")
+        return (
+            self._of_team(self.need("logs:GetLogEvents", arn), team)
+            if team and not group
+            else Need("logs:GetLogEvents", arn)
         )
+
+    def seen_among(self, state: ClusterState, kind: str, names: Iterable[str]) -> Callable[[str], bool]:
+        """As ``sees``, for rows of ``state`` as it is now. Of a task that is gone, the id is no secret."""
+        own = self.who.tenant_of(self.cluster)
+        if not own or kind == "machines":
+            return self.sees(kind)
+
+        def need(name: str) -> Need:
+            is_gone = self._team(state, kind, name) is None
+            return self.to_look_for(kind, name) if is_gone else self.in_state(state, kind, name)
+
+        return {name for name in names if self.who.may(need(name))}.__contains__
+
+    def _team(self, state: ClusterState, kind: str, name: str) -> str | None:
+        """Return whose a row is; None for a task or a run that does not exist."""
+        if kind == "tasks":
+            return view.task.team if (view := state.task(self.cluster, name)) else None
+        if kind == "jobs":
+            return at.record.team if (at := state.queue(self.cluster).get(name)) else None
+        if kind == "schedules":
+            return team_of_schedule(state, self.cluster, name)
+        return team_of(state, self.on(kind, name))
+
+    def _of_team(self, need: Need, team: str | None) -> Need:
+        return need._replace(context={**need.context, TEAM: team or ""})
 
     def sees(self, kind: str) -> Callable[[str], bool]:
         """Return whether a row may be seen, by its id. Each is judged only where policies name some."""
         short, long = self.on(kind, "*"), self.on(kind, "*" * 256)  # only a star fits both
         about = self._about(short)
+        if self.who.tenant_of(self.cluster):
+            return lambda name: self.who.may(self.on(kind, name))
         if self.who is ROOT or (
             all(each.allows for each in about) and any(each.fits(short) and each.fits(long) for each in about)
         ):
@@ -61,7 +101,8 @@ class Viewer(NamedTuple):
 
     def may_some(self, action: str) -> bool:
         """Whether an action is allowed on anything in the cluster."""
-        return self.who is ROOT or any(each.allows for each in self._about(self.need(action)))
+        need = self._of_team(self.need(action), next(iter(self.who.tenant_of(self.cluster)), ""))
+        return self.who.may(need) or any(each.allows for each in self._about(need))
 
     def _about(self, need: Need) -> list[Statement]:
         """Return the statements that speak of a need, on whatever resources."""

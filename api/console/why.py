@@ -42,6 +42,8 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
         group=service.group,
         constraints=service.placement_constraints,
         daemon=not service.is_replica,
+        team=service.team,
+        confined=service.confined,
     )
     if no_room := _no_room(state, cluster, need):
         return no_room
@@ -54,7 +56,14 @@ def of_job(state: ClusterState, cluster: str, name: str, run: QueuedRun) -> Json
     at = state.definition(run.task_definition)
     if at is None:
         return _no_definition(run.task_definition)
-    need = need_of(at.record, overrides=run.overrides, group=run.group, constraints=run.placement_constraints)
+    need = need_of(
+        at.record,
+        overrides=run.overrides,
+        group=run.group,
+        constraints=run.placement_constraints,
+        team=run.team,
+        confined=run.confined,
+    )
     if no_room := _no_room(state, cluster, need):
         return no_room
     reason = why_waiting(state, cluster, [name])[name]

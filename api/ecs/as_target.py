@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.auth.policy.charging import stored_payer
 from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid
 from api.aws.model import load
@@ -19,6 +20,7 @@ from api.ecs.calls import Call
 from api.ecs.find import cluster_of
 from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, NO_FIREWALL, constraints_of, strategy_of, wanted_task
 from cluster.records import QueuedRun
+from cluster.records.events import Rule, TargetPayer
 
 ECS_PARAMETERS = """
     TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
@@ -43,15 +45,22 @@ TARGET_UNENFORCED: Mapping[str, str | Exemption] = {
 _RENAMED = {"TaskDefinitionArn": "taskDefinition", "TaskCount": "count"}
 
 
-def run_of(call: calls.Call[Any], target: Mapping[str, Any], started_by: str) -> tuple[str, QueuedRun]:
+def run_of(
+    call: calls.Call[Any], target: Mapping[str, Any], started_by: str, rule: Rule | None = None
+) -> tuple[str, QueuedRun]:
     """Return the cluster of a target (``Arn``, ``EcsParameters``, ``Input``), and what to queue there.
 
-    A task definition without a revision stays without one. Raises ``ApiError``.
+    A task definition without a revision stays without one. A target of a stored ``rule`` is charged as
+    when it was put, whoever the caller is. Raises ``ApiError``.
     """
     try:
         run = _as_run_task(call, target)
         cluster = cluster_of(run)
-        _, task = wanted_task(run, call.state)
+        payer = None
+        if rule is not None:
+            stored = rule.payers.get(target["Id"], TargetPayer())
+            payer = stored_payer(call.state, cluster, stored.team, stored.confined)
+        _, task = wanted_task(run, call.state, payer)
         if not 1 <= run.get("count", 1) <= COUNT_MAX:
             raise invalid(f"TaskCount must be between 1 and {COUNT_MAX}.")
         return cluster, QueuedRun(
@@ -68,6 +77,8 @@ def run_of(call: calls.Call[Any], target: Mapping[str, Any], started_by: str) ->
             enable_ecs_managed_tags=task.enable_ecs_managed_tags,
             launch_type=task.launch_type,
             reference_id=task.reference_id,
+            team=task.team,
+            confined=task.confined,
         )
     except ApiError as error:
         raise invalid(f"Target: {error.message}") from None

@@ -16,6 +16,7 @@ from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import cluster_of, found_and_missing, tags_of
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.jobs import all_jobs
 from cluster.keys import NameInvalid, check_name
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
 from cluster.state import At, ClusterState
@@ -87,7 +88,7 @@ async def list_clusters(call: Call) -> Mapping[str, Any]:
 
 @acts_on("cluster")
 async def delete_cluster(call: Call) -> Mapping[str, Any]:
-    """Make a cluster INACTIVE that has no instances, tasks and services. It stays describable."""
+    """Make a cluster INACTIVE that has no instances, services or unfinished work. It stays describable."""
     name = call.arns.read_cluster(call.get("cluster"))
 
     def decide(state: ClusterState) -> Offer | None:
@@ -110,6 +111,10 @@ def _require_empty(state: ClusterState, name: str) -> None:
         raise ApiError(
             "ClusterContainsContainerInstancesException",
             "The Cluster cannot be deleted while Container Instances are active or draining.",
+        )
+    if any(not view.state.has_ended for view in all_jobs(state, name)):
+        raise ApiError(
+            "ClusterContainsTasksException", "The Cluster cannot be deleted while jobs are unfinished."
         )
     if state.counts(name).live:
         raise ApiError(

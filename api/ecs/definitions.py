@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from api.auth.policy.charging import shown_families
 from api.aws.errors import translate
 from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
@@ -182,7 +183,7 @@ def memory_mib(text: str) -> int:
 async def describe_task_definition(call: Call) -> Mapping[str, Any]:
     """Describe any revision, ACTIVE or not; of a bare family, the latest ACTIVE one."""
     at = definition_at(call, call.get("taskDefinition", ""))
-    if at is None:
+    if at is None or not shown_families(call.who, call.state)(at.record.family):
         raise client("Unable to describe task definition.")
     shown: dict[str, Any] = {"taskDefinition": present.definition(call, at.record)}
     if call.includes("TAGS"):
@@ -203,6 +204,7 @@ async def list_task_definitions(call: Call) -> Mapping[str, Any]:
         after=_place(wanted.after),
         limit=wanted.size,
         descending=newest_first,
+        keep=shown_families(call.who, call.state),
     )
     return {
         "taskDefinitionArns": [call.arns.definition(at.record.name) for at in found.items],
@@ -226,6 +228,7 @@ async def list_task_definition_families(call: Call) -> Mapping[str, Any]:
     wanted = call.page()
     found = call.state.list_families(
         prefix=prefix,
+        keep=shown_families(call.who, call.state),
         status=None if status == "ALL" else DefinitionStatus(status),
         after=wanted.after or None,
         limit=wanted.size,

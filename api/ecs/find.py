@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Generic, TypeVar
 
+from api.auth.policy.needs import Need
+from api.auth.policy.tenants import CLUSTER
 from api.aws import tags
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
@@ -36,6 +38,15 @@ def require_cluster(state: ClusterState, name: str) -> None:
         raise cluster_not_found("The referenced cluster was inactive.")
 
 
+def only_teams(call: Call, cluster: str, resource: str = "*") -> tuple[str, ...] | None:
+    """Return the teams to whose work a tenant's call is limited; None if policies allow it more."""
+    own = call.who.tenant_of(cluster)
+    if not own:
+        return None
+    need = Need(f"ecs:{call.operation}", resource, {CLUSTER: call.arns.cluster(cluster)})
+    return None if call.who._replace(live=None).may(need) else own
+
+
 @dataclass(frozen=True, slots=True)
 class Finder(Generic[V]):
     """Finds one kind of resource in a cluster, by name or ARN. INACTIVE ones are found too."""
@@ -44,10 +55,16 @@ class Finder(Generic[V]):
     arn: Callable[[EcsArns, str, str], str]
     view: Callable[[ClusterState, str, str], V | None]
     not_found: Callable[[], ApiError]
+    team: Callable[[V], str] | None = None
+    """Another team's is not found: a name may have changed hands since the call was authorized."""
 
     def get(self, call: Call, cluster: str, given: str) -> V | None:
         name = self.read(call.arns, given, cluster)
-        return self.view(call.state, cluster, name) if name else None
+        view = self.view(call.state, cluster, name) if name else None
+        if name and view is not None and self.team is not None:
+            teams = only_teams(call, cluster, self.arn(call.arns, cluster, name))
+            return view if teams is None or self.team(view) in teams else None
+        return view
 
     def require(self, call: Call, cluster: str, given: str) -> V:
         if (view := self.get(call, cluster, given)) is None:
@@ -68,9 +85,19 @@ INSTANCES = Finder(
     partial(invalid, "Could not find container instance."),
 )
 TASKS = Finder(
-    EcsArns.read_task, EcsArns.task, ClusterState.task, partial(invalid, "The referenced task was not found.")
+    EcsArns.read_task,
+    EcsArns.task,
+    ClusterState.task,
+    partial(invalid, "The referenced task was not found."),
+    lambda view: view.task.team,
 )
-SERVICES = Finder(EcsArns.read_service, EcsArns.service, ClusterState.service, service_not_found)
+SERVICES = Finder(
+    EcsArns.read_service,
+    EcsArns.service,
+    ClusterState.service,
+    service_not_found,
+    lambda view: view.service.team,
+)
 
 
 def found_and_missing(

@@ -110,7 +110,7 @@ def _require_free(view: InstanceView, old: ContainerInstance, new: ContainerInst
             for name, had in old.named.items()
         ),
     ):
-        if free + has - had < 0:
+        if has < had and free + has - had < 0:
             raise client(f"totalResources: tasks hold {had - free} of {name}, which is more than {has}.")
     for name, before, after, used in (
         ("PORTS", old.ports, new.ports, left.ports),

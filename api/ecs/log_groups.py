@@ -41,9 +41,14 @@ def other_owner(teams: Collection[str], group: str, cluster: str) -> str:
     return "" if any(fnmatchcase(cluster, team) for team in closest) else closest[0]
 
 
-def is_foreign(teams: Collection[str], group: str, cluster: str) -> bool:
-    """Say whether a group belongs to one team and a cluster to another. Other clusters are the operator's."""
-    return bool(other_owner(teams, group, cluster)) and any(fnmatchcase(cluster, team) for team in teams)
+def is_foreign(teams: Collection[str], group: str, cluster: str, tenants: Collection[str] = ()) -> bool:
+    """Say whether a group belongs to one team and a cluster to another. Other clusters are the operator's.
+
+    ``tenants``: the teams with a share of the cluster, which have to trust its machines anyway.
+    """
+    if not all(other_owner(teams, group, team) for team in (cluster, *tenants)):
+        return False
+    return any(fnmatchcase(cluster, team) for team in teams)
 
 
 def check_log_options(record: TaskDefinition) -> None:
@@ -62,18 +67,22 @@ def check_log_options(record: TaskDefinition) -> None:
                 continue
 
 
-def check_log_groups(teams: Collection[str], record: TaskDefinition, cluster: str) -> None:
+def check_log_groups(
+    teams: Collection[str], record: TaskDefinition, cluster: str, tenants: Collection[str]
+) -> None:
     """Raise ``ApiError`` if a definition would write to another team's group in a cluster, whoever asks."""
     for group in map(group_of, record.container_definitions):
-        if group and is_foreign(teams, group, cluster):
+        if group and is_foreign(teams, group, cluster, tenants):
             owner = other_owner(teams, group, cluster)
             why = f"Log group {group} belongs to team {owner}: tasks in cluster {cluster} cannot write to it."
             raise ApiError(DENIED, f"{why} Use an awslogs-group such as /ecs/{cluster}.", status=403)
 
 
-def to_log(teams: Collection[str], arns: Arns, record: TaskDefinition, cluster: str) -> Iterator[Need]:
+def to_log(
+    teams: Collection[str], arns: Arns, record: TaskDefinition, cluster: str, tenants: Collection[str]
+) -> Iterator[Need]:
     """Yield what it takes to run a definition in a cluster. Raises ``ApiError`` where nobody may."""
-    check_log_groups(teams, record, cluster)
+    check_log_groups(teams, record, cluster, tenants)
     for group in sorted({group_of(container) for container in record.container_definitions} - {""}):
         if other_owner(teams, group, cluster):
             yield _to_write(arns, group)

@@ -40,7 +40,7 @@ def check_names(state: ClusterState, cluster: str, service: Service, before: Ser
             raise invalid(f"serviceRegistries: Cloud Map has no service {entry.registry_arn[:200]!r}.")
     if connect:
         _check_ports(connect, at.record)
-        _check_aliases(state, cluster, service.service_name, connect)
+        _check_aliases(state, cluster, service, connect)
         if _are_names_used(state) and any(port.extra.get("tls") for port in connect.services):
             raise unsupported(f"{CONNECT}: tls is not supported here; connections are forwarded unchanged.")
 
@@ -79,8 +79,8 @@ def _check_ports(connect: ServiceConnect, definition: TaskDefinition) -> None:
             )
 
 
-def _check_aliases(state: ClusterState, cluster: str, service: str, connect: ServiceConnect) -> None:
-    namespace = namespace_of(state, cluster, connect)
+def _check_aliases(state: ClusterState, cluster: str, record: Service, connect: ServiceConnect) -> None:
+    service, namespace = record.service_name, namespace_of(state, cluster, connect)
     wanted = list(asked_for(cluster, service, namespace, connect))
     if wanted and not namespace:
         if not _are_names_used(state):
@@ -92,6 +92,8 @@ def _check_aliases(state: ClusterState, cluster: str, service: str, connect: Ser
     for alias in wanted:
         if problem := name_problem(alias.name) or (not alias.port and "port must not be 0"):
             raise invalid(f"{CONNECT}: clientAliases: {problem}.")
+        if record.confined and not alias.is_qualified:
+            raise invalid(f"{CONNECT}: in a shared cluster, the alias {alias.name} must end in .{namespace}.")
         for other in others:
             # A cluster's tasks share one resolver, so there a name belongs to one namespace.
             meets = other.port == alias.port if other.namespace == namespace else other.cluster == cluster
@@ -99,6 +101,7 @@ def _check_aliases(state: ClusterState, cluster: str, service: str, connect: Ser
                 whose = (
                     f"service {other.service} of cluster {other.cluster}, in the namespace {other.namespace}"
                 )
+                whose = "another service" if record.confined else whose
                 raise invalid(f"{CONNECT}: the alias {other.name}:{other.port} is already used by {whose}.")
         others.append(alias)
 

@@ -143,8 +143,8 @@ def _remaining(view: InstanceView) -> list[dict[str, Any]]:
     return [
         _resource(resource)
         for resource in records.resources(
-            left.cpu,
-            left.memory,
+            max(left.cpu, 0),  # a hold may take room that is still in use
+            max(left.memory, 0),
             ports=left.ports,
             ports_udp=left.ports_udp,
             named={name: max(number, 0) for name, number in left.resources.items()},

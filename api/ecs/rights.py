@@ -13,7 +13,9 @@ from functools import wraps
 from typing import Any
 
 from api.auth.policy.builtin import Json, Permissions, allow, named_after
+from api.auth.policy.charging import on_own_work
 from api.auth.policy.needs import ANY_SUFFIX, Need, by_action
+from api.auth.policy.tenants import TEAM
 from api.aws.arns import Arns
 from api.aws.errors import ApiError
 from api.core import calls
@@ -45,6 +47,12 @@ def in_its_cluster(call: Call) -> Iterator[Need]:
     yield _need(call, cluster=call.arns.read_cluster(call.get("cluster")))
 
 
+def to_list(call: Call) -> Iterator[Need]:
+    """The same for a listing that shows a tenant only its own (``only_teams``)."""
+    cluster = call.arns.read_cluster(call.get("cluster"))
+    yield on_own_work(call.who, call.arns, f"ecs:{call.operation}", cluster)
+
+
 def on_clusters(name: str) -> Needs:
     """Need the action on the clusters that the parameter ``name`` has: one, several, or the default one."""
 
@@ -62,7 +70,11 @@ def on(kind: str, name: str) -> Needs:
     def needs(call: Call) -> Iterator[Need]:
         cluster = call.arns.read_cluster(call.get("cluster"))
         for given in _all(call, name) or ["*"]:
-            yield _need(call, call.arns.of(f"{kind}/{cluster}/{given.rpartition('/')[2]}"), cluster)
+            last = given.rpartition("/")[2]
+            need = _need(call, call.arns.of(f"{kind}/{cluster}/{last}"), cluster)
+            if kind == "task" and (own := call.who.tenant_of(cluster)) and not call.state.task(cluster, last):
+                need = need._replace(context={**need.context, TEAM: own[0]})  # it is MISSING, not forbidden
+            yield need
 
     return needs
 
@@ -102,7 +114,14 @@ def to_pass(call: Call) -> Iterator[Need]:
     yield from _given(call.arns, at, call.params)
     if at is not None:
         cluster = call.arns.read_cluster(call.get("cluster"))
-        yield from to_log(call.api.teams.names(), call.arns, at.record, cluster)
+        yield from to_log(call.api.teams.names(), call.arns, at.record, cluster, call.state.shares(cluster))
+
+
+def to_deploy(call: Call) -> Iterator[Need]:
+    """A tenant's service runs only a family that the tenant could run itself."""
+    cluster = call.arns.read_cluster(call.get("cluster"))
+    if call.get("taskDefinition") and call.who.tenant_of(cluster):
+        yield next(to_run(call.state, call.arns, cluster, call.get("taskDefinition")))
 
 
 def all_of(*parts: Needs) -> Needs:
@@ -116,7 +135,8 @@ def checking_logs(handler: calls.Handler[EcsArns]) -> calls.Handler[EcsArns]:
     async def checked(call: Call) -> Mapping[str, Any]:
         teams = call.api.teams.names()
         if teams and call.get("taskDefinition") and (at := definition_at(call, call.get("taskDefinition"))):
-            check_log_groups(teams, at.record, call.arns.read_cluster(call.get("cluster")))
+            cluster = call.arns.read_cluster(call.get("cluster"))
+            check_log_groups(teams, at.record, cluster, call.state.shares(cluster))
         return await handler(call)
 
     return checked
@@ -138,18 +158,21 @@ def to_run(
     ecs = EcsArns(arns.region, arns.account)
     name = ecs.read_definition(definition)
     at = state.definition(name)
-    context = {"ecs:cluster": ecs.cluster(ecs.read_cluster(cluster))}
+    cluster = ecs.read_cluster(cluster)
+    context = {"ecs:cluster": ecs.cluster(cluster)}
     yield Need(f"ecs:{operation}", ecs.definition(at.record.name if at else name), context)
     yield from _given(ecs, at, overrides or {})
     if at is not None:
-        yield from to_log(teams, ecs, at.record, ecs.read_cluster(cluster))
+        yield from to_log(teams, ecs, at.record, cluster, state.shares(cluster))
 
 
-def to_run_new(arns: EcsArns, cluster: str, record: TaskDefinition, teams: Collection[str]) -> Iterator[Need]:
+def to_run_new(
+    state: ClusterState, arns: EcsArns, cluster: str, record: TaskDefinition, teams: Collection[str]
+) -> Iterator[Need]:
     """The same for a revision that is about to be registered, and has no number yet."""
     yield Need("ecs:RunTask", arns.definition(f"{record.family}:*"), {"ecs:cluster": arns.cluster(cluster)})
     yield from _given(arns, At(record, Revision(0)), {})
-    yield from to_log(teams, arns, record, cluster)
+    yield from to_log(teams, arns, record, cluster, state.shares(cluster))
 
 
 def _given(arns: Arns, at: At[TaskDefinition] | None, overrides: Mapping[str, Any]) -> Iterator[Need]:
@@ -243,14 +266,14 @@ RIGHTS: Mapping[str, Needs] = {
     "StartTask": to_start,
     "DescribeTasks": on("task", "tasks"),
     "GetTaskProtection": on("task", "tasks"),
-    "ListTasks": in_its_cluster,
+    "ListTasks": to_list,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
-    "CreateService": all_of(on("service", "serviceName"), to_pass, to_be_named, to_register),
+    "CreateService": all_of(on("service", "serviceName"), to_deploy, to_pass, to_be_named, to_register),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
-    "ListServices": in_its_cluster,
-    "UpdateService": all_of(on("service", "service"), to_pass, to_be_named, to_register),
+    "ListServices": to_list,
+    "UpdateService": all_of(on("service", "service"), to_deploy, to_pass, to_be_named, to_register),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

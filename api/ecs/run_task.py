@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from api.auth.policy.charging import Payer, payer_of, team_in
 from api.aws.errors import translate
 from api.aws.parameters import Exemption, acts_on
 from api.ecs import present
@@ -31,7 +32,7 @@ from api.ecs.find import (
 from api.ecs.network import FARGATE, check_launch, launch_of
 from cluster import offers
 from cluster.codec import RecordInvalid
-from cluster.feasible import Judge, need_of
+from cluster.feasible import QUOTA, Judge, Need, need_of, over_quota
 from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
@@ -103,6 +104,8 @@ async def run_task(call: Call) -> Mapping[str, Any]:
     token = call.get("clientToken")
     if token is not None and not 1 <= len(token) <= TOKEN_CHARACTERS_MAX:
         raise invalid(f"clientToken must have 1 to {TOKEN_CHARACTERS_MAX} characters.")
+    if token is not None and (payer := payer_for(call, call.state)).confined:
+        token = f"{payer.team:{TOKEN_CHARACTERS_MAX}} {token}"  # longer than anybody else's
     digest = _digest(call)
     ids = _ids(call, cluster, count, token)
 
@@ -111,7 +114,7 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         if known is not None:
             return None, _repeated(call, cluster, known.record, digest)
         definition, task = wanted_task(call, state)
-        need = need_of(definition, overrides=task.overrides, group=task.group, constraints=constraints)
+        need = _need(definition, task, constraints)
         request = Request(cluster=cluster, need=need, count=count, strategy=strategy)
         with translate(StrategyInvalid, invalid, "placementStrategy: {}."):
             plan = place(state, request, call.api.rng)
@@ -134,6 +137,8 @@ async def run_task(call: Call) -> Mapping[str, Any]:
 
 def _failures(plan: Plan) -> tuple[TokenFailure, ...]:
     refused = sorted(plan.refused.items())[:FAILURES_MAX]
+    if refused and refused[0][1].code == QUOTA:  # no instance is to blame
+        return (TokenFailure(reason=QUOTA, detail=plan.why),)
     failures = tuple(TokenFailure(instance=it, reason=why.code, detail=why.reason) for it, why in refused)
     return failures or (TokenFailure(reason="No Container Instances were found in your cluster."),)
 
@@ -182,7 +187,7 @@ async def start_task(call: Call) -> Mapping[str, Any]:
 
     def decide(state: ClusterState) -> tuple[Offer | None, Outcome]:
         definition, task = wanted_task(call, state)
-        need = need_of(definition, overrides=task.overrides, group=task.group)
+        need = _need(definition, task)
         judge, failures = Judge(state, need), []
         placed: dict[str, str] = {}  # task ids by instance
         for given, task_id in zip(named, ids, strict=True):
@@ -193,6 +198,8 @@ async def start_task(call: Call) -> Mapping[str, Any]:
                 failures.append(TokenFailure(instance=view.id, reason=why.code, detail=why.reason))
             elif view.id in placed:
                 failures.append(TokenFailure(instance=view.id, reason="MISSING", detail="It is named twice."))
+            elif over := over_quota(state, cluster, need, len(placed)):
+                failures.append(TokenFailure(instance=view.id, reason=QUOTA, detail=over))
             else:
                 placed[view.id] = task_id
         outcome = Outcome(tuple(placed.values()), tuple(failures))
@@ -213,8 +220,26 @@ async def start_task(call: Call) -> Mapping[str, Any]:
 # -- what both share ------------------------------------------------------------------
 
 
-def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
-    """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``."""
+def _need(definition: TaskDefinition, task: Task, constraints: tuple[PlacementConstraint, ...] = ()) -> Need:
+    return need_of(
+        definition,
+        overrides=task.overrides,
+        group=task.group,
+        constraints=constraints,
+        team=task.team,
+        confined=task.confined,
+    )
+
+
+def payer_for(call: Call, state: ClusterState) -> Payer:
+    return payer_of(call.who, state, cluster_of(call), team_in(tags_of(call)))
+
+
+def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> tuple[TaskDefinition, Task]:
+    """Return the definition to run, and the record of a task as the call wants it. Raises ``ApiError``.
+
+    ``payer``: who is charged, if that was decided earlier.
+    """
     cluster, definition = cluster_of(call), definition_of(state, call.arns, call.get("taskDefinition", ""))
     propagate = call.get("propagateTags", "NONE")
     if propagate == "SERVICE":
@@ -227,6 +252,8 @@ def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
     for name in ("group", "startedBy", "referenceId"):
         if len(call.get(name, "")) > TEXT_CHARACTERS_MAX:
             raise invalid(f"{name} can have at most {TEXT_CHARACTERS_MAX} characters.")
+    payer = payer or payer_for(call, state)
+    payer.check(definition, group=group, started_by=call.get("startedBy", ""))
     launch_type, provider = launch_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     task = task_of(
@@ -242,6 +269,8 @@ def wanted_task(call: Call, state: ClusterState) -> tuple[TaskDefinition, Task]:
         launch_type=launch_type,
         reference_id=call.get("referenceId", ""),
         cluster=cluster,
+        team=payer.team,
+        confined=payer.confined,
     )
     task = replace(
         task,

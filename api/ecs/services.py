@@ -6,13 +6,14 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from api.auth.policy.charging import stored_payer
 from api.aws.errors import translate
 from api.aws.parameters import acts_on
 from api.ecs import present_services as present
 from api.ecs.balancing import check_groups
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, invalid, service_not_found, unsupported
-from api.ecs.find import SERVICES, cluster_of, definition_of, require_cluster, tags_of
+from api.ecs.find import SERVICES, cluster_of, definition_of, only_teams, require_cluster, tags_of
 from api.ecs.names import check_names
 from api.ecs.network import check_launch, has_port, launch_of
 from api.ecs.present import ZONE
@@ -21,6 +22,7 @@ from api.ecs.run_task import (
     PLACEMENT,
     UNENFORCED,
     constraints_of,
+    payer_for,
     refuse_unsupported,
     strategy_of,
 )
@@ -134,6 +136,9 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         raise invalid("desiredCount is required for a REPLICA service.")
     launch_type = launch_of(call.params)[0]
     check_launch(definition, launch_type, call.get("networkConfiguration"))
+    payer = payer_for(call, state)
+    payer.check(definition)
+    payer.check_name("service", call.get("serviceName"))
     fields = {
         "serviceName": call.get("serviceName"),
         "taskDefinition": definition.name,
@@ -145,6 +150,8 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         "createdAt": call.now(),
         "createdBy": call.principal,
         "availabilityZoneRebalancing": _rebalancing(call, strategy),
+        "team": payer.team,
+        "confined": payer.confined,
     }
     record = _updated(call, fields)
     _check_targets(call.get("loadBalancers", []), definition)
@@ -231,15 +238,20 @@ def _changed(
     name = before.task_definition if given is None else definition_of(state, call.arns, given).name
     new = _updated(call, {**before.to_map(), "taskDefinition": name})
     launch_of(call.params)  # which checks the capacity providers
+    is_deployed = _deployed(new) != _deployed(before)
+    if is_deployed and new.team in call.who.tenant_of(view.cluster):
+        new = replace(new, confined=True)  # even if an operator created it
     if at := state.definition(name):
         fields = new.to_map()
+        if is_deployed:
+            stored_payer(state, view.cluster, new.team, new.confined).check(at.record)
         if given or call.get("loadBalancers"):
             _check_targets(fields.get("loadBalancers", []), at.record)
         if given or call.get("networkConfiguration"):
             check_launch(at.record, before.launch_type, fields.get("networkConfiguration"))
         if new.load_balancers != before.load_balancers:
             check_groups(state, new.load_balancers, at.record, before.load_balancers)
-    if call.get("forceNewDeployment") or _deployed(new) != _deployed(before):
+    if call.get("forceNewDeployment") or is_deployed:
         latest = _deployment(call, new, deployment, digests)
         return replace(new, deployments=(latest, *still_needed(state, view)))
     if new != before and before.deployments:
@@ -329,6 +341,7 @@ async def list_services(call: Call) -> Mapping[str, Any]:
         status=ServiceStatus.ACTIVE,
         strategy=SchedulingStrategy(strategy) if strategy else None,
         launch_type=call.get("launchType"),
+        teams=only_teams(call, cluster),
         after=wanted.after or None,
         limit=wanted.size,
     )

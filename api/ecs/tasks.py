@@ -11,7 +11,7 @@ from api.aws.parameters import acts_on
 from api.ecs import present
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
-from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of
+from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of, only_teams
 from cluster import offers
 from cluster.offers.tasks import stopping
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
@@ -61,6 +61,7 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
         started_by=call.get("startedBy"),
         desired=DesiredStatus(desired),
         launch_type=call.get("launchType"),
+        teams=only_teams(call, cluster),
         after=wanted.after or None,
         limit=wanted.size,
     )

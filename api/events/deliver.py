@@ -23,7 +23,7 @@ from cluster import keys, offers
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full, send
 from cluster.messages.records import MESSAGE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
-from cluster.records.events import Delivery, Endpoint, Webhook, webhook_key
+from cluster.records.events import Delivery, Endpoint, Rule, Webhook, webhook_key
 from cluster.state import At
 from cluster.targets import address_of
 from cluster.update import R, SetAside, Table
@@ -46,6 +46,7 @@ class Courier:
     api: Api
     arns: EcsArns
     target: Mapping[str, Any]
+    rule: Rule
 
     async def deliver(self, batch: Sequence[At[Delivery]]) -> int:
         """Deliver the first of these, or more; return how many. Raises ``Undelivered`` about the first."""
@@ -129,7 +130,9 @@ class Courier:
         call = Call(api=self.api, operation="RunTask", params={}, arns=self.arns, here="")
         try:
             state = await self.api.live.latest()
-            cluster, run = run_of(call, {**self.target, "Input": payload}, started_by(delivery.rule))
+            cluster, run = run_of(
+                call, {**self.target, "Input": payload}, started_by(delivery.rule), self.rule
+            )
         except ApiError as error:
             raise Undelivered(error.message, is_final=error.status < 500) from None
         if inputs.depends_on_event(self.target) and (others := documents.load(payload).keys() - FROM_EVENTS):

@@ -6,9 +6,8 @@ A lane is delivered in order. Only keys are held in memory; the events stay in t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 import trio
 from sortedcontainers import SortedSet
@@ -21,7 +20,7 @@ from api.events.deliver import Courier
 from api.events.retries import Undelivered
 from api.events.store import RULE_TABLE
 from api.events.webhooks import WAIT_S_MAX
-from cluster.records.events import DEAD, OUTBOX, Delivery, readable, rule_key
+from cluster.records.events import DEAD, OUTBOX, Delivery, Rule, readable, rule_key
 from cluster.state import At
 from cluster.update import SetAside
 from journal.client import OfferRejected, SnapshotPage
@@ -105,20 +104,19 @@ class Outbox:
             if at and (delivery := readable(Delivery, at.value)) and delivery.key == key
         ]
 
-    async def _target(self, delivery: Delivery) -> Mapping[str, Any] | None:
+    async def _rule(self, delivery: Delivery) -> Rule | None:
         """A rule that is newer than the event only has the name of the one that matched."""
         at = await self._api.journal.get(key := rule_key(delivery.rule))
-        rule = RULE_TABLE.decode(key, at.value) if at and at.create <= delivery.revision else None
-        return rule.targets.get(delivery.target) if rule else None
+        return RULE_TABLE.decode(key, at.value) if at and at.create <= delivery.revision else None
 
     async def _step(self, batch: Sequence[At[Delivery]]) -> int:
         """Do what is next for a lane; return how many of its first deliveries have left the outbox."""
         api, first = self._api, batch[0].record
-        target = await self._target(first)
-        if target is None:
+        rule = await self._rule(first)
+        if rule is None or (target := rule.targets.get(first.target)) is None:
             await api.journal.offer(retries.done(batch[:1], "drop"))
             return 1
-        now, courier = api.wall(), Courier(api, self._arns, target)
+        now, courier = api.wall(), Courier(api, self._arns, target, rule)
         if now < first.retry_at and not is_future(first.retry_at - WAIT_S_MAX, now):
             await trio.sleep(min(first.retry_at - now, LOOK_AGAIN_S))
             return 0

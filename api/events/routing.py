@@ -49,7 +49,8 @@ def _targets(
     if event.type is Type.SCHEDULED:
         is_own = event.resource.endswith(f":rule/{rule.name}")
         return [name for name, it in rule.targets.items() if is_own and not has_schedule(it)]
-    if not rule.pattern or (rule.clusters is not None and event.cluster not in rule.clusters):
+    scopes = {event.cluster, f"{event.cluster}/{event.team}"}
+    if not rule.pattern or (rule.clusters is not None and scopes.isdisjoint(rule.clusters)):
         return ()
     try:
         pattern, prepared = patterns.read(rule.pattern), fields()

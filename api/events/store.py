@@ -70,10 +70,19 @@ async def every(call: Call) -> list[Rule]:
 def confined(call: Call, rule: Rule) -> Rule:
     """Return a rule that matches no events that the caller could not read from the stream."""
     names = ("*", "", *call.state.cluster_names()) if rule.clusters is None else rule.clusters
-    allowed = tuple(name for name in names if call.who.may(to_read(call.arns, name)))
+    allowed = tuple(part for name in names for part in _readable(call, name))
     if rule.pattern and not allowed:
         raise ApiError(DENIED, "A rule with a pattern needs ecs:DescribeTasks in some cluster.", status=403)
     return rule if allowed == names else replace(rule, clusters=allowed)
+
+
+def _readable(call: Call, name: str) -> list[str]:
+    """Return what is left of one of a rule's ``clusters`` for the caller."""
+    cluster, _, team = name.partition("/")
+    if call.who.may(to_read(call.arns, cluster, team)):
+        return [name]
+    own = () if team else call.who.tenant_of(cluster)
+    return [f"{cluster}/{it}" for it in own if call.who.may(to_read(call.arns, cluster, it))]
 
 
 async def change(call: Call, decide: Callable[[Rule | None], Rule | None]) -> None:
@@ -139,7 +148,11 @@ def _schedules(call: Call, old: Rule | None, new: Rule | None) -> Iterator[Offer
         view = call.state.schedule(*place)
         was = view.schedule if view else None
         # A target that stays is not checked again: a rule can be disabled after its definition has gone.
-        run = was.run if was and had.get(place) == target else run_of(call, target, started_by(new.name))[1]
+        run = (
+            was.run
+            if was and had.get(place) == target
+            else run_of(call, target, started_by(new.name), new)[1]
+        )
         schedule = Schedule(
             expression=new.schedule,
             run=run,

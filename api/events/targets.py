@@ -15,7 +15,7 @@ from api.ecs.calls import Call
 from api.events import inputs, store
 from api.events.arns import Sink, sink_of
 from cluster.messages.records import queue_key
-from cluster.records.events import Rule, webhook_key
+from cluster.records.events import Rule, TargetPayer, webhook_key
 
 TARGETS_MAX = 5
 TARGETS_A_CALL_MAX = 10
@@ -42,10 +42,10 @@ async def put_targets(call: Call) -> Mapping[str, Any]:
     given = answer(shape, call.limited("Targets", TARGETS_A_CALL_MAX))  # without nulls
     if len({target["Id"] for target in given}) < len(given):
         raise invalid("Targets must have distinct Ids.")
-    good, failed = {}, []
+    good, payers, failed = {}, {}, []
     for index, target in enumerate(given):
         try:
-            _check(call, target)
+            payer = _check(call, target)
         except (ValueError, ApiError) as error:
             why = error.message.removeprefix("Target: ") if isinstance(error, ApiError) else error
             raise invalid(f"Targets[{index}]: {why}") from None
@@ -54,13 +54,14 @@ async def put_targets(call: Call) -> Mapping[str, Any]:
                 {"TargetId": target["Id"], "ErrorCode": "ResourceNotFoundException", "ErrorMessage": why}
             )
         else:
-            good[target["Id"]] = target
+            good[target["Id"]], payers[target["Id"]] = target, payer
 
     def put(old: Rule | None) -> Rule:
         rule = store.existing(call, old)
         if len(targets := {**rule.targets, **good}) > TARGETS_MAX:
             raise store.too_many(f"A rule can have at most {TARGETS_MAX} targets.")
-        return store.confined(call, replace(rule, targets=targets)) if good else rule
+        charged = {name: it for name, it in {**rule.payers, **payers}.items() if it.team}
+        return store.confined(call, replace(rule, targets=targets, payers=charged)) if good else rule
 
     await store.change(call, put)
     return {"FailedEntryCount": len(failed), "FailedEntries": failed}
@@ -76,8 +77,8 @@ def foreign_member(target: Mapping[str, Any]) -> str:
     return min((name for name in target if name not in _COMMON and name != own), default="")
 
 
-def _check(call: Call, target: Mapping[str, Any]) -> None:
-    """Raises ``ValueError`` or ``ApiError``."""
+def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
+    """Return who is charged for what it starts. Raises ``ValueError`` or ``ApiError``."""
     sink, _ = sink_of(target["Arn"])
     if sink is None:
         raise ValueError("Arn must name an ECS cluster, an SQS queue or a webhook (`synod webhook list`).")
@@ -87,7 +88,9 @@ def _check(call: Call, target: Mapping[str, Any]) -> None:
         raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
     inputs.check(target)
     if sink is Sink.TASK:
-        run_of(call, target, "")
+        _, run = run_of(call, target, "")
+        return TargetPayer(team=run.team, confined=run.confined)
+    return TargetPayer()
 
 
 async def _missing(call: Call, target: Mapping[str, Any]) -> str:
@@ -103,8 +106,9 @@ async def _missing(call: Call, target: Mapping[str, Any]) -> str:
 async def remove_targets(call: Call) -> Mapping[str, Any]:
     def remove(old: Rule | None) -> Rule:
         rule = store.existing(call, old)
+        targets = {key: it for key, it in rule.targets.items() if key not in call.get("Ids")}
         return replace(
-            rule, targets={key: it for key, it in rule.targets.items() if key not in call.get("Ids")}
+            rule, targets=targets, payers={key: it for key, it in rule.payers.items() if key in targets}
         )
 
     await store.change(call, remove)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 
 from agent.client.logs import LogReader
 from agent.logs.archive import Kept
@@ -25,7 +25,10 @@ class Contents:
         self.oldest_ms = rules.oldest_ms(round(call.now() * 1000))
         """Lines before this time do not exist any more."""
         self._call = call
-        self._is_foreign = cache(partial(is_foreign, call.api.teams.names(), group))
+        teams = call.api.teams.names()
+        self._is_foreign = cache(
+            lambda cluster: is_foreign(teams, group, cluster, call.state.shares(cluster))
+        )
 
     @classmethod
     async def of(cls, call: Call[Arns], group: str) -> Contents:

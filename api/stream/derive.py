@@ -64,6 +64,7 @@ class _Draft(NamedTuple):
     service: str = ""
     own: dict[str, str] | None = None
     """Members of the envelope that its publisher chose."""
+    team: str = ""
 
 
 def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
@@ -108,6 +109,7 @@ def _event(draft: _Draft, position: Position, commit: Commit, arns: EcsArns) -> 
         time_ms=commit.time_ms,
         cluster=draft.cluster,
         service=draft.service,
+        team=draft.team,
         resource=draft.resources[0] if draft.resources else "",
         json=f'{_json(envelope)[:-1]},"detail":{draft.detail}}}'.encode(),
     )
@@ -127,7 +129,9 @@ def _tasks(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iter
             except NameInvalid:
                 continue  # it names no definition: like any broken record, it must not stop every reader
             detail = _detail(_shape("DescribeTasks", "tasks"), shown, updatedAt=updated_at)
-            yield _Draft(Type.TASK, [shown["taskArn"]], detail, cluster, view.task.service)
+            yield _Draft(
+                Type.TASK, [shown["taskArn"]], detail, cluster, view.task.service, team=view.task.team
+            )
 
 
 def _instances(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iterator[_Draft]:
@@ -143,7 +147,8 @@ def _instances(call: Describing, changed: Sequence[Parsed], updated_at: str) -> 
 def _of_service(arns: EcsArns, view: ServiceView, before: Rollout) -> Iterator[_Draft]:
     def draft(kind: Type, detail: dict[str, str]) -> _Draft:
         whole = _json({**detail, "clusterArn": arns.cluster(view.cluster)})
-        return _Draft(kind, [arns.service(view.cluster, view.name)], whole, view.cluster, view.name)
+        arn = arns.service(view.cluster, view.name)
+        return _Draft(kind, [arn], whole, view.cluster, view.name, team=view.service.team)
 
     for now in reversed(view.rollout.deployments):  # the primary last: a failure comes before its rollback
         was = before.deployment(now.id)
@@ -177,7 +182,7 @@ def _jobs(call: Describing, before: Sequence[jobs.Before]) -> Iterator[_Draft]:
         if view := call.state.job(was.cluster, was.job):
             arn, own = jobs.job_arn(call.arns, view.cluster, view.id), {"source": jobs.SOURCE}
             for kind, detail in jobs.changes(view, was, call.arns):
-                yield _Draft(kind, [arn], _json(detail), view.cluster, own=own)
+                yield _Draft(kind, [arn], _json(detail), view.cluster, own=own, team=view.job.team)
 
 
 def _batch_jobs(call: Describing, before: Sequence[batch.Before]) -> Iterator[_Draft]:
@@ -186,7 +191,14 @@ def _batch_jobs(call: Describing, before: Sequence[batch.Before]) -> Iterator[_D
         if job := job_in(call.state, was.cluster, was.job):
             for shown in batch.changes(call.state, job, was, arns):
                 detail = _detail(_shape("DescribeJobs", "jobs", "batch"), shown)
-                yield _Draft(Type.BATCH, [shown["jobArn"]], detail, was.cluster, own=own)
+                yield _Draft(
+                    Type.BATCH,
+                    [shown["jobArn"]],
+                    detail,
+                    was.cluster,
+                    own=own,
+                    team=job.view.job.team,
+                )
 
 
 def _published(commit: Commit) -> Iterator[_Draft]:

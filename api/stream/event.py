@@ -65,6 +65,8 @@ class Event:
     """The first of its ``resources``; empty if it has none."""
     json: bytes
     """EventBridge's envelope on one line. It is encoded once, for any number of readers."""
+    team: str = ""
+    """Whose work it is about, in a shared cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

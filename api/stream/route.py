@@ -11,7 +11,9 @@ from urllib.parse import parse_qsl
 
 import trio
 
+from api.auth.policy.charging import on_own_work, on_work
 from api.auth.policy.needs import Need
+from api.auth.policy.principals import ROOT, Principal
 from api.aws.errors import THROTTLED, ApiError, invalid
 from api.core.routes import Route, Visit
 from api.core.settings import EVENT_READERS_SHARE
@@ -28,11 +30,19 @@ SSE, LINES = "text/event-stream", "application/x-ndjson"
 PARAMETERS = ("after", "follow", "type", "cluster", "service")
 
 
-def to_read(arns: EcsArns, cluster: str) -> Need:
-    """Return what it takes to see the events of a cluster; without a name, those that belong to none."""
+def to_read(arns: EcsArns, cluster: str, team: str = "") -> Need:
+    """Return what it takes to see a cluster's events, or a team's there; without a name, those of none."""
     if not cluster:
         return Need("events:DescribeEventBus", arns.arn("events", "event-bus/default"))
-    return Need("ecs:DescribeTasks", arns.task(cluster, "*"), {"ecs:cluster": arns.cluster(cluster)})
+    return on_work(arns, "ecs:DescribeTasks", cluster, team)
+
+
+def readable_by(who: Principal, arns: EcsArns) -> Callable[[Event], bool]:
+    """Return a filter of events. Shares may come and go while a stream is open; policies end it."""
+    by_policy = cache(lambda cluster: who._replace(live=None).may(to_read(arns, cluster)))
+    if who is ROOT:
+        return lambda _event: True
+    return lambda it: by_policy(it.cluster) or (bool(it.team) and who.may(to_read(arns, it.cluster, it.team)))
 
 
 class Stream:
@@ -48,19 +58,19 @@ class Stream:
         if visit.request.method not in ("GET", "HEAD"):
             raise ApiError("MethodNotAllowed", "Events are read with GET.", status=405)
         wanted, after, follows = _asked(visit.request)
-        if wanted.cluster:
-            visit.require(to_read(self.hub.arns, wanted.cluster))
         present = Position((await visit.api.live.latest()).revision)
+        if wanted.cluster:
+            visit.require(on_own_work(visit.who, self.hub.arns, "ecs:DescribeTasks", wanted.cluster))
         if after is not None:
             await self._check(visit, after, present)
         self.admit(visit)
         start, is_sse = after or present, SSE in visit.request.headers.get("accept", "")
-        may_read = cache(lambda cluster: visit.may(to_read(self.hub.arns, cluster)))
+        may_read = readable_by(visit.who, self.hub.arns)
         pieces = self._pieces(
             visit.who.name,
             start,
             None if follows else present,
-            lambda event: wanted.passes(event) and may_read(event.cluster),
+            lambda event: wanted.passes(event) and may_read(event),
             is_sse,
         )
         headers = {"cache-control": "no-store", "x-accel-buffering": "no", "x-synod-revision": str(present)}

@@ -17,7 +17,7 @@ from cluster.records import (
     Token,
 )
 from cluster.transitions import CLUSTER, DEFINITION, IllegalTransition, check
-from journal.offers import Delete, Offer, Put, prefix_range
+from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 from journal.types import Revision
 
 
@@ -49,13 +49,18 @@ def change_cluster(old: Cluster, new: Cluster, revision: Revision) -> Offer:
 
 
 def delete_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offer:
-    """Make a cluster INACTIVE that was seen without instances, tasks and services at revision ``at``."""
+    """Make a cluster INACTIVE that was seen without instances, tasks, services and work at revision ``at``.
+
+    Its shares go with it: a later cluster of that name must not admit their teams.
+    """
     cluster = record.cluster_name
     check(CLUSTER, record.status, ClusterStatus.INACTIVE, f"cluster {cluster}")
     inactive = replace(record, status=ClusterStatus.INACTIVE)
     deleted = put_if(keys.cluster(cluster), revision, inactive, f"delete-cluster {cluster}")
-    contents = (keys.within(cluster, kind) for kind in (Kind.INSTANCE, Kind.TASK, Kind.SERVICE))
-    return deleted._replace(ranges=tuple(map(prefix_range, contents)), at=at)
+    contents = (keys.within(cluster, kind) for kind in (Kind.INSTANCE, Kind.TASK, Kind.SERVICE, Kind.JOB))
+    sharing = (keys.within(cluster, kind) for kind in (Kind.SHARE, Kind.QUOTA, Kind.CHARGE, Kind.HOLD))
+    mutations = (*deleted.mutations, *(DeleteRange(*prefix_range(prefix)) for prefix in sharing))
+    return deleted._replace(mutations=mutations, ranges=tuple(map(prefix_range, contents)), at=at)
 
 
 def forget_cluster(record: Cluster, revision: Revision, *, at: Revision) -> Offer:

@@ -53,6 +53,9 @@ class Environment(Record):
     """What the next deployment brings."""
     deployments: tuple[Deployed, ...] = ()
     """The newest first."""
+    team: str = ""
+    confined: bool = False
+    """As in ``Service``."""
 
     @property
     def service_name(self) -> str:

@@ -47,6 +47,14 @@ def webhook_key(name: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TargetPayer(Record):
+    """As in ``Task``."""
+
+    team: str = ""
+    confined: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Rule(Record):
     name: str
     pattern: str = ""
@@ -57,8 +65,10 @@ class Rule(Record):
     tags: Mapping[str, str] = empty_map()
     targets: Mapping[str, Mapping[str, Any]] = empty_map()
     """By id, as PutTargets was given them."""
+    payers: Mapping[str, TargetPayer] = empty_map()
+    """Of the targets whose tasks are charged to a team."""
     clusters: tuple[str, ...] | None = None
-    """Whose events its author may read; "" stands for events of no cluster. None: all."""
+    """Whose events its author may read. "": of no cluster; ``CLUSTER/TEAM``: only a team's. None: all."""
     created_at: float = 0.0
     scheduled_at: float = 0.0
     """When its schedule was set, enabled, or given a first target: what was due before does not count."""

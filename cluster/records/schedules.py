@@ -98,6 +98,11 @@ class Schedule(Record):
     origin: Origin | None = None
 
     @property
+    def team(self) -> str:
+        """Return who its runs are charged to."""
+        return self.run.team if self.run else ""
+
+    @property
     def target(self) -> str:
         """Return the task definition or the queue, for people."""
         return self.run.task_definition if self.run else f"queue {self.queues[0]}"

@@ -15,6 +15,8 @@ from cluster.records.common import RESOURCE_FIELD, Claim
 
 Amounts = Mapping[str, int]
 
+TEAM_TAG = "synod:team"
+"""The tag by which an AWS client names the team to charge. It counts only when a resource is created."""
 TASKS = "tasks"
 UNLIMITED = 1 << 52
 """The maximum of a resource for which none is set."""

@@ -10,7 +10,7 @@ A listing costs what its page holds, a lookup does not grow with the cluster (``
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, Protocol
 
@@ -319,6 +319,7 @@ class ClusterState:
         desired: DesiredStatus | None = None,
         last: LastStatus | None = None,
         launch_type: str | None = None,
+        teams: Collection[str] | None = None,
         after: str | None = None,
         limit: int = 100,
     ) -> Page[TaskView]:
@@ -329,7 +330,11 @@ class ClusterState:
         labels += _given(desired=desired, last=last, launchType=launch_type)
         # Nothing is between an id and itself with the highest instance's name.
         place = None if after is None else (after, "\U0010ffff")
-        return of.task_index.page(labels or [ALL], place, limit, of.tasks.__getitem__)
+
+        def make(member: tuple[str, str]) -> TaskView | None:
+            return of.tasks[member] if teams is None or of.tasks[member].task.team in teams else None
+
+        return of.task_index.page(labels or [ALL], place, limit, make)
 
     def task(self, cluster: str, task_id: str) -> TaskView | None:
         of = self._of(cluster)
@@ -402,14 +407,17 @@ class ClusterState:
         after: tuple[str, int] | None = None,
         limit: int = 100,
         descending: bool = False,
+        keep: Callable[[str], bool] = bool,
     ) -> Page[At[TaskDefinition]]:
         """Return a page of revisions, by family and number; ``after`` is (family, revision)."""
         label: Label = (("family", family) if family is not None else ()) + ((str(status),) if status else ())
         if family is None:
             label = ("status", *label) if status else ALL
-        return self._tables.definition_index.page(
-            [label], after, limit, lambda one: self._tables.families[one[0]][one[1]], descending=descending
-        )
+
+        def make(one: tuple[str, int]) -> At[TaskDefinition] | None:
+            return self._tables.families[one[0]][one[1]] if keep(one[0]) else None
+
+        return self._tables.definition_index.page([label], after, limit, make, descending=descending)
 
     def list_families(
         self,
@@ -418,6 +426,7 @@ class ClusterState:
         status: DefinitionStatus | None = DefinitionStatus.ACTIVE,
         after: str | None = None,
         limit: int = 100,
+        keep: Callable[[str], bool] = bool,
     ) -> Page[str]:
         """Return a page of families that begin with ``prefix`` and have a revision of that status.
 
@@ -425,7 +434,7 @@ class ClusterState:
         """
         labels: list[Label] = [("status", status) if status else ALL]
         names = self._tables.family_index.walk(labels, after, start=prefix)
-        return page_of(takewhile(lambda name: name.startswith(prefix), names), limit)
+        return page_of(filter(keep, takewhile(lambda name: name.startswith(prefix), names)), limit)
 
     # -- services -------------------------------------------------------------------
 
@@ -445,6 +454,7 @@ class ClusterState:
         status: ServiceStatus | None = None,
         strategy: SchedulingStrategy | None = None,
         launch_type: str | None = None,
+        teams: Collection[str] | None = None,
         after: str | None = None,
         limit: int = 100,
     ) -> Page[ServiceView]:
@@ -453,7 +463,11 @@ class ClusterState:
         of = self._of(cluster)
         labels: list[Label] = [("status", status) if status else LIVE]
         labels += _given(strategy=strategy, launchType=launch_type)
-        return of.service_index.page(labels, after, limit, of.services.__getitem__)
+
+        def make(name: str) -> ServiceView | None:
+            return of.services[name] if teams is None or of.services[name].service.team in teams else None
+
+        return of.service_index.page(labels, after, limit, make)
 
     def services_of_definition(self, cluster: str, name: str) -> list[ServiceView]:
         """Return the ACTIVE services that have a deployment of a definition (``family:revision``)."""

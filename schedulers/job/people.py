@@ -45,6 +45,8 @@ async def queue_command(
     constraints: Sequence[PlacementConstraint] = (),
     attributes: Mapping[str, str] | None = None,
     started_by: str = "",
+    team: str = "",
+    confined: bool = False,
     tell: Callable[[str], None] = lambda _why: None,
     **definition_options: Any,
 ) -> RunResult:
@@ -63,6 +65,8 @@ async def queue_command(
         placement_strategy=tuple(strategy),
         placement_constraints=(*constraints, *also),
         started_by=started_by,
+        team=team,
+        confined=confined,
     )
     return await wait_placed(feed, cluster, await _enqueue(journal, cluster, run, rng, wall()), tell)
 

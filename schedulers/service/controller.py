@@ -22,7 +22,7 @@ _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
-_ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION)
+_ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE)
 
 
 class ServiceController(Controller):

@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from cluster.feasible import Judge, Need, need_of
+from cluster.feasible import Judge, Need, need_of, over_quota
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
 from cluster.state import ClusterState, InstanceView, ServiceView
@@ -108,6 +108,13 @@ def refusal(
     return refused.reason if refused else ""
 
 
+def over_maximum(
+    state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, taken: int
+) -> str:
+    """Return why the service's team may have no more than ``taken`` more of its tasks; "" if it may."""
+    return over_quota(state, cluster, _need(service, definition), taken) if service.team else ""
+
+
 def volume_conditions(
     state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, instance: str
 ) -> tuple[Offer, ...]:
@@ -154,4 +161,6 @@ def _need(service: Service, definition: TaskDefinition) -> Need:
         group=service.group,
         constraints=service.placement_constraints,
         daemon=not service.is_replica,
+        team=service.team,
+        confined=service.confined,
     )

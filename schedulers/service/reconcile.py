@@ -391,6 +391,8 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
         return 0
     if making.volumes:
         return 0  # another deployment's tasks may be deciding where its volumes live: wait for that step
+    if making.starts and making.service.team:
+        return 0  # they are not in the team's quota yet
     count = min(count, making.batch - len(making.starts))
     chosen = placing.choose(
         making.state, making.cluster, making.service, definition, count, making.rng, _leaving(making)
@@ -402,8 +404,18 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
         making.volumes = list(chosen.volumes)
     unplaced = count - len(chosen.instances)
     if unplaced:
-        _unable(making, chosen.why)
+        _unable(making, chosen.why + _way_out(making, definition))
     return unplaced
+
+
+def _way_out(making: _Making, definition: TaskDefinition) -> str:
+    """Return what would let an update go on that can neither start a task, for quota, nor stop one."""
+    goal, members = _goal(making, making.service.desired_count), making.tasks.members
+    is_updating = any(not keeps(member, goal) for member in members)
+    if not is_updating or making.starts or goal.minimum < len(members):
+        return ""
+    is_over = placing.over_maximum(making.state, making.cluster, making.service, definition, 0)
+    return "; raise it, or lower minimumHealthyPercent so that old tasks stop first" if is_over else ""
 
 
 def _awaits_first_task(
@@ -444,6 +456,8 @@ def _new(
         enable_ecs_managed_tags=service.enable_ecs_managed_tags,
         launch_type=service.launch_type,
         cluster=making.cluster,
+        team=service.team,
+        confined=service.confined,
     )
     registered = making.state.definition(deployment.task_definition)
     assert registered is not None
@@ -517,19 +531,20 @@ def _daemon(making: _Making) -> None:
 def _start_on(making: _Making, deployment: Deployment, instances: Sequence[str]) -> None:
     """Start a daemon's tasks on these instances, as far as they have room."""
     definition = _definition(making, deployment)
+    if making.starts and making.service.team:
+        return  # they are not in the team's quota yet
     refused = []
     for instance in instances[: making.batch - len(making.starts)] if definition else ():
         assert definition is not None
         if making.volumes:
             break  # a task with pinned volumes is placed, and they are on one instance only
-        why = placing.refusal(making.state, making.cluster, making.service, definition, instance)
+        asked = making.state, making.cluster, making.service, definition
+        why = placing.over_maximum(*asked, len(making.starts)) or placing.refusal(*asked, instance)
         if why:
             refused.append(why)
         elif not _awaits_first_task(making, deployment, definition, instance):
             making.starts.append(_new(making, deployment, definition, instance, alone=False))
-            making.volumes += placing.volume_conditions(
-                making.state, making.cluster, making.service, definition, instance
-            )
+            making.volumes += placing.volume_conditions(*asked, instance)
     if refused:
         _unable(making, refused[0])
 

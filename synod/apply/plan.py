@@ -12,6 +12,7 @@ from typing import Any
 
 from api.aws import model
 from cluster.records.pins import REPLACES
+from cluster.records.shares import TEAM_TAG
 from synod.apply.difference import Change, changes
 from synod.apply.files import Definition, Described, Service, name_of, settled
 from synod.apply.regroup import conflict, writers
@@ -55,8 +56,11 @@ def needed(described: Described) -> list[str]:
     return list(dict.fromkeys([*(one.family for one in described.definitions), *named]))
 
 
-def plan(described: Described, there: There) -> list[Step]:
-    """Return the steps, task definitions first. Raises ``PlanInvalid`` where one could not succeed."""
+def plan(described: Described, there: There, team: str = "") -> list[Step]:
+    """Return the steps, task definitions first. Raises ``PlanInvalid`` where one could not succeed.
+
+    ``team``: who new services are charged to.
+    """
     _check_regrouped(described, there)
     steps = [_definition(one, there.definitions[one.family]) for one in described.definitions]
     names = {
@@ -73,7 +77,7 @@ def plan(described: Described, there: There) -> list[Step]:
                     f"{service.source}: service {service.name}: there is no task definition {wanted}"
                 )
             wanted = names[family] if family in names else _revision(there.definitions[wanted])
-        steps.append(_service(service, there.services[service.cluster, service.name], wanted))
+        steps.append(_service(service, there.services[service.cluster, service.name], wanted, team))
     return steps
 
 
@@ -141,7 +145,7 @@ def _tags(tags: Any) -> dict[str, str]:
     return dict(sorted(found.items()))
 
 
-def _service(service: Service, there: Mapping[str, Any] | None, definition: str | None) -> Step:
+def _service(service: Service, there: Mapping[str, Any] | None, definition: str | None, team: str) -> Step:
     what = f"{service.source}: service {service.name}"
     wanted = dict(service.params)
     if definition is not None:
@@ -153,11 +157,16 @@ def _service(service: Service, there: Mapping[str, Any] | None, definition: str 
             raise PlanInvalid(f"{what}: it does not exist yet, and taskDefinition is missing")
         if wanted.get("schedulingStrategy") != "DAEMON":
             wanted.setdefault("desiredCount", 1)
+        if team:
+            tags = _tags(wanted.get("tags")) | {TEAM_TAG: team}
+            wanted["tags"] = [{"key": key, "value": value} for key, value in tags.items()]
         found = tuple(changes({}, {name: value for name, value in wanted.items() if name != "serviceName"}))
         call = ("CreateService", {"cluster": service.cluster, **wanted})
         return Step("service", service.name, CREATE, service.source, found, (call,), is_new=True)
     now = _now(there)
-    tags = wanted.pop("tags", None)
+    given_tags, charged = wanted.pop("tags", None), _tags(there.get("tags")).get(TEAM_TAG)
+    if charged and (team or _tags(given_tags).get(TEAM_TAG, charged)) != charged:
+        raise PlanInvalid(f"{what}: it is charged to team {charged}; to change that, delete it first")
     differing = {name: tuple(_differing(name, now.get(name), value)) for name, value in wanted.items()}
     differing = {name: each for name, each in differing.items() if each}
     taken = model.load("ecs").operations["UpdateService"].input.members
@@ -171,8 +180,8 @@ def _service(service: Service, there: Mapping[str, Any] | None, definition: str 
         changed = {name: wanted[name] for name in differing}
         calls.append(("UpdateService", {"cluster": service.cluster, "service": service.name, **changed}))
     found = tuple(change for each in differing.values() for change in each)
-    if tags is not None:
-        before, after = _tags(there.get("tags")), _tags(tags)
+    if given_tags is not None:
+        before, after = _tags(there.get("tags")), _tags(given_tags) | ({TEAM_TAG: charged} if charged else {})
         found += tuple(changes(before, after, "tags"))
         calls += _tagging(there["serviceArn"], before, after)
     return Step("service", service.name, UPDATE if calls else KEEP, service.source, found, tuple(calls))

@@ -28,6 +28,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "stop": ("tasks", "Stop tasks."),
         "queue": ("queue", "List the runs that are waiting for capacity."),
         "unqueue": ("queue", "Remove runs from the queue."),
+        "quota": ("quota", "Give teams shares of a cluster, and show their use."),
         "cron": ("cron", "Run tasks on a schedule."),
         "service": ("service", "List, scale, restart and roll back services."),
         "expose": ("expose", "Put a service behind the load balancers."),

@@ -24,7 +24,15 @@ from synod.apply.regroup import writers
 from synod.cli.api_client import api_client
 from synod.cli.common import DEFAULT_TIMEOUT_S, read_input
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, validating
-from synod.cli.options import dir_option, examples, identity_option, json_option, option, timeout_option
+from synod.cli.options import (
+    dir_option,
+    examples,
+    identity_option,
+    json_option,
+    option,
+    team_option,
+    timeout_option,
+)
 from synod.cli.output import emit
 
 UNCHANGED = "Nothing was changed."
@@ -49,6 +57,7 @@ LISTED_MAX = 100
 @option(
     "--cluster-name", metavar="NAME", help="ECS cluster of the services.  [default: the file's, or default]"
 )
+@team_option
 @option(
     "--endpoint-url",
     envvar=["AWS_ENDPOINT_URL_ECS", "AWS_ENDPOINT_URL"],
@@ -64,6 +73,7 @@ def apply(
     files: Sequence[str],
     dry_run: bool,
     cluster_name: str | None,
+    team: str,
     endpoint_url: str | None,
     profile: str | None,
     identity: Path | None,
@@ -81,7 +91,7 @@ def apply(
     with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
         with validating(hint=UNCHANGED):
-            steps = plan(described, there)
+            steps = plan(described, there, team)
         notes = [*described.notes, *lost_volumes(described, there)]
         if not as_json:
             for note in notes:

@@ -11,7 +11,7 @@ from click.core import ParameterSource
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import misuse
-from synod.cli.options import examples, option
+from synod.cli.options import examples, option, team_option
 from synod.cli.output import emit, emit_table
 from synod.cli.tasks import command_options
 
@@ -57,6 +57,7 @@ def cron() -> None:
 )
 @option("--count", type=click.IntRange(1, 200), default=1, help="Tasks per run.")
 @command_options
+@team_option
 def add(target: AnyTarget, command: tuple[str, ...], definition: str, cluster_name: str, **how: Any) -> None:
     """Create or update a schedule.
 

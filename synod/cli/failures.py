@@ -68,7 +68,8 @@ def api_failure(code: str, message: str, status: int) -> CommandFailed:
 def _cluster_hint() -> str:
     context = click.get_current_context(silent=True)
     is_default = context is not None and context.params.get("cluster_name") == "default"
-    return "This was for the cluster `default`. Name your team's with --cluster-name." if is_default else ""
+    hint = "This was for the cluster `default`. Name your team's with --cluster-name, or get a share of it."
+    return hint if is_default else ""
 
 
 class RemoteFailure(CommandFailed):

@@ -201,8 +201,8 @@ def _row(state: ClusterState, view: InstanceView) -> dict[str, Any]:
         "pending": tasks.pending,
         "stopping": tasks.stopping,
         "cpu": record.cpu,
-        "cpu_left": left.cpu,
+        "cpu_left": max(left.cpu, 0),
         "memory": record.memory,
-        "memory_left": left.memory,
+        "memory_left": max(left.memory, 0),
         "attributes": dict(view.attributes),
     }

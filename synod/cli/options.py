@@ -207,6 +207,9 @@ def identity_option(text: str) -> Decorator:
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON.")
 wait_option = option("--wait", is_flag=True, help="Wait until the change is complete.")
 cluster_id_option = option("--cluster", metavar="ID", help="Expected id of the journal's cluster.")
+team_option = option(
+    "--team", default="", metavar="TEAM", help="Team to charge, in a shared cluster.  [default: your own]"
+)
 cluster_name_option = option("--cluster-name", default="default", help="ECS cluster.")
 dir_option = option(
     "--dir",

@@ -13,7 +13,7 @@ import click
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
-from synod.cli.options import PORT, amounts_option, examples, option, options, pairs_option
+from synod.cli.options import PORT, amounts_option, examples, option, options, pairs_option, team_option
 from synod.cli.output import Listing, clock, emit_json, table, warn
 
 SHOWN_TASK = 12
@@ -91,6 +91,7 @@ placement_options = options(
     help="Priority in the queue; higher goes first.",
 )
 @option("--owner", default="", help="Owner, for fair sharing of the queue.  [default: your user name]")
+@team_option
 def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **params: Any) -> int:
     """Run a command as one or more tasks.
 

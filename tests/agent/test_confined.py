@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -35,6 +36,7 @@ from cluster.records import (
     resources,
     task_of,
 )
+from cluster.records.definitions import PINNED
 from cluster.state import TaskView
 from journal.client import connect
 from synod.admin.exposure import nodes_beside
@@ -81,7 +83,9 @@ class Shared:
     def synod(self, command: str, *words: str) -> Done:
         return synod_alone(command, *self.target, *words, timeout_s=DEADLINE_S)
 
-    def place(self, family: str, script: str, until: str, *volumes: Volume, **fields: Any) -> TaskView:
+    def place(
+        self, family: str, script: str, until: str, *volumes: Volume, team: str = "", **fields: Any
+    ) -> TaskView:
         """Place a task without asking placement, as a scheduler of an earlier release would."""
         mounts = tuple(MountPoint(source_volume=each.name, container_path="/v") for each in volumes)
         main = ContainerDefinition(name="main", command=("sh", "-c", script), mount_points=mounts, **fields)
@@ -93,7 +97,8 @@ class Shared:
                     await journal.offer(offers.register_task_definition(definition))
                     async with follow(journal) as feed:
                         [instance] = feed.state.instance_ids("default")
-                        task, at = task_of(definition, created_at=time.time()), feed.state.revision
+                        task = task_of(definition, created_at=time.time(), team=team, confined=bool(team))
+                        at = feed.state.revision
                         await journal.offer(offers.place("default", instance, family, task, at=at))
                         await feed.until(
                             lambda state: bool(
@@ -210,6 +215,42 @@ def test_a_task_from_before_confinement_keeps_its_pinned_volume(shared: Shared) 
     until(lambda: "alarm" not in shared.synod("status").err)
     shared.place("later", "true", "STOPPED", volume)
     assert data.parent.stat().st_mode & 0o007 == 0
+
+
+def test_an_agent_without_confine_confines_a_tenants_task_and_no_other() -> None:
+    here = Shared(Path(tempfile.mkdtemp(prefix="synod-tenants-", dir="/tmp")))
+    agent, pinned = (
+        here.folder / "agent",
+        DockerVolume(scope="shared", autoprovision=True, labels={PINNED: "true"}),
+    )
+    try:
+        here.start("node 1", *FAST)
+        assert here.synod("status", "--wait", str(DEADLINE_S)).code == 0
+        here.start_agent("--no-confine")
+        assert synod_alone("quota", "set", "data", *here.target).code == 0
+        volume = Volume(name="db", docker_volume_configuration=pinned)
+        here.place("before", "echo private >$SYNOD_VOLUME_DB/a", "STOPPED", volume)
+        here.place("data-first", "id -u; grep NoNewPrivs /proc/self/status", "STOPPED", team="data")
+        assert here.output("data-first") == f"{family_id(agent, 'data-first')}\nNoNewPrivs:\t1\n"
+        here.place("after", "id -u; cat ../../../../volumes/db/data/a", "STOPPED")
+        here.place("daemon", "touch $PWD/a && id -u", "STOPPED", user="daemon")
+        assert (here.output("after"), here.output("daemon")) == ("0\nprivate\n", "1\n")
+
+        others = [path for path in agent.rglob("*") if path.is_file() and "data-" not in str(path)]
+        assert {agent / "volumes/db/data/a", agent / "tasks/daemon/task.json"} < {*others}
+        script = f"for file in {' '.join(map(str, others))}; do test -r $file && echo $file; done; echo end"
+        here.place("data-second", script, "STOPPED", team="data")
+        assert here.output("data-second") == "end\n"
+        for view, words in (
+            (here.place("data-root", "echo ran", "STOPPED", team="data", user="root"), "user 'root'"),
+            (here.place("data-nobody", "echo ran", "STOPPED", team="data", user="nobody"), "user 'nobody'"),
+            (here.place("data-db", "echo ran", "STOPPED", volume, team="data"), "shared volume 'db'"),
+        ):
+            assert view.status is not None and f"refuses {words}" in str(view.status.stopped_reason)
+    finally:
+        for what in ("agent", "node 1"):
+            here.stop(what)
+        shutil.rmtree(here.folder)
 
 
 def test_the_command_of_a_new_token_confines(shared: Shared) -> None:

@@ -8,10 +8,12 @@ Whatever starts tasks, now or later, calls ``payer_of`` and has the payer ``chec
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from api.auth.policy.builtin import NAME_ENDINGS
 from api.auth.policy.principals import Principal
 from api.auth.policy.tenants import CLUSTER, TEAM
 from api.aws.arns import Arns
@@ -19,15 +21,12 @@ from api.aws.errors import DENIED, ApiError, invalid
 from cluster.confinement import owner_of, tenant_refusal
 from cluster.iam.documents import Need
 from cluster.records import QueuedRun, Tag, TaskDefinition
-from cluster.records.logs import group_of
+from cluster.records.shares import TEAM_TAG as TEAM_TAG
 from cluster.records.tasks import FAMILY_GROUP, TAKEN_IN
 from cluster.state import ClusterState
 
-TEAM_TAG = TEAM
-"""The tag by which an AWS client names the team. It counts only when the resource is created."""
 CHARGE_ANY = "synod:ChargeTeam"
 """The permission to charge work to a team that one is not a member of."""
-LOG_PREFIXES = ("/aws/ecs/", "/ecs/", "/aws/batch/")
 _DEPLOYMENT = "ecs-svc/"
 
 
@@ -53,15 +52,12 @@ class Payer(NamedTuple):
             raise invalid(f"startedBy {_DEPLOYMENT}… is reserved for the tasks of services.")
         if group:
             self.check_name("group", group.removeprefix(FAMILY_GROUP))
-        for name in filter(None, map(group_of, definition.container_definitions)):
-            prefix = next((it for it in LOG_PREFIXES if name.startswith(it)), "")
-            self.check_name("log group", name.removeprefix(prefix), prefix)
 
-    def check_name(self, kind: str, name: str, prefix: str = "") -> None:
+    def check_name(self, kind: str, name: str) -> None:
         """Raise ``ApiError`` if a tenant takes a name that is not its team's."""
         if self.confined and owner_of(name, self.tenants) != self.team:
-            wanted = f"{prefix}{self.team} or {prefix}{self.team}-*"
-            raise denied(f"In a shared cluster, the {kind} {prefix}{name[:100]} must be named {wanted}.")
+            wanted = f"{self.team} or {self.team}-*"
+            raise denied(f"In a shared cluster, the {kind} {name[:100]} must be named {wanted}.")
 
     def run(self, run: QueuedRun, definition: TaskDefinition) -> QueuedRun:
         """Return a run, or a job's step, as this payer's. Raises ``ApiError``."""
@@ -90,18 +86,43 @@ def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "")
     raise invalid(f"Team {team[:100]} has no share of cluster {cluster}; see synod quota set.")
 
 
+def stored_payer(state: ClusterState, cluster: str, team: str, confined: bool) -> Payer:
+    """Return the payer that a record names, whoever acts on it now."""
+    return Payer(team, confined, (team, *state.shares(cluster)))
+
+
 def on_work(arns: Arns, action: str, cluster: str, team: str, name: str = "*") -> Need:
     """Return the need to see or touch a job, a run or an event that is charged to ``team``.
 
     Policies see those as tasks: ``ecs:DescribeTasks`` sees one, ``ecs:StopTask`` cancels it.
     """
     context = {CLUSTER: arns.arn("ecs", f"cluster/{cluster}"), TEAM: team}
-    return Need(action, arns.arn("ecs", f"task/{cluster}/{name}"), context)
+    resource = "*" if action.startswith("ecs:List") else arns.arn("ecs", f"task/{cluster}/{name}")
+    return Need(action, resource, context)
 
 
-def on_own_work(who: Principal, arns: Arns, action: str, cluster: str) -> Need:
-    """Return the need to list or look up work at all; each item then needs ``on_work``."""
-    return on_work(arns, action, cluster, next(iter(who.tenant_of(cluster)), ""))
+def on_own_work(who: Principal, arns: Arns, action: str, cluster: str, name: str = "*") -> Need:
+    """Return the need to list or look up work at all. What is found must then be filtered."""
+    return on_work(arns, action, cluster, next(iter(who.tenant_of(cluster)), ""), name)
+
+
+def shown_families(who: Principal, state: ClusterState) -> Callable[[str], bool]:
+    """Return a filter of the definitions that a caller is shown, by family.
+
+    Teams read each other's definitions, unless they are a tenant's. Tenants are also not shown those of
+    operators' jobs and commands, which hold their scripts.
+    """
+    if not who.teams or who.may(Need("synod:DescribeJournal")):
+        return lambda _family: True
+    teams = {team for it in state.clusters if not who.is_member(it) for team in state.shares(it)}
+    is_tenant = any(map(who.is_member, teams))
+
+    def is_shown(family: str) -> bool:
+        if any(fnmatchcase(family, own + end) for own in who.teams for end in NAME_ENDINGS):
+            return True
+        return not owner_of(family, teams) and not (is_tenant and family.startswith(("job-", "run-")))
+
+    return is_shown
 
 
 def team_in(tags: Iterable[Tag]) -> str:

@@ -16,7 +16,7 @@ import trio
 from botocore.awsrequest import AWSRequest
 
 from api import commands, ecs
-from api.auth.policy.principals import Attached, User, user_key
+from api.auth.policy.principals import Attached, Principal, User, user_key
 from api.commands.session import function_of
 from api.core.app import RESET
 from api.core.routes import Visit
@@ -44,6 +44,7 @@ OTHERWISE = {
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
     ".*/synod/Wait(Tasks|Job)": READERS,
+    ".*/synod/(Put|Delete)Quota": {"admin"},
     RESET: {"admin"},
 }
 FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"
@@ -113,6 +114,9 @@ def of_commands(app, task):
         ("synod", name, {key: given[key] for key in signature(function_of(name)).parameters if key in given})
         for name in commands.OPERATIONS
     ]
+    for _, name, params in called:
+        if name in ("PutQuota", "DeleteQuota"):  # to others, a team is optional
+            params["team"] = "x"
     for service, name, params in (*called, ("ecs", "StopTask", {"cluster": CLUSTER, "task": task})):
         path, text = f"{commands.PATH}{service}/{name}", json.dumps(params)
         if name.startswith(commands.READS):
@@ -141,7 +145,7 @@ async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clo
         found = await deviations(asked)
         assert not found, str(found)
 
-        monkeypatch.setattr(Visit, "may", lambda *_: True)
+        monkeypatch.setattr(Principal, "may", lambda *_: True)
         monkeypatch.setattr(Visit, "require", lambda *_: None)
         found = await deviations(each for each in asked if each[2].endswith(("/events", "/terminal/open")))
         assert (

@@ -77,7 +77,7 @@ def test_a_rule_gets_the_events_of_the_jobs_that_its_author_may_see():
     ]
     due = [it for event in events_of(world) for it in deliveries(event, rules, Routed(revision=0), 0) if it]
     got = sorted((it.rule, json.loads(it.event)["detail"]["jobId"]) for it in due)
-    assert got == [("all", "data"), ("all", "web")]
+    assert got == [("all", "data"), ("all", "web"), ("data", "data")]
 
 
 @pytest.mark.parametrize(("source", "refused"), [("synod.jobs", 1), ("synod.jobs.mine", 0)])

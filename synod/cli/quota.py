@@ -1,0 +1,115 @@
+"""``synod quota``: teams' shares of a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import click
+
+from synod.cli.api_client import workload_options
+from synod.cli.client import AnyTarget, Json, call
+from synod.cli.options import Decorator, examples, option
+from synod.cli.output import emit, emit_table
+
+NONE = "none"
+DIGITS_MAX = 10
+COLUMNS = ("team", "weight", "guaranteed", "maximum", "max priority", "used", "share", "waiting")
+NUMBERS = ("weight", "max priority", "share", "waiting")
+
+
+@click.group(epilog=examples("synod quota set data --weight 2 --max cpu=8192", "synod quota list"))
+def quota() -> None:
+    """Give teams shares of a cluster, and show their use.
+
+    The members of a team with a share (`synod user create --team`) run jobs, tasks and services in that
+    cluster, and see only their own.
+    """
+
+
+def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> Json:
+    amounts: Json = {}
+    for item in (item.strip() for text in given for item in text.split(",")):
+        name, _, value = map(str.strip, ("*=none" if item.lower() == NONE else item).partition("="))
+        is_number = value.isascii() and value.isdecimal() and len(value) <= DIGITS_MAX
+        if not name or not (is_number or value.lower() == NONE):
+            raise click.BadParameter(
+                f"expected NAME=NUMBER or NAME=none, got {item[:60]!r}; cpu is in units of 1/1024 core,"
+                " and memory in MiB"
+            )
+        if name.lower() in map(str.lower, amounts):
+            raise click.BadParameter(f"{item[:60]}: {name[:60]} is given twice")
+        amounts[name] = int(value) if is_number else None
+    return amounts
+
+
+def _amounts_option(*names: str, help: str) -> Decorator:
+    return option(*names, multiple=True, callback=_amounts, metavar="NAME=NUMBER,…", help=help)
+
+
+@quota.command(
+    "set",
+    epilog=examples(
+        "synod quota set data --weight 2 --guaranteed cpu=4096,memory=8192",
+        "synod quota set data --max cpu=8192,tasks=100,GPU=2",
+        "synod quota set data --max tasks=none       no limit on tasks; the others stay",
+        "synod quota set data --guaranteed none      no guarantee at all",
+    ),
+)
+@workload_options
+@click.argument("team")
+@option("--weight", type=float, help="Its part of contended capacity, relative to others.  [default: 1]")
+@_amounts_option("--guaranteed", help="What it gets first: cpu, memory (MiB), tasks, or a resource like GPU.")
+@_amounts_option("--max", "maximum", help="What it never exceeds, in the same terms.")
+@option(
+    "--max-priority",
+    "priority_max",
+    type=click.IntRange(0, 9_999),
+    help="Highest priority that counts against other teams.  [default: 0]",
+)
+def set_quota(target: AnyTarget, cluster_name: str, **params: Any) -> None:
+    """Give a team a share, or change it.
+
+    What is not given stays as it is. Lowering a maximum stops no task.
+    """
+    row = call(target, "synod", "PutQuota", {"cluster": cluster_name, **params})
+    emit_table(target.as_json, row, COLUMNS, [_cells(row)], right=NUMBERS)
+
+
+@quota.command("list", epilog=examples("synod quota list", "synod quota list --json | jq '.teams[].used'"))
+@workload_options
+def list_quotas(target: AnyTarget, cluster_name: str) -> None:
+    """List each team's share, what it uses, and how many of its tasks wait.
+
+    The column share is its dominant share: the largest part that it has of any of the cluster's resources.
+    """
+    result = call(target, "synod", "ListQuotas", {"cluster": cluster_name})
+    emit_table(target.as_json, result, COLUMNS, map(_cells, result["teams"]), right=NUMBERS)
+
+
+@quota.command(epilog=examples("synod quota rm data"))
+@workload_options
+@click.argument("team")
+@option("--force", is_flag=True, help="Remove it even if the team has work in the cluster.")
+def rm(target: AnyTarget, team: str, force: bool, cluster_name: str) -> None:
+    """Take a team's share away."""
+    result = call(target, "synod", "DeleteQuota", {"cluster": cluster_name, "team": team, "force": force})
+    emit(target.as_json, result, f"team {team} no longer has a share of cluster {cluster_name}")
+
+
+def _cells(row: Json) -> tuple[object, ...]:
+    has_share = row["weight"] is not None
+    return (
+        row["team"] or "(operator)",
+        f"{row['weight']:g}" if has_share else "-",
+        _shown(row["guaranteed"]),
+        _shown(row["maximum"]),
+        row["priority_max"] if has_share else "-",
+        _shown(row["used"]),
+        f"{row['dominant_share']:.0%}",
+        row["waiting"],
+    )
+
+
+def _shown(amounts: Mapping[str, int]) -> str:
+    return ",".join(f"{name}={value}" for name, value in amounts.items()) or "-"
