@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Collection, Mapping
 from typing import Any
 
 from cluster.index_sets import COUNT_MAX
 from cluster.keys import PRIORITY_MAX
-from cluster.ops import near
 from cluster.query import QueryInvalid, compiled
 from cluster.records import QueuedRun
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
@@ -93,7 +93,9 @@ def _dependencies(task: Fields, names: Collection[str]) -> tuple[Dependency, ...
     for key in ("after", "after_each"):
         for place, other in named(task, key):
             if other not in names:
-                raise Unfit(f"{place}: there is no task {said(other)}{near(other[:300], names)}")
+                close = difflib.get_close_matches(other[:300], names, n=1)
+                meant = f": did you mean {close[0]}?" if close else ""
+                raise Unfit(f"{place}: there is no task {said(other)}{meant}")
             if other in dependencies:
                 raise Unfit(f"{place}: {other} is named twice")
             dependencies[other] = Dependency(step=other, each=key == "after_each")
