@@ -17,7 +17,7 @@ from agent.client.places import definition_of, names_of
 from agent.logs.lines import Wanted
 from api.auth.policy.charging import on_work
 from api.auth.policy.needs import Need
-from api.commands.jobs import current, selected, visible_job
+from api.commands.job_lookup import current, selected, visible_job
 from api.commands.session import Json, Session
 from cluster import index_sets, jobs
 from cluster.feed import Feed

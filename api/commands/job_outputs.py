@@ -11,7 +11,7 @@ from agent.client.reach import AgentAway
 from agent.directories.client import download
 from agent.directories.model import SHARED, Source, batches, place_of, without_failed
 from agent.directories.sources import step_outputs
-from api.commands.jobs import selected, visible_job
+from api.commands.job_lookup import selected, visible_job
 from api.commands.session import Json, Session
 from cluster import index_sets
 from cluster.demands import JOB_DIRECTORIES

@@ -11,18 +11,17 @@ from typing import Annotated
 import trio
 
 from api.commands import job_rows
-from api.commands.session import Json, Misused, Rejected, Session
+from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
+from api.commands.session import Json, Rejected, Session
 from cluster import index_sets, jobs
 from cluster.offers import jobs as job_offers
-from cluster.ops import ClusterError, near
-from cluster.records.jobs import Attempt, Cancellation, Job, Outcome, Step
+from cluster.records.jobs import Attempt, Cancellation, Job, Outcome
 from cluster.state import ClusterState, JobView
 from cluster.submission import Submission
 from cluster.transitions import IllegalTransition
 from cluster.update import change
 from journal.offers import Offer
 
-SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
 PAGE_ROWS = 200
 PROGRESS_INTERVAL_S = 0.5
 PROGRESS_CPU_SHARE = 0.02
@@ -82,7 +81,7 @@ async def list_jobs(session: Session, *, cluster: str, team: str = "", active: b
     ids = [view.id for view in jobs.all_jobs(state, cluster) if team in ("", view.job.team)]
     for start in range(0, len(ids) or 1, PAGE_ROWS):
         views = filter(None, (state.job(cluster, job_id) for job_id in ids[start : start + PAGE_ROWS]))
-        shown = (view for view in views if _may(session, SEE, view) and not (active and view.state.has_ended))
+        shown = (view for view in views if may(session, SEE, view) and not (active and view.state.has_ended))
         await session.send({"revision": state.revision, "jobs": [job_rows.job_row(view) for view in shown]})
     return {}
 
@@ -151,41 +150,6 @@ async def _changed(session: Session, cluster: str, job_id: str, *, wait: bool) -
     if not view.state.has_ended:
         await session.warn_no_scheduler()
     return await wait_job(session, cluster=cluster, job=job_id) if wait else row
-
-
-async def visible_job(session: Session, cluster: str, text: str, action: str = SEE) -> JobView:
-    """Return the job with this id or name, among those on which the caller may take an action."""
-    await session.permissions.require_own_work(action, cluster)
-    await session.warn_unknown_cluster(cluster)
-    return jobs.find_job(
-        (await session.feed()).state, cluster, text, lambda view: _may(session, action, view)
-    )
-
-
-def _may(session: Session, action: str, view: JobView) -> bool:
-    return session.permissions.may_work(action, view.cluster, view.job.team, view.id)
-
-
-def current(state: ClusterState, cluster: str, job_id: str) -> JobView:
-    if (view := state.job(cluster, job_id)) is None:
-        raise jobs.JobNotFound(f"job {job_id} has expired, and its outcome is no longer known")
-    return view
-
-
-def selected(view: JobView, step: str, index: int | None) -> list[tuple[Step, range]]:
-    """Return the steps that a command means, in the order of the graph, each with its tasks."""
-    steps = job_rows.in_order(view.job)
-    if step:
-        if (only := view.job.step(step)) is None:
-            raise ClusterError(
-                f"job {view.id} has no step {step[:300]}{near(step, (it.name for it in steps))}"
-            )
-        steps = [only]
-    if index is None:
-        return [(each, range(each.count)) for each in steps]
-    if index >= (count := max(each.count for each in steps)):
-        raise Misused(f"--index: expected 0 to {count - 1}, got {index}")
-    return [(each, range(index, index + 1)) for each in steps if index < each.count]
 
 
 async def _description(session: Session, view: JobView) -> Json:

@@ -1,0 +1,45 @@
+"""Finds the job, steps and tasks that a command names, among those that its caller may see."""
+
+from __future__ import annotations
+
+from api.commands import job_rows
+from api.commands.session import Misused, Session
+from cluster import jobs
+from cluster.ops import ClusterError, near
+from cluster.records.jobs import Step
+from cluster.state import ClusterState, JobView
+
+SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
+
+
+async def visible_job(session: Session, cluster: str, text: str, action: str = SEE) -> JobView:
+    """Return the job with this id or name, among those on which the caller may take an action."""
+    await session.permissions.require_own_work(action, cluster)
+    await session.warn_unknown_cluster(cluster)
+    return jobs.find_job((await session.feed()).state, cluster, text, lambda view: may(session, action, view))
+
+
+def may(session: Session, action: str, view: JobView) -> bool:
+    return session.permissions.may_work(action, view.cluster, view.job.team, view.id)
+
+
+def current(state: ClusterState, cluster: str, job_id: str) -> JobView:
+    if (view := state.job(cluster, job_id)) is None:
+        raise jobs.JobNotFound(f"job {job_id} has expired, and its outcome is no longer known")
+    return view
+
+
+def selected(view: JobView, step: str, index: int | None) -> list[tuple[Step, range]]:
+    """Return the steps that a command means, in the order of the graph, each with its tasks."""
+    steps = job_rows.in_order(view.job)
+    if step:
+        if (only := view.job.step(step)) is None:
+            raise ClusterError(
+                f"job {view.id} has no step {step[:300]}{near(step, (it.name for it in steps))}"
+            )
+        steps = [only]
+    if index is None:
+        return [(each, range(each.count)) for each in steps]
+    if index >= (count := max(each.count for each in steps)):
+        raise Misused(f"--index: expected 0 to {count - 1}, got {index}")
+    return [(each, range(index, index + 1)) for each in steps if index < each.count]
