@@ -70,6 +70,16 @@ def texts(good: str) -> list[str]:
 
 QUEUE = "http://any/123456789012/web"
 GOOD: dict[str, dict[str, Any]] = {
+    "batch": {
+        "containerProperties": {},
+        "image": "web",
+        "vcpus": 1,
+        "memory": 8,
+        "computeEnvironment": CLUSTER,
+        "computeEnvironmentOrder": "",
+        "resourceArn": arn("batch", "job-queue/default"),
+        "tags": {"web": "web"},
+    },
     "ecs": {
         "cluster": CLUSTER,
         "resourceArn": arn("ecs", f"cluster/{CLUSTER}"),
@@ -114,7 +124,7 @@ KEYS = {
     "servicediscovery": ("AWS_INSTANCE_PORT", "AWS_INSTANCE_IPV4"),
 }
 """Of maps, those that mean something."""
-NAMES = {"Name", "QueueName", "serviceName", "clusterName", "logGroupName"}
+NAMES = {"Name", "QueueName", "serviceName", "clusterName", "logGroupName", "jobQueueName"}
 ATTRIBUTES = {
     "ModifyListenerAttributes": "routing.http.response.server.enabled",
     "ModifyLoadBalancerAttributes": "deletion_protection.enabled",
@@ -204,6 +214,14 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
     if service in ("sqs", "events", "scheduler"):
         await make("CreateQueue", "sqs")
     match service:
+        case "batch":
+            good["jobDefinition"] = (await make("RegisterJobDefinition"))["jobDefinitionArn"]
+            good["arn"] = good["arns"] = (await make("CreateSchedulingPolicy", name=fresh))["arn"]
+            good["name"] = f"{fresh}-new"
+            state = "DISABLED" if called == "DeleteJobQueue" else "ENABLED"
+            good["jobQueue"] = (await make("CreateJobQueue", jobQueueName=fresh, state=state))["jobQueueArn"]
+            if job := await make("SubmitJob", arrayProperties={"size": 2}):
+                good |= {"jobId": job["jobId"], "jobs": f"{job['jobId']}:1"}
         case "ecs":
             made = await make("RegisterTaskDefinition")
             good["taskDefinition"] = made["taskDefinition"]["taskDefinitionArn"]

@@ -243,7 +243,8 @@ async def test_each_change_of_status_is_one_event_and_waiting_children_have_none
         runtime = memory_runtime()
         await here.start_agent(runtime, attrs=AWSLOGS)
         nursery.start_soon(run_controllers, here.journal, controllers())
-        single = await batch.submit("single", retryStrategy={"attempts": 2})
+        await here.journal.offer(set_share(await here.now(), CLUSTER, "web", Share()))
+        single = await batch.submit("single", retryStrategy={"attempts": 2}, tags={"synod:team": "web"})
         array = await batch.submit(
             "array", arrayProperties={"size": 10_000}, dependsOn=[{"type": "SEQUENTIAL"}]
         )
@@ -271,6 +272,7 @@ async def test_each_change_of_status_is_one_event_and_waiting_children_have_none
         f"{array}:0": ["STARTING", "RUNNING", "FAILED"],
     }
     assert envelopes[-1]["detail"] == {**described, "attempts": described["attempts"][1:]}
+    assert events[-1].team == "web", "so that its team may read it"
     assert line(event_row(events[-1])).endswith("FAILED; Essential container in task exited")
 
 
