@@ -71,7 +71,7 @@ async def ended_attempts(
             return []
         start, end = (keys.attempts_of_task(cluster, job_id, step, n) for n in (indexes.start, indexes.stop))
     reply = await journal.scan(start, end, limit=limit)
-    return list(_decoded(record.value for _key, record in reply.items))
+    return list(decoded_attempts(record.value for _key, record in reply.items))
 
 
 async def attempt_pages(
@@ -92,7 +92,7 @@ async def attempt_pages(
             yield [found[key] for key in sorted(found)]
 
 
-def _decoded(values: Iterable[bytes]) -> Iterable[Attempt]:
+def decoded_attempts(values: Iterable[bytes]) -> Iterable[Attempt]:
     for value in values:
         try:
             yield Attempt.unpack(value)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from api.commands import job_rows
 from api.commands.session import Misused, Session
+from api.console import job_rows
 from cluster import jobs
 from cluster.ops import ClusterError, near
 from cluster.records.jobs import Step

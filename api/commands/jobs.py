@@ -10,9 +10,9 @@ from typing import Annotated
 
 import trio
 
-from api.commands import job_rows
 from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
 from api.commands.session import Json, Rejected, Session
+from api.console import job_rows
 from cluster import index_sets, jobs
 from cluster.offers import jobs as job_offers
 from cluster.records.jobs import Attempt, Cancellation, Job, Outcome
@@ -63,7 +63,10 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
         if revision != state.revision:
             revision, began = state.revision, time.monotonic()
             view = current(state, cluster, job_id)
-            summary, steps = job_rows.job_row(view), job_rows.step_rows(state, view)
+            summary, steps = (
+                job_rows.job_row(view),
+                job_rows.step_rows(view, job_rows.waiting_of(state, view, time.time())),
+            )
             pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
             if changed := [row for row in steps if sent.get(row["step"]) != row]:
                 sent |= {row["step"]: row for row in changed}
@@ -156,7 +159,7 @@ async def _description(session: Session, view: JobView) -> Json:
     state, cluster = (await session.feed()).state, view.cluster
     view = state.job(cluster, view.id) or view
     document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
-    document["steps"] = job_rows.step_rows(state, view)
+    document["steps"] = job_rows.step_rows(view, job_rows.waiting_of(state, view, time.time()))
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, attempt) for attempt in failed]

@@ -15,6 +15,7 @@ any API process can answer it. Changes go through the ECS API itself, but for a 
 ``past``       the state at any revision
 ``timeline``   revisions and their times
 ``details``    what a page needs beyond rows
+``jobs``       graphs, attempts and shares; ``job_rows`` (pure)
 ``rollback``   rolls a service back to the image digests that ran
 ``nodes``      the journal's nodes, commits and conflicts
 ``inside``     logs and usage, from agents

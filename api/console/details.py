@@ -5,10 +5,11 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import User
-from api.console import rows, why, wire
+from api.console import jobs, rows, why, wire
 from api.console.alerts import Alerts
 from api.console.past import Past
 from api.console.rows import Json
@@ -63,7 +64,8 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
     visit.require(viewer.to_look_for(kind, name))
     async with past.at(wire.number(visit, "at")) as state:
         visit.require(viewer.in_state(state, kind, name))
-        found = _DETAILS[kind](state, viewer, name)
+        describe = partial(jobs.detail, now=visit.api.wall()) if kind == "jobs" else _DETAILS[kind]
+        found = describe(state, viewer, name)
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
     may = [action for action in ACTIONS.get(kind, ()) if visit.may(viewer.on(kind, name, f"ecs:{action}"))]
@@ -141,11 +143,6 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     }
 
 
-def _job(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
-    at = state.queue(viewer.cluster).get(name)
-    return {"why": why.of_job(state, viewer.cluster, name, at.record)} if at else None
-
-
 def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     view = state.schedule(viewer.cluster, name)
     if view is None:
@@ -171,7 +168,7 @@ def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     }
 
 
-_DETAILS = {"machines": _machine, "services": _service, "tasks": _task, "jobs": _job, "schedules": _schedule}
+_DETAILS = {"machines": _machine, "services": _service, "tasks": _task, "schedules": _schedule}
 
 
 async def balancers(past: Past, visit: Visit) -> Json:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from api.console.job_rows import job_row
 from cluster import keys
 from cluster.health import Health, service_health, tasks_health
 from cluster.keys import Kind
@@ -34,7 +35,7 @@ def everything(state: ClusterState, cluster: str) -> Ids:
     return {
         "machines": list(state.instance_ids(cluster)),
         "services": [view.name for view in state.services(cluster)],
-        "jobs": list(state.queue(cluster)),
+        "jobs": [*state.queue(cluster), *state.jobs(cluster)],
         "schedules": list(state.schedules(cluster)),
         "tasks": [view.id for view in state.tasks(cluster)],
     }
@@ -70,6 +71,8 @@ def touched(state: ClusterState, cluster: str, written: Iterable[bytes]) -> Ids:
                 found["services"].add(parsed.service)
             case Kind.QUEUE:
                 found["jobs"].add(parsed.name)
+            case Kind.JOB | Kind.JOB_STATUS | Kind.STEP | Kind.OPEN_ATTEMPT:
+                found["jobs"].add(parsed.job)
             case Kind.SCHEDULE | Kind.SCHEDULED_RUN:
                 found["schedules"].add(parsed.schedule)
     for service in state.services(cluster) if balanced else ():  # its tasks' health as targets may differ
@@ -104,7 +107,7 @@ def rows(state: ClusterState, cluster: str, kind: str, ids: list[str]) -> Iterat
         return map(_machine, [state.instance(cluster, each) for each in ids])
     if kind == "jobs":
         reasons = why_waiting(state, cluster, ids)
-        return iter([_job(state, cluster, each, reasons.get(each, "")) for each in ids])
+        return iter([_job(state, cluster, it) or _run(state, cluster, it, reasons.get(it, "")) for it in ids])
     make = {"services": _service, "schedules": _schedule}[kind]
     return iter([make(state, cluster, each) for each in ids])
 
@@ -156,6 +159,8 @@ def _task(view: TaskView, health: Health) -> Json:
         "created": task.created_at,
         **shown(health),
     }
+    if task.job:
+        row["job"] = task.job.job
     if status and view.stopped:
         row["ended"] = status.stopped_at or status.told_at or task.created_at
         row["exit"] = status.exit_code
@@ -184,14 +189,37 @@ def _service(state: ClusterState, cluster: str, name: str) -> Json | None:
     }
 
 
-def _job(state: ClusterState, cluster: str, name: str, reason: str) -> Json | None:
+def _job(state: ClusterState, cluster: str, name: str) -> Json | None:
+    view = state.job(cluster, name)
+    if view is None:
+        return None
+    row, tallies = job_row(view), view.tallies()
+    unfinished = {step for step, tally in tallies.items() if tally.waiting or tally.running}
+    ready = (it for it in view.job.steps if not any(each.job or each.step in unfinished for each in it.after))
+    return {
+        "id": name,
+        **{each: row[each] for each in ("name", "tasks", "team", "owner", "priority")},
+        "state": view.state.lower(),
+        "waiting": sum(tallies[step.name].waiting.bit_count() for step in ready),
+        "created": row["submitted_at"],
+        "started": row["started_at"],
+        "ended": row["ended_at"],
+        "reason": row["reason"][:REASON_CHARACTERS_MAX],
+    }
+
+
+def _run(state: ClusterState, cluster: str, name: str, reason: str) -> Json | None:
+    """Return a stored queued run as a job."""
     at = state.queue(cluster).get(name)
     if at is None:
         return None
     run = at.record
     return {
         "id": name,
-        "definition": run.task_definition,
+        "name": run.task_definition,
+        "state": "waiting",
+        "tasks": {"waiting": run.count, "running": len(run.placed)},
+        "team": run.team,
         "waiting": run.count,
         "placed": run.placed,
         "priority": run.priority,

@@ -53,6 +53,10 @@ class Viewer(NamedTuple):
         """Return the need to look a row up. What is found needs ``on`` or ``in_state``."""
         return self._of_team(self.on(kind, name), next(iter(self.who.tenant_of(self.cluster)), ""))
 
+    def of_team(self, team: str) -> Need:
+        """Return the need to see a team's work as a whole."""
+        return self._of_team(self.on("tasks", "*"), team)
+
     def to_read_logs(self, group: str, team: str = "") -> Need:
         """Return the need to read a container's logs. Without a log group, the cluster's name counts."""
         arn = self.arns.arn("logs", f"log-group:{group or self.cluster}:log-stream:")
@@ -79,7 +83,11 @@ class Viewer(NamedTuple):
         if kind == "tasks":
             return view.task.team if (view := state.task(self.cluster, name)) else None
         if kind == "jobs":
-            return at.record.team if (at := state.queue(self.cluster).get(name)) else None
+            return (
+                at.record.team
+                if (at := state.jobs(self.cluster).get(name) or state.queue(self.cluster).get(name))
+                else None
+            )
         if kind == "schedules":
             return team_of_schedule(state, self.cluster, name)
         return team_of(state, self.on(kind, name))

@@ -12,7 +12,6 @@ from cluster.records import QueuedRun
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
 from cluster.volumes import as_service_runs
 from schedulers.dry_run import dry_run
-from schedulers.job.why import why_waiting
 from schedulers.placement import Request
 from schedulers.service.placing import desired_count
 
@@ -52,7 +51,8 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     return _has_room()
 
 
-def of_job(state: ClusterState, cluster: str, name: str, run: QueuedRun) -> Json:
+def of_run(state: ClusterState, cluster: str, run: QueuedRun, reason: str) -> Json:
+    """``reason``: the scheduler's, which counts where there is room."""
     at = state.definition(run.task_definition)
     if at is None:
         return _no_definition(run.task_definition)
@@ -66,7 +66,6 @@ def of_job(state: ClusterState, cluster: str, name: str, run: QueuedRun) -> Json
     )
     if no_room := _no_room(state, cluster, need):
         return no_room
-    reason = why_waiting(state, cluster, [name])[name]
     return {"reasons": [reason], "help": []} if reason else _has_room()
 
 

@@ -28,7 +28,9 @@ const byId = (one, other) => (one.id < other.id ? -1 : 1);
 
 export const services = derived("services", () => [...rows.services.values()].sort(byId));
 export const schedules = derived("schedules", () => [...rows.schedules.values()].sort(byId));
-export const jobs = derived("jobs", () => [...rows.jobs.values()].sort(byId));
+export const jobs = derived("jobs", () =>
+  [...rows.jobs.values()].sort((a, b) => Number(!!a.ended) - Number(!!b.ended) || b.created - a.created),
+);
 /** The newest first. */
 export const tasks = derived("tasks", () =>
   [...rows.tasks.values()].sort((a, b) => a.created - b.created).reverse(),
@@ -80,9 +82,6 @@ export function hue(name) {
   }
   return { "--hue": hues.get(name) ?? 0 };
 }
-
-/** @param {Job} job */
-export const jobName = (job) => job.id.slice(job.id.indexOf("-") + 1);
 
 /** @typedef {Record<Measure | "tasks", Point[]>} Courses */
 /** @type {WeakMap<Task[], {end: number, courses: Courses}>} */

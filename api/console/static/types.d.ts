@@ -24,6 +24,7 @@ interface Task extends Amounts, Health {
   machine: string;
   name: string;
   ofService: boolean;
+  job?: string;
   definition: string;
   /** Its phase: pending, running, stopping or stopped. People are shown `health`. */
   state: string;
@@ -43,14 +44,60 @@ interface Service extends Health {
   created: number;
   events: Said[];
 }
+type Tally = Record<"waiting" | "running" | "succeeded" | "failed" | "skipped" | "cancelled", number>;
 interface Job {
   id: string;
-  definition: string;
+  name: string;
+  state: string;
+  tasks: Tally;
+  /** Tasks whose dependencies in this job have ended, and that wait. */
   waiting: number;
-  placed: string[];
+  /** Only of a stored queued run. */
+  placed?: string[];
   priority: number;
+  team: string;
   owner: string;
   created: number;
+  started: number | null;
+  ended: number | null;
+  reason: string;
+}
+interface JobStep {
+  step: string;
+  state: string;
+  after: string[];
+  when: string;
+  count: number;
+  tasks: Tally;
+  waiting: string;
+  reason: string;
+}
+interface JobAttempt {
+  step: string;
+  index: number;
+  attempt: number;
+  state: string;
+  task: string;
+  started_at: number | null;
+  ended_at: number | null;
+  reason: string;
+}
+interface Standing {
+  id: string;
+  weight: number;
+  guaranteed: Record<string, number>;
+  maximum: Record<string, number>;
+  used: Record<string, number>;
+  dominant: number;
+  waiting: number;
+}
+interface Turn {
+  section: string;
+  name: string;
+  step: string;
+  team: string;
+  priority: number;
+  count: number;
   reason: string;
 }
 interface Schedule {
@@ -140,7 +187,9 @@ interface Answers {
     startedBy: string;
     tags: [string, string][];
   };
-  jobs: { why: Why };
+  jobs: { why: Why | null; steps: JobStep[] };
+  attempts: { attempts: JobAttempt[]; more: boolean };
+  shares: { teams: Standing[]; waiting: Turn[] };
   schedules: { next: number | null; overlap: string; description: string; runs: ScheduledRun[] };
   rollback: { definition: string; isSame: boolean };
   balancers: {

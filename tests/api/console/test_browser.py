@@ -242,6 +242,50 @@ def test_schedules_jobs_and_balancers(me, stage):
     expect(me.the("table", "targets")).to_contain_text("initial")
 
 
+JOB = """
+name: nightly
+team: data
+tasks:
+  fetch: {command: "[ $SYNOD_ATTEMPT = 2 ]", attempts: 2, retry_delay: 1ms}
+  crunch: {command: exec sleep 900, count: 3, after: [fetch], cpu: 16, memory: 16}
+  cleanup: {command: "true", after: [crunch, fetch], when: always}
+"""
+
+
+def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, stage, tmp_path):
+    (tmp_path / "job.yaml").write_text(JOB)
+    stage.synod("quota", "set", "data", "--max", "tasks=2")
+    stage.synod("job", "run", str(tmp_path / "job.yaml"))
+    me.open("jobs")
+    expect(me.the("table", "queue")).to_contain_text("team data is at its maximum of tasks=2")
+    me.the("table", "jobs").get_by_role("link", name="nightly").click()
+    graph = me.the("group", "graph of steps")
+    expect(graph.get_by_role("listitem")).to_contain_text(
+        ["fetchsucceeded", "crunchrunning", "cleanup always"]
+    )
+    expect(graph.get_by_role("img", name="2 running, 1 waiting")).to_be_visible()
+    lefts = [each.bounding_box()["x"] for each in graph.get_by_role("listitem").all()]
+    assert lefts[0] < lefts[1] < lefts[2] and graph.locator("path").count() == 3
+    expect(me.the("table", "steps")).to_contain_text("after crunch")
+    fetch = me.the("list", "attempts").get_by_role("listitem").filter(has_text="fetch[0]")
+    for said in ("attempt 1, failed", "attempt 2, succeeded"):
+        expect(fetch.get_by_role("img", name=said)).to_be_visible()
+    for width in (360, 1280):
+        me.page.set_viewport_size({"width": width, "height": 720})
+        check_fit_and_axe(me, width)
+    me.open("teams")
+    expect(me.the("table", "shares").get_by_role("row", name="data")).to_contain_text("2 tasks")
+    stage.synod("job", "cancel", "nightly", "--wait")
+
+
+def check_fit_and_axe(me, width):
+    if not me.page.evaluate("'axe' in window"):
+        me.page.evaluate(AXE.read_text())
+    found = me.page.evaluate("axe.run({resultTypes: ['violations']}).then((all) => all.violations)")
+    assert [(me.page.url, each["id"], each["nodes"][0]["html"]) for each in found] == []
+    assert me.page.evaluate("document.documentElement.scrollWidth") <= width, me.page.url
+
+
 def test_the_keyboard_finds_and_filters(me):
     me.open("services")
     me.page.get_by_label("Filter services").press_sequentially("WEB")
@@ -255,13 +299,10 @@ def test_the_keyboard_finds_and_filters(me):
 def test_pages_fit_the_screen_and_pass_axe(me, scheme, width):
     me.page.emulate_media(color_scheme=scheme)
     me.page.set_viewport_size({"width": width, "height": 720})
-    me.page.evaluate(AXE.read_text())
     for path, text in {"cluster": "leader", "services/web": MARKUP, "journal": "Offered by"}.items():
         me.open(path)
         me.sees(text)
-        found = me.page.evaluate("axe.run({resultTypes: ['violations']}).then((all) => all.violations)")
-        assert [(path, each["id"], each["nodes"][0]["html"]) for each in found] == []
-        assert me.page.evaluate("document.documentElement.scrollWidth") <= width, path
+        check_fit_and_axe(me, width)
 
 
 def test_a_reader_signs_in_can_change_nothing_and_is_out_when_removed(guest, stage):

@@ -17,6 +17,7 @@ from api.console.routes import DATA
 from api.services import BUILTIN
 from cluster import keys, offers
 from cluster.records import QueuedRun
+from cluster.records.jobs import Dependency, Job, Step
 from cluster.state import ClusterState
 from journal.client import Journal, OfferRejected
 from journal.http import Request
@@ -64,6 +65,9 @@ async def test_any_walk_through_time_shows_what_was(tmp_path, autojump_clock, mo
         await journal.put(b"unrelated", b"")
         await it.ecs("UpdateContainerInstancesState", containerInstances=["i-a"], status="DRAINING")
         await journal.offer(offers.dequeue(CLUSTER, "1-a", queued))
+        step = Step(name="a", run=QueuedRun(task_definition="f:1", count=2), timeout_s=1.0)
+        job = Job(name="j", steps=(step, replace(step, name="b", after=(Dependency(step="a"),))), keep_s=5.0)
+        await journal.offer(offers.submit_job(CLUSTER, "j", job))
         await it.ecs("DeleteService", service="web", force=True)
         it.agents[0].scope.cancel()
         await trio.sleep(30)

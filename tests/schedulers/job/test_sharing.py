@@ -349,3 +349,14 @@ def test_one_large_victim_is_better_than_two_small_ones():
     world.submit("urgent", world.step(slots=3), priority=9)
     world.run(100)
     assert [each.task.job.job for each in world.stopped] == ["large"]
+
+
+def test_a_team_is_not_told_the_name_of_another_teams_job():
+    world = World(2)
+    world.share("a"), world.share("b")
+    world.must(plain(world, "m0", 1, "long"))
+    world.submit("secret", world.step(slots=2), team="a")
+    world.run(HOLD_AFTER_S + 1)
+    world.submit("curious", world.step(), team="b")
+    world.run()
+    assert "room is held for others" in world.why("curious")

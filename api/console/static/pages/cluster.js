@@ -100,19 +100,25 @@ function waiter(kind, id, name, lack, reason = "") {
 
 function waitingList() {
   const short = services().filter(({ health }) => isBad(health));
+  const queued = jobs().filter(({ waiting }) => waiting > 0);
   const items = [
     ...short.slice(0, WAITING_MAX).map((service) => {
       const { id, health, running, wanted } = service;
       const lack = `${health}, runs ${running} of ${count(wanted, "task")}`;
       return waiter("services", id, id, lack, reasonOf(service));
     }),
-    ...jobs()
-      .slice(0, WAITING_MAX)
-      .map(({ id, definition, created }) =>
-        waiter("jobs", id, definition, `queued for ${duration(moment() - created)}`),
+    ...queued
+      .slice(-WAITING_MAX)
+      .map(({ id, name, waiting, created }) =>
+        waiter(
+          "jobs",
+          id,
+          name,
+          `${count(waiting, "task")} waiting, submitted ${duration(moment() - created)} ago`,
+        ),
       ),
   ];
-  const more = short.length + jobs().length - items.length;
+  const more = short.length + queued.length - items.length;
   return (
     items.length > 0 &&
     section("What waits", more > 0 && `and ${number(more)} more`, h("ul.entries", null, items))

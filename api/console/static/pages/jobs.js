@@ -1,15 +1,15 @@
-// Jobs: runs in the queue, and the tasks that belong to no service.
+// Jobs, what waits for room, and the tasks that belong to no service or job.
 
 import { runButton } from "../actions.js";
 import { h } from "../dom.js";
-import { count, number, short } from "../format.js";
+import { duration, number, quoted } from "../format.js";
+import { graph, progress, stateBadge, timeline } from "../graph.js";
 import { filter, filterWords, matching, pagedTable } from "../lists.js";
-import { jobName, jobs, tasks } from "../model.js";
-import { derived, rows } from "../replica.js";
+import { jobs, tasks } from "../model.js";
+import { derived, isLive, moment, rows } from "../replica.js";
 import { watch } from "../watch.js";
 import {
   ago,
-  badge,
   columns,
   command,
   empty,
@@ -21,69 +21,111 @@ import {
   synod,
   title,
   whyBox,
+  withLinks,
 } from "../widgets.js";
+import { queueSection, teamName } from "./shares.js";
 import { TASK_COLUMNS, taskList, taskTexts } from "./tasks.js";
 
-const alone = derived("tasks", () => tasks().filter((task) => !task.ofService));
+const alone = derived("tasks", () => tasks().filter((task) => !task.ofService && !task.job));
+
+/** @param {Job} job */
+const took = ({ started, ended }) => started && duration((ended ?? moment()) - started);
 
 /** @type {Column<Job>[]} */
 const COLUMNS = [
-  ["Job", (job) => h("code", null, link("jobs", job.id, jobName(job)))],
-  ["Definition", ({ definition }) => definition],
-  ["Waiting", ({ waiting }) => badge("waiting", count(waiting, "task"))],
-  ["Why", ({ reason }) => h("span.clipped", null, short(reason)), "minor"],
-  ["Owner", ({ owner }) => owner, "minor"],
+  ["Job", ({ id }) => link("jobs", id)],
+  ["State", ({ state }) => stateBadge(state)],
+  ["Tasks", ({ tasks }) => progress(tasks)],
+  ["Team", ({ team }) => teamName(team), "minor"],
   ["Priority", ({ priority }) => number(priority), "number minor"],
-  ["Queued", ({ created }) => ago(created), "number minor"],
+  ["Ran for", took, "number minor"],
+  ["Submitted", ({ created }) => ago(created), "number minor"],
+];
+
+/** @type {Column<JobStep>[]} */
+const STEP_COLUMNS = [
+  ["Step", ({ step }) => step],
+  ["State", ({ state }) => stateBadge(state)],
+  ["Why", ({ waiting, reason }) => withLinks([reason, waiting].filter(Boolean).join("; "))],
 ];
 
 export function jobsPage() {
-  const queued = matching(jobs(), filterWords(), ({ id, definition, owner }) => [
+  const found = matching(jobs(), filterWords(), ({ id, name, state, team, owner }) => [
     id,
-    definition,
+    name,
+    state,
+    team,
     owner,
-    "waiting",
   ]);
   const started = matching(alone(), filterWords(), taskTexts);
   return h(
     "div.page",
     null,
     title("Jobs", "Work that runs once.", runButton()),
-    filter("jobs", queued.length + started.length, jobs().length + alone().length),
+    queueSection(),
+    filter("jobs", found.length + started.length, jobs().length + alone().length),
     section(
-      "In the queue",
-      jobs().length > 1 && "by priority, then age",
+      "All jobs",
+      jobs().length > 1 && "unfinished first, then the newest",
       jobs().length
-        ? pagedTable("queue", queued, COLUMNS, 15)
-        : empty("Nothing is waiting for capacity.", `${synod("run --wait-for-capacity")} -- ./job.sh`),
+        ? pagedTable("jobs", found, COLUMNS, 15)
+        : empty("There are no jobs.", synod("job run FILE")),
     ),
-    section("Running and finished", null, pagedTable("tasks", started, TASK_COLUMNS)),
+    section("Other tasks", null, pagedTable("tasks", started, TASK_COLUMNS)),
   );
+}
+
+/** @param {Job} job @param {JobStep[]} steps */
+function pictures(job, steps) {
+  const { value, trouble } = watch("attempts", { id: job.id }, 1000);
+  const explained = steps.filter(({ waiting, reason }) => waiting || reason);
+  return [
+    section("Steps", null, steps.length > 0 && graph(steps)),
+    explained.length > 0 &&
+      section("What waits or failed", null, pagedTable("steps", explained, STEP_COLUMNS, 15)),
+    section(
+      "Timeline",
+      value?.more && "of the first tasks",
+      problem(trouble),
+      value && timeline(value.attempts),
+    ),
+  ];
+}
+
+/** @param {Job} job */
+function commands({ id, state, placed }) {
+  if (placed) return [`unqueue ${id}`];
+  const verb = { waiting: "cancel", running: "cancel", failed: "retry", cancelled: "retry" }[state];
+  return ["logs", verb].flatMap((each) => (each ? `job ${each} ${quoted(id)}` : []));
 }
 
 /** @param {string} id */
 export function jobPage(id) {
   const job = rows.jobs.get(id);
-  if (!job) return missing("such job in the queue");
-  const { value: more, trouble } = watch("jobs", { id });
+  if (!job) return missing("such job");
+  const { value: more, trouble } = watch("jobs", { id }, 500);
   return h(
     "div.page",
     null,
-    title(`Job ${jobName(job)}`, badge("waiting", `${count(job.waiting, "task")} waiting`)),
+    title(`Job ${job.name}`, [stateBadge(job.state), job.ended && job.reason && ` ${job.reason}`]),
     problem(trouble),
-    whyBox(more?.why),
+    job.state === "waiting" && whyBox(more?.why),
     columns(
-      section("Placed so far", null, taskList(job.placed.flatMap((task) => rows.tasks.get(task) ?? []))),
+      job.placed
+        ? section("Placed so far", null, taskList(job.placed.flatMap((task) => rows.tasks.get(task) ?? [])))
+        : pictures(job, more?.steps ?? []),
       section(
         "About",
         null,
         facts([
-          ["Definition", job.definition],
+          ["ID", h("code", null, id)],
+          ["Team", teamName(job.team)],
           ["Owner", job.owner],
           ["Priority", number(job.priority)],
-          ["Queued", ago(job.created)],
+          ["Submitted", ago(job.created)],
+          ["Ran for", took(job)],
         ]),
-        command(synod(`unqueue ${jobName(job)}`)),
+        isLive() && commands(job).map((words) => command(synod(words))),
       ),
     ),
   );

@@ -145,6 +145,7 @@ export function taskPage(id) {
           facts([
             ["ID", h("code", null, id)],
             ["Service", task.ofService && link("services", task.name)],
+            ["Job", task.job && link("jobs", task.job)],
             ["Machine", machineLink(task.machine)],
             ["Definition", task.definition],
             ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],

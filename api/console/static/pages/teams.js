@@ -6,6 +6,7 @@ import { count, number } from "../format.js";
 import { list } from "../lists.js";
 import { watch } from "../watch.js";
 import { ago, empty, note, problem, section, title } from "../widgets.js";
+import { sharesSection } from "./shares.js";
 
 /** @type {Column<User>[]} */
 const COLUMNS = [
@@ -40,9 +41,10 @@ export function teamsPage() {
       "Teams",
       value?.all === false
         ? "Your policies show only yourself."
-        : "A team may do everything in its clusters, and nothing in others.",
+        : "A team may do everything in its own clusters, and run its own work where it has a share.",
     ),
     problem(trouble),
+    sharesSection(),
     teams.length > 0 &&
       h(
         "div.cards",

@@ -1,18 +1,22 @@
-"""Jobs, steps and attempts as ``synod job`` shows them. A row's size does not depend on a step's count."""
+"""Jobs, steps and attempts as commands and the console show them. No row grows with a step's count. PURE."""
 
 from __future__ import annotations
 
-import time
 from collections import Counter
+from collections.abc import Sequence
 from itertools import islice
+from typing import TYPE_CHECKING, Any
 
-from api.commands.session import Json
 from cluster import index_sets
 from cluster.records import LastStatus
 from cluster.records.jobs import Attempt, Job, Step
 from cluster.state import ClusterState, JobView
 from cluster.state.jobs import Tally
 
+if TYPE_CHECKING:
+    from schedulers.job.why import Waiting
+
+Json = dict[str, Any]
 RUNNING_SHOWN = 20
 _EXITED = "Essential container in task exited"
 """ECS's stop reason that says no more than the exit code does."""
@@ -55,8 +59,9 @@ def job_row(view: JobView) -> Json:
     }
 
 
-def step_rows(state: ClusterState, view: JobView) -> list[Json]:
-    tallies, waits = view.tallies(), _why_waiting(state, view)
+def step_rows(view: JobView, waiting: Sequence[Waiting]) -> list[Json]:
+    tallies = view.tallies()
+    waits = {row.step: row.reason for row in reversed(waiting)}  # of the tasks that are next
     return [
         _step_row(view, step, tallies[step.name], waits.get(step.name, "")) for step in in_order(view.job)
     ]
@@ -89,13 +94,12 @@ def _counts(tally: Tally) -> dict[str, int]:
     return {name: indexes.bit_count() for name, indexes in tally._asdict().items()}
 
 
-def _why_waiting(state: ClusterState, view: JobView) -> dict[str, str]:
+def waiting_of(state: ClusterState, view: JobView, now: float) -> list[Waiting]:
     if view.state.has_ended:
-        return {}
+        return []
     from schedulers.job.why import waiting
 
-    rows = [row for row in waiting(state, view.cluster, time.time()) if row.job == view.id]
-    return {row.step: row.reason for row in reversed(rows)}  # of the tasks that are next
+    return [row for row in waiting(state, view.cluster, now) if row.job == view.id]
 
 
 def running_rows(state: ClusterState, view: JobView) -> list[Json]:
