@@ -36,7 +36,7 @@ down: $(STAMP) ## Stop the cluster of DIR
 status: $(STAMP) ## Show the nodes of DIR's cluster
 	@$(BIN)/synod status --dir $(DIR)
 
-demo: $(STAMP) ## Three nodes, three agents, two schedulers, one killed leader: does every promise hold?
+demo: $(STAMP) ## Services, traffic and two teams' jobs, with processes killed on the way: does every promise hold?
 	@$(BIN)/python scripts/demo.py $(ARGS)
 
 setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
@@ -67,7 +67,7 @@ mutants: $(STAMP) ## Plant protocol bugs in the simulated clusters, and show the
 chaos: $(STAMP) ## Harm real nodes, judge what their clients saw, leave a report: MINUTES=5 SEED= NODES=3
 	@$(BIN)/python -m synod.chaos --minutes $(MINUTES) --nodes $(NODES) --seed '$(SEED)' $(ARGS)
 
-chaos-control: $(STAMP) ## Kill agents, schedulers, balancers, the API and nodes while services are updated: MINUTES=5 SEED=
+chaos-control: $(STAMP) ## Kill agents, schedulers, balancers, the API and nodes under services and jobs: MINUTES=5 SEED=
 	@$(BIN)/python -m synod.chaos.control --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 soak: MINUTES = 20

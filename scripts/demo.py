@@ -6,7 +6,8 @@ throughout, recorded; the leader gets SIGKILL in the middle and comes back later
 that anybody was told is checked against what every node holds.
 
 After that (``scripts/demo_service.py``) a service is created, updated and loses an instance, with boto3
-through the ECS API. The exit code is 0 only if all of it holds.
+through the ECS API. Last (``scripts/demo_jobs.py``), two teams compete with jobs.
+The exit code is 0 only if all of it holds.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from journal.errors import JournalError
 from journal.rpc.client.connector import new_connector
 from schedulers.placement import strategy_of
 from schedulers.run_task import run_command
+from scripts.demo_jobs import JobsPart
 from scripts.demo_service import HEALTHY_AFTER_S, ServicePart
 from scripts.demo_traffic import TrafficPart
 from synod.history import History, Recorder, Report, Rule, check, load
@@ -170,7 +172,7 @@ class Finding:
 
 class Demo:
     def __init__(self, folder: Path, console: Console, tls: str) -> None:
-        self.folder = folder
+        self.folder, self.tls = folder, tls
         self.console = console
         self.cluster = LocalCluster.create(
             folder / "cluster",
@@ -240,6 +242,8 @@ class Demo:
         services = ServicePart(self.cluster, self.console, self.say, self.note)
         await services.run()
         await TrafficPart(services).run()
+        await trio.to_thread.run_sync(self.cluster.stop)
+        await JobsPart(self.folder, self.tls, self.console, self.say, self.note).run()
 
     async def _start(self) -> None:
         cluster = self.cluster
