@@ -79,7 +79,7 @@ def set_quota(target: AnyTarget, cluster_name: str, **params: Any) -> None:
 @quota.command("list", epilog=examples("synod quota list", "synod quota list --json | jq '.teams[].used'"))
 @workload_options
 def list_quotas(target: AnyTarget, cluster_name: str) -> None:
-    """List each team's share, what it uses, and how many of its tasks wait.
+    """List teams' shares, use and waiting tasks.
 
     The column share is its dominant share: the largest part that it has of any of the cluster's resources.
     """

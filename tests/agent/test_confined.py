@@ -327,11 +327,15 @@ def test_a_link_swapped_into_a_bucket_is_not_followed(
         given._read_within(bucket, "a.env")
 
 
-async def test_a_confined_container_gains_no_privileges(docker: Dockerd, tmp_path: Path) -> None:
+@pytest.mark.parametrize("of_tenant", [False, True], ids=["agent", "tenant"])
+async def test_a_confined_container_gains_no_privileges(
+    docker: Dockerd, tmp_path: Path, of_tenant: bool
+) -> None:
     async with in_docker.host(docker, tmp_path) as here:
-        runtime = here.agent(is_confined=True)
+        runtime = here.agent(is_confined=not of_tenant)
         script = "grep NoNewPrivs /proc/self/status; mknod /tmp/null c 1 3 2>/dev/null || echo no devices"
         local = here.task("sh", "-c", script)
+        local = replace(local, task=replace(local.task, confined=of_tenant))
         await in_docker.started(runtime, local)
         await in_docker.ended(runtime, local)
         assert await here.logs(local) == "NoNewPrivs:\t1\nno devices\n"
