@@ -39,7 +39,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "sql": ("sql", "Query the cluster's state with SQL."),
     },
     "Events": {
-        "events": ("events", "Show events of tasks, instances, services and deployments."),
+        "events": ("events", "Show events of tasks, instances, services, deployments and jobs."),
         "webhook": ("webhook", "Manage the webhooks that rules can send events to."),
         "undelivered": ("undelivered", "List, retry or drop undelivered events."),
     },
