@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -125,7 +126,7 @@ class JobsPart:
         leader = await trio.to_thread.run_sync(cluster.leader)
         assert leader is not None, "nobody leads"
         faults: list[tuple[str, str, Callable[[], object]]] = [
-            *((f"agent-{n}", f"agent {n}", lambda n=n: cluster.start_agent(n)) for n in range(1, AGENTS + 1)),  # type: ignore[misc]
+            *((f"agent-{n}", f"agent {n}", partial(cluster.start_agent, n)) for n in range(1, AGENTS + 1)),
             ("scheduler-1", "the scheduler", cluster.start_schedulers),
             (f"node-{leader}", f"the leader, node {leader}", lambda: cluster.start_node(leader)),
         ]
