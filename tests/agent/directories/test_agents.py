@@ -299,6 +299,23 @@ def test_an_agent_that_is_killed_in_the_middle_of_a_fetch_does_it_again(job, clu
     until(lambda: not gone.archives(PLAIN), "the data of a job that is gone is deleted")
 
 
+def test_what_was_saved_and_not_reported_is_reported_by_the_next_agent(job, cluster, tmp_path):
+    driven = job(step("make"))
+    script = f'touch "$SYNOD_OUTPUT/f"; until [ -e {tmp_path}/gate ]; do sleep 0.05; done'
+    attempt = driven.start(PLAIN, "make", script)
+    output = driven.task_folder(PLAIN, attempt) / ".job/output"
+    until((output / "f").exists)
+    cluster.kill_node(1)
+    (tmp_path / "gate").touch()
+    until(lambda: not output.exists())
+    cluster.kill_agent(PLAIN)
+    cluster.start_node(1)
+    cluster.wait_ready(120)
+    cluster.start_agent(PLAIN)
+    assert driven.end(attempt).output_bytes
+    cluster.wait_agents(120)
+
+
 def test_an_input_is_awaited_while_its_agent_restarts(job, cluster):
     driven = job(step("make"), step("use", 1, ("make",)))
     driven.must(CONFINED, "make", BIG)
