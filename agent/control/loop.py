@@ -75,7 +75,7 @@ NOTHING = ContainerState()
 RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
-COUNT_AGAIN_S = 1.0
+COUNT_AGAIN_S = 2.0
 OUTCOME_S = 15.0
 """Between tries to forget a task whose outcome the job scheduler has not recorded."""
 GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
@@ -171,7 +171,7 @@ class Agent:
             log=log,
         )
         self._surplus: set[str] = set()
-        self._counted_at, self._counted = float("-inf"), Revision(0)
+        self._counted_at = float("-inf")
         self._deregistered = False
         self._empty = trio.Event()
         # What is under way: an offer or read is not made twice at once.
@@ -295,14 +295,10 @@ class Agent:
     def _find_surplus(self, now: float) -> None:
         """Pick the stopped tasks above the limit. Their folders go after their records."""
         records = self._records
-        if len(records.reported) <= self.kept_tasks_max:
+        if len(records.reported) <= self.kept_tasks_max or now < self._counted_at + COUNT_AGAIN_S:
             return
-        if now < self._counted_at + COUNT_AGAIN_S:
-            if self._counted != self.revision:
-                self._retry_at = self._counted_at + COUNT_AGAIN_S
-            return
-        self._counted_at, self._counted = now, self.revision
-        found = surplus(records.desired or {}, records.reported, self.kept_tasks_max)
+        self._counted_at = now
+        found = surplus(records.desired or {}, records.reported, self.kept_tasks_max, self.wall())
         self._surplus = {*found, *(task for task in self._surplus if task in self._local)}
         for task in found:
             self._look_at(task)

@@ -29,7 +29,9 @@ async def test_the_oldest_tasks_above_the_limit_go_first_and_those_of_services_l
         await run_to_its_end(here, runtime, "web", group="service:web")
         for name in "dcba":
             await run_to_its_end(here, runtime, name)
-        await trio.sleep(5)
+        await trio.sleep(30)
+        assert len(running.agent.reported) == 5, "somebody may be waiting for them"
+        await trio.sleep(100)
         assert sorted(running.agent.reported) == sorted(running.folder.tasks()) == ["a", "b", "web"]
 
 

@@ -77,12 +77,10 @@ class Driven:
 
     def start(self, agent: int, name: str, script: str, index: int = 0, number: int = 1, **fields) -> Attempt:
         container = ContainerDefinition(
-            name="main", image=IMAGE, command=("sh", "-ec", script), stop_timeout=1, **fields
+            name="main", image=IMAGE, command=("sh", "-ec", script), stop_timeout=1, cpu=10, **fields
         )
         family = f"family-{next(_numbers)}"
-        definition = TaskDefinition(
-            family=family, revision=1, cpu=10, memory=64, container_definitions=(container,)
-        )
+        definition = TaskDefinition(family=family, revision=1, memory=64, container_definitions=(container,))
         at = self.journal.offer(offers.register_task_definition(definition))
         after = self.job.step(name).after
         job = JobTask(
