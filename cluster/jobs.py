@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import re
 from collections.abc import AsyncIterator, Callable, Iterable
 
 from cluster import keys
@@ -15,8 +14,6 @@ from cluster.state import ClusterState, JobView
 from journal.client import Journal
 from journal.offers import prefix_range
 
-NAME_CHARACTERS_MAX = 128
-"""Of a job's name, as far as it is part of the id."""
 PAGE_TASKS = 500
 
 
@@ -26,8 +23,7 @@ class JobNotFound(ClusterError):
 
 def new_job_id(name: str, rng: random.Random) -> str:
     """Return ``<name>-<6 hex digits>``. It may be taken: then ``submit_job`` is rejected, so draw again."""
-    stem = re.sub(r"[^A-Za-z0-9_-]", "_", name[:NAME_CHARACTERS_MAX]) or "job"
-    return f"{stem}-{rng.getrandbits(24):06x}"
+    return keys.job_id(name, f"{rng.getrandbits(24):06x}")
 
 
 def find_job(

@@ -30,6 +30,8 @@ PREFIXES = tuple(dict.fromkeys(kind.area for kind in REPLICATED))
 
 DEFAULT_CLUSTER = "default"
 
+JOB_NAME_CHARACTERS_MAX = 128
+"""As far as a name is part of the job's id."""
 PRIORITY_MAX = 9_999
 """Of queued runs; the lowest is 0."""
 
@@ -182,6 +184,11 @@ def attempts_of_task(cluster_name: str, job_id: str, step: str, index: int) -> b
 
 def attempt(cluster_name: str, job_id: str, step: str, index: int, number: int) -> bytes:
     return attempts_of_task(cluster_name, job_id, step, index) + b"%04d" % number
+
+
+def job_id(name: str, digits: str) -> str:
+    """Return the id of a job of this name. ``digits`` set it apart from the others."""
+    return f"{re.sub(r'[^A-Za-z0-9_-]', '_', name[:JOB_NAME_CHARACTERS_MAX]) or 'job'}-{digits}"
 
 
 def attempt_task(job_id: str, step: str, index: int, number: int) -> str:

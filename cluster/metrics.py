@@ -52,7 +52,7 @@ def metrics_of(state: ClusterState) -> Iterator[Metric]:
         "synod_queued_runs",
         "Runs that wait for capacity.",
         "cluster",
-        {cluster: len(state.queue(cluster)) for cluster in state.clusters},
+        {cluster: _queued_runs(state, cluster) for cluster in state.clusters},
     )
     views = (view for cluster in state.clusters for view in all_jobs(state, cluster))
     jobs = Counter[tuple[str, ...]]((view.cluster, view.state.lower()) for view in views)
@@ -92,6 +92,11 @@ def _by_resource(amounts: Mapping[tuple[str, str], Amounts]) -> dict[tuple[str, 
         for team, each in amounts.items()
         for name, value in each.items()
     }
+
+
+def _queued_runs(state: ClusterState, cluster: str) -> int:
+    runs = (state.job(cluster, job_id) for job_id, at in state.jobs(cluster).items() if at.record.is_run)
+    return len(state.queue(cluster)) + sum(view.is_queued for view in runs if view)
 
 
 def _instance(view: InstanceView) -> str:

@@ -13,11 +13,12 @@ from journal.heartbeats import TTL_S
 from journal.status import Alarm, NodeStatus
 
 NO_SCHEDULER = "No scheduler is running"
+NO_JOB_SCHEDULER = "No scheduler of this version is running, and earlier ones do not start jobs: upgrade them"
 SCHEDULERS_TAIL, APIS_TAIL = b"cluster/", b"sqs/queue/"
 """What these processes followed in releases without heartbeats, by which the nodes know them."""
 
 
-def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes) -> bool:
+def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes | None) -> bool:
     """Whether certainly no such process runs. ``followed``: what one of an earlier release would tail."""
     asked = {status.node for status in statuses}
     running = {peer.node for status in statuses for peer in status.peers if peer.connected}
@@ -28,6 +29,11 @@ def _is_missing(statuses: Collection[NodeStatus], program: str, followed: bytes)
         and all(status.time_ms and followed not in status.followed_by_older_clients for status in statuses)
         and not any(each.program == program for status in statuses for each in status.processes)
     )
+
+
+def lacks_job_scheduler(statuses: Collection[NodeStatus]) -> bool:
+    """Whether certainly no scheduler runs but those of releases without heartbeats, which know no jobs."""
+    return _is_missing(statuses, "scheduler", None)
 
 
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:

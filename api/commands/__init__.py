@@ -25,6 +25,7 @@ OPERATIONS = {
     operation: module
     for module, operations in {
         "tasks": ("ListTasks", "RunCommand", "StopTasks", "WaitTasks"),
+        "runs": ("WaitRun",),
         "queue": ("ListQueue", "DequeueRuns"),
         "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts", "CancelJob", "RetryJob"),
         "job_logs": ("GetJobLogs",),

@@ -151,7 +151,7 @@ async def _changed(session: Session, cluster: str, job_id: str, *, wait: bool) -
     row = {"cluster": cluster, **job_rows.job_row(view)}
     await session.send({"submitted": row, "resume": resume})
     if not view.state.has_ended:
-        await session.warn_no_scheduler()
+        await session.warn_no_scheduler(for_jobs=True)
     return await wait_job(session, cluster=cluster, job=job_id) if wait else row
 
 

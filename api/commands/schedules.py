@@ -20,13 +20,14 @@ from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
 from cluster.ops import ClusterError, find_cluster, find_definition, near
-from cluster.records import Overlap, QueuedRun, Schedule
+from cluster.records import Overlap, QueuedRun, RunState, Schedule
+from cluster.records.jobs import JobState
 from cluster.records.schedules import SCHEDULES_MAX
 from cluster.state import ClusterState, ScheduleView
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
-from schedulers.job.why import why_waiting
+from schedulers.job.why import why_job_waits, why_waiting
 from schedulers.run_task import define_command, family_of_command
 from schedulers.schedule.decide import check_due, next_due
 from schedulers.schedule.fields import ExpressionInvalid
@@ -55,7 +56,9 @@ async def list_runs(session: Session, *, cluster: str, name: str) -> Json:
     view, rows = _find(session, state, cluster, name), []
     for run, at in reversed(view.runs.items()):
         outcome, why = _outcome(state, view, run)
-        rows.append({"due": _time(view, at.record.due_at), "state": outcome, "why": why})
+        rows.append(
+            {"due": _time(view, at.record.due_at), "state": outcome, "why": why, "job": at.record.job}
+        )
     return {"schedule": name, "runs": rows}
 
 
@@ -178,7 +181,7 @@ async def enable_schedule(session: Session, *, cluster: str, name: str, enabled:
 
 async def _require_target(session: Session, cluster: str, schedule: Schedule) -> None:
     """Require what the schedule does when it is due."""
-    if run := schedule.run:
+    for run in schedule.tasks:
         overrides = run.overrides.to_map() if run.overrides else None
         await session.permissions.require_run(cluster, run.task_definition, overrides)
     for queue in schedule.queues:
@@ -228,7 +231,7 @@ def _row(view: ScheduleView, state: ClusterState | None = None) -> Json:
     last = view.runs.keys()[-1] if view.runs else ""
     outcome, why = _outcome(state, view, last) if last and state else ("", "")
     if state and view.progress and outcome == "SKIPPED":  # perhaps because of one that still waits
-        earlier = (_outcome(state, view, run) for run in view.progress.record.open if run in view.runs)
+        earlier = (_outcome(state, view, run) for run in view.progress.record.active if run in view.runs)
         why = next((f"{why}, and waits: {reason}" for status, reason in earlier if status == "WAITING"), why)
     return {
         "name": view.name,
@@ -249,6 +252,9 @@ def _outcome(state: ClusterState, view: ScheduleView, name: str) -> tuple[str, s
     run = view.runs[name].record
     if reasons := why_waiting(state, view.cluster, [run.queued]):
         return "WAITING", reasons[run.queued]
+    job = state.job(view.cluster, run.job) if run.state is RunState.STARTED else None
+    if job and job.is_queued and (job.job.is_run or job.state is JobState.WAITING):
+        return "WAITING", why_job_waits(state, job, time.time())
     return str(run.state), run.reason
 
 

@@ -157,15 +157,17 @@ class Session(ABC):
         if name != DEFAULT_CLUSTER and self.permissions.may("ecs:ListClusters"):
             self.warn_unknown("cluster", name, list((await self.feed()).state.clusters))
 
-    async def warn_no_scheduler(self) -> None:
+    async def warn_no_scheduler(self, *, for_jobs: bool = False) -> None:
         """A change that needs a scheduler is stored even if none is running: say so."""
-        from cluster.processes import warnings
+        from cluster.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
         from journal.status import NodeStatus
 
         replies = (await self.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
-        for alarm in warnings([each for each in replies if isinstance(each, NodeStatus)], time.time()):
-            if alarm.name == "no_scheduler":
-                self.note(f"synod: {alarm.text}")
+        statuses = [each for each in replies if isinstance(each, NodeStatus)]
+        if alarm := next((it for it in warnings(statuses, time.time()) if it.name == "no_scheduler"), None):
+            self.note(f"synod: {alarm.text}")
+        elif for_jobs and lacks_job_scheduler(statuses):
+            self.note(f"synod: {NO_JOB_SCHEDULER}")
 
     @contextmanager
     def suggesting(self, action: str, cluster: str | None = None) -> Iterator[None]:

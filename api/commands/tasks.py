@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 from api.commands.session import Json, Misused, Session, validating
 from cluster import ops
 from cluster.keys import check_name
-from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy
+from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
+from cluster.records.jobs import GANG_TASKS_MAX as QUEUED_GANG_TASKS_MAX
 from cluster.sandbox import limits_of
 from cluster.state import ClusterState, TaskView
 
@@ -71,8 +72,9 @@ async def run_command(
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
     from schedulers import run_task
-    from schedulers.job.people import queue_command
 
+    if queue and gang and count > QUEUED_GANG_TASKS_MAX:
+        raise Misused(f"--gang takes a --count of at most {QUEUED_GANG_TASKS_MAX} with --wait-for-capacity")
     payer = session.permissions.payer((await session.feed()).state, cluster, team)
     family = await permitted_family(session, cluster, command, family, payer.team)
     if session.is_remote:
@@ -81,36 +83,53 @@ async def run_command(
         await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     await session.warn_unknown_cluster(cluster)
     feed = await session.feed()
-    options: dict[str, Any] = {"gang": gang}
-    if queue:
-        options = {"priority": priority, "owner": owner}
-        options["tell"] = lambda why: session.note(f"synod: queued: {why}")
-        await session.warn_no_scheduler()
     with validating():
-        options["strategy"], options["constraints"] = placement_of(strategy, constraints)
+        strategies, required = placement_of(strategy, constraints)
+        definition: dict[str, Any] = {
+            "cpu": cpu,
+            "memory": memory,
+            "stop_timeout_s": stop_timeout_s,
+            "environment": environment,
+            "ports": ports,
+            "working_directory": working_directory,
+            "family": family,
+            "sandbox": None if sandbox is None else limits_of(sandbox),
+            "wall": time.time,
+        }
+        whose: dict[str, Any] = {"started_by": "synod-run", "team": payer.team, "confined": payer.confined}
+        if queue:
+            from api.commands.runs import attribute_constraints, queue_run
+
+            required += tuple(attribute_constraints(attributes))
+            run = QueuedRun(
+                task_definition=(
+                    await run_task.define_command(session.journal, feed, command, **definition)
+                ).name,
+                count=count,
+                priority=priority,
+                owner=owner,
+                placement_strategy=strategies,
+                placement_constraints=required,
+                **whose,
+            )
+            await session.warn_no_scheduler(for_jobs=True)
+            await queue_run(session, cluster, run, gang=gang, wait=wait)
+            return {}
         place = partial(
-            queue_command if queue else run_task.run_command,
+            run_task.run_command,
             session.journal,
             feed,
             command,
             rng=random.SystemRandom(),
-            wall=time.time,
             cluster=cluster,
-            cpu=cpu,
-            memory=memory,
-            stop_timeout_s=stop_timeout_s,
-            environment=environment,
             attributes=attributes,
-            ports=ports,
-            working_directory=working_directory,
-            family=family,
-            sandbox=None if sandbox is None else limits_of(sandbox),
-            started_by="synod-run",
-            team=payer.team,
-            confined=payer.confined,
-            **options,
+            strategy=strategies,
+            constraints=required,
+            gang=gang,
+            **definition,
+            **whose,
         )
-        placed = await _in_batches(session, place, count, count if gang or queue else BATCH_TASKS)
+        placed = await _in_batches(session, place, count, count if gang else BATCH_TASKS)
     if wait and placed:
         await wait_tasks(session, cluster=cluster, tasks=tuple(placed))
     return {}

@@ -19,11 +19,12 @@ from api.elbv2.targets import health_in
 from cluster import targets, task_keys
 from cluster.codec import RecordInvalid
 from cluster.health import Health, balancer_health, balancer_names, process_health
+from cluster.keys import attempt_task
 from cluster.records import Action, ClusterStatus, Listener
 from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
-from schedulers.job.runs import task_id
+from schedulers.job.runs import STEP, task_id
 from schedulers.schedule.decide import next_due
 from schedulers.schedule.fields import ExpressionInvalid
 from schedulers.schedule.zones import zone_of
@@ -156,7 +157,8 @@ def _schedule(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
             "state": run.state.lower(),
             "ended": run.ended_at,
             "reason": run.reason,
-            "task": task_id(run.queued, 0),
+            "task": attempt_task(run.job, STEP, 0, 1) if run.job else task_id(run.queued, 0),
+            "job": run.job,
         }
         for run in (at.record for at in reversed(view.runs.values()[-RUNS_MAX:]))
     ]

@@ -157,5 +157,5 @@ def named_definitions(state: ClusterState) -> Iterator[str]:
                 yield view.service.task_definition
                 yield from (deployment.task_definition for deployment in view.service.deployments)
         yield from (at.record.task_definition for at in state.queue(cluster).values())
-        runs = (view.schedule.run for view in state.schedules(cluster).values())
-        yield from (run.task_definition for run in runs if run)
+        for schedule in state.schedules(cluster).values():
+            yield from (run.task_definition for run in schedule.schedule.tasks)

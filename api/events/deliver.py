@@ -24,13 +24,16 @@ from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full, send
 from cluster.messages.records import MESSAGE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
 from cluster.records.events import Delivery, Endpoint, Rule, Webhook, webhook_key
-from cluster.state import At
+from cluster.records.jobs import Job
+from cluster.state import At, ClusterState
 from cluster.targets import address_of
 from cluster.update import R, SetAside, Table
 from journal.client import OfferRejected
 from journal.endpoints import host_port
 from journal.errors import InvalidRequest, VaultClosed
 from journal.offers import Offer
+from schedulers.job.runs import ID_DIGITS, job_of_run
+from schedulers.job.triggers import CannotStart, startable
 
 QUEUE_TABLE = Table(Queue, queue_key, QUEUES)
 RUNS_WAITING_MAX = 100
@@ -125,7 +128,7 @@ class Courier:
             raise
 
     async def _run_task(self, at: At[Delivery]) -> None:
-        delivery, now = at.record, self.api.wall()
+        delivery = at.record
         payload = self._read(delivery)[1] or "{}"
         call = Call(api=self.api, operation="RunTask", params={}, arns=self.arns, here="")
         try:
@@ -137,14 +140,25 @@ class Courier:
             raise Undelivered(error.message, is_final=error.status < 500) from None
         if inputs.depends_on_event(self.target) and (others := documents.load(payload).keys() - FROM_EVENTS):
             raise Undelivered(f"{min(others)} can only be overridden by a constant Input", is_final=True)
-        waiting = sum(it.record.started_by == run.started_by for it in state.queue(cluster).values())
-        if waiting >= RUNS_WAITING_MAX:
+        await self._submit(at, state, cluster, job_of_run(run, f"rule-{delivery.rule}"))
+
+    async def _submit(self, at: At[Delivery], state: ClusterState, cluster: str, job: Job) -> None:
+        """Submit a job, in the offer that takes its delivery out of the outbox."""
+        source = started_by(at.record.rule)
+        own = (
+            state.job(cluster, name) for name, it in state.jobs(cluster).items() if it.record.source == source
+        )
+        waiting = sum(it.record.started_by == source for it in state.queue(cluster).values())
+        if waiting + sum(view.is_queued for view in own if view) >= RUNS_WAITING_MAX:
             raise Undelivered(f"{RUNS_WAITING_MAX} runs of this rule are already waiting for capacity")
-        definition = state.definition(run.task_definition)
-        assert definition is not None, "run_of has found it"
-        run = replace(run, task_definition=definition.record.name, submitted_at=now)
-        queued = offers.enqueue(cluster, keys.run_name(run.priority, now, _id(delivery)[:8]), run)
-        await self.api.journal.offer(offers.together(retries.done([at]), queued))
+        try:
+            job = replace(startable(state, cluster, job), source=source, submitted_at=self.api.wall())
+        except CannotStart as error:
+            raise Undelivered(str(error), is_final=True) from None
+        job_id = keys.job_id(job.name, self.api.rng.randbytes(ID_DIGITS // 2).hex())
+        await self.api.journal.offer(
+            offers.together(retries.done([at]), offers.submit_job(cluster, job_id, job))
+        )
 
     async def _to_webhook(self, name: str, at: At[Delivery]) -> None:
         webhook, endpoint = await self._webhook(name)

@@ -64,7 +64,7 @@ class Token(Record):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueuedRun(Record):
-    """Tasks that wait for capacity. Who queues it puts it, the queue scheduler places and deletes it."""
+    """Tasks that wait for capacity: those of a job's step or a schedule, or a stored run of its own."""
 
     task_definition: str
     """``family:revision``"""

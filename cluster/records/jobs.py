@@ -166,6 +166,10 @@ class Job(Record):
     submitted_at: float = 0.0
     source: str = ""
     """What submitted it, if no person did: ``schedule/nightly``."""
+    environment: Mapping[str, str] = empty_map()
+    """Variables for all its tasks, by which a schedule or a rule says why it has started the job."""
+    is_run: bool = False
+    """Whether it is a queued run: one step, which commands also show in the form of a ``QueuedRun``."""
     keep_s: float = KEEP_S_DEFAULT
     """How long its records stay after it has ended."""
     cancellation: Cancellation | None = None

@@ -11,7 +11,10 @@ from typing import Any
 from cluster.codec import Record, empty_map
 from cluster.kinds import NAME
 from cluster.records.clusters import RUN_COUNT_MAX, QueuedRun
+from cluster.records.jobs import Job
 
+SOURCE = "schedule/"
+"""With a schedule's name, the ``source`` of the jobs that it submits."""
 STARTING_DEADLINE_S = 3600
 SCHEDULES_MAX = 10_000
 """In one cluster."""
@@ -80,7 +83,8 @@ class Schedule(Record):
     run: QueuedRun | None = None
     """What is queued when it is due; of a task definition without a revision the newest is taken then."""
     message: ScheduledMessage | None = None
-    """In place of ``run``."""
+    job: Job | None = None
+    """Either of these in place of ``run``. Releases without jobs set a schedule of a job aside."""
     dead_letter: ScheduledMessage | None = None
     """For each run that could not be started, or was missed."""
     overlap: Overlap = Overlap.ALLOW
@@ -100,11 +104,18 @@ class Schedule(Record):
     @property
     def team(self) -> str:
         """Return who its runs are charged to."""
-        return self.run.team if self.run else ""
+        return self.run.team if self.run else self.job.team if self.job else ""
+
+    @property
+    def tasks(self) -> list[QueuedRun]:
+        """Return all that it runs."""
+        return [step.run for step in self.job.steps] if self.job else [self.run] if self.run else []
 
     @property
     def target(self) -> str:
-        """Return the task definition or the queue, for people."""
+        """Return the task definition, the job or the queue, for people."""
+        if self.job:
+            return f"job {self.job.name}"
         return self.run.task_definition if self.run else f"queue {self.queues[0]}"
 
     @property
@@ -119,8 +130,8 @@ class Schedule(Record):
         return replace(self, created_at=before.created_at, changed_at=changed_at)
 
     def problem(self) -> str | None:
-        if (self.run is None) is (self.message is None):
-            return "a schedule has either a run or a message"
+        if sum(target is not None for target in (self.run, self.message, self.job)) != 1:
+            return "a schedule has either a run or a message or a job"
         if self.starting_deadline < 0:
             return f"startingDeadline {self.starting_deadline} must not be negative"
         return None
@@ -133,7 +144,9 @@ class ScheduleProgress(Record):
     through: float
     """Everything that was due up to then is decided."""
     open: tuple[str, ...] = ()
-    """Runs that have not ended, as far as is known."""
+    """Runs that have not ended, as far as is known, and that an earlier release stored in the queue."""
+    open_jobs: tuple[str, ...] = ()
+    """Those that are jobs. Among ``open``, a scheduler of an earlier release would record them as failed."""
     missed: int = 0
     """Runs that were skipped because nobody was there, ever."""
     future_change: tuple[float, ...] = ()
@@ -141,8 +154,13 @@ class ScheduleProgress(Record):
     ran_early: tuple[float, ...] = ()
     """Due times after ``through`` whose runs took place while a clock was ahead. They are not repeated."""
 
+    @property
+    def active(self) -> list[str]:
+        """Return all runs that have not ended, oldest first."""
+        return sorted({*self.open, *self.open_jobs})
+
     def problem(self) -> str | None:
-        return None if all(map(NAME.fullmatch, self.open)) else "open: expected names of runs"
+        return None if all(map(NAME.fullmatch, self.active)) else "open: expected names of runs"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,8 +169,9 @@ class ScheduledRun(Record):
 
     due_at: float
     state: RunState
+    job: str = ""
     queued: str = ""
-    """The run's name in the queue."""
+    """The id of its job, or else the name under which an earlier release stored it in the queue."""
     count: int = 0
     decided_at: float = 0.0
     ended_at: float | None = None

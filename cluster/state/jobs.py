@@ -49,6 +49,12 @@ class JobView:
     def state(self) -> JobState:
         return self.status.state
 
+    @property
+    def is_queued(self) -> bool:
+        """Whether it has tasks that are yet to be placed."""
+        is_open = not self.state.has_ended and self.job.cancellation is None
+        return is_open and any(tally.waiting for tally in self.tallies().values())
+
     def progress(self, step: str) -> StepProgress:
         at = self.steps.get(step)
         return at.record if at else _NOT_BEGUN

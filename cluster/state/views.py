@@ -21,6 +21,7 @@ from cluster.records import (
     LastStatus,
     Rollout,
     Schedule,
+    ScheduledRun,
     ScheduleProgress,
     Service,
     Task,
@@ -164,6 +165,11 @@ class ScheduleView:
         """Return its record. Only for views that ``ClusterState`` hands out: they have one."""
         assert self.desired is not None, f"schedule {self.name} has no record"
         return self.desired.record
+
+    def open_runs(self) -> list[ScheduledRun]:
+        """Return the runs whose end has not been recorded, oldest first."""
+        names = self.progress.record.active if self.progress else ()
+        return [self.runs[name].record for name in names if name in self.runs]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

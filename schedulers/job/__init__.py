@@ -9,7 +9,7 @@ What waits (all PURE):
 * ``demand``: tasks that could start now, whoever they belong to.
 * ``draft``: the next move of one job. ``progress``: its outcomes, stops and end. ``steps``: which tasks are
   ready. ``outcomes``: how an attempt ended, and what follows. ``avoid``: bad machines. ``collect``: expiry.
-* ``runs``: stored queued runs. ``services``: tasks that services lack, for which room is left or made.
+* ``runs``: queued runs. ``services``: tasks that services lack, for which room is left or made.
 * ``backlog``: all demands of a cluster, kept up to date at the cost of what has changed.
 
 Who gets room (all PURE):
@@ -18,6 +18,6 @@ Who gets room (all PURE):
 * ``room``: which tasks to preempt, and where to hold room. ``holds``: the offers for that.
 * ``why``: what waits and why, computed when asked.
 
+``triggers`` (PURE) checks a job that a schedule or a rule is about to start.
 ``controller`` runs the rounds. ``quotas`` gives back what agents of an earlier release leave charged.
-``people``: what commands do with queued runs.
 """

@@ -13,6 +13,7 @@ from math import inf
 from sortedcontainers import SortedKeyList, SortedList
 
 from cluster import keys
+from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, JobView
 from schedulers.job.collect import collecting
 from schedulers.job.demand import Demand, Source
@@ -21,6 +22,8 @@ from schedulers.job.runs import RUN, RunDraft
 from schedulers.job.services import SERVICE, ServiceDraft
 from schedulers.job.turns import Lane, LaneKey
 
+RECORDED_AGAIN_S = 60.0
+"""How often an expired job is looked at while its schedule has not recorded its end."""
 ENDED_JOBS_MAX = 10_000
 """In one cluster. Beyond that the oldest are deleted before their time."""
 INHERITED_FROM_MAX = 200
@@ -139,14 +142,16 @@ class Backlog:
         if view is None or _has_invalid(state, view):
             return Source()
         if view.state.has_ended:
-            return self._expiring(view, now)
+            return self._expiring(state, view, now)
         return JobDraft(state, view, now, is_lost, self._inherited(state, source))
 
-    def _expiring(self, view: JobView, now: float) -> Source:
+    def _expiring(self, state: ClusterState, view: JobView, now: float) -> Source:
         source, ended_at, draft = JOB + view.id, view.status.ended_at or 0.0, Source()
         is_surplus = self._ended.bisect_right((ended_at, source)) <= len(self._ended) - ENDED_JOBS_MAX
         if now < ended_at + view.job.keep_s and not is_surplus and not view.status.collected:
             draft.wake(ended_at + view.job.keep_s)
+        elif _is_open_run(state, view):
+            draft.wake(now + RECORDED_AGAIN_S)
         elif not self.is_awaited(source):
             draft.add(collecting(view))
         return draft
@@ -250,6 +255,15 @@ def _link(table: dict[str, set[str]], key: str, source: str, *, is_added: bool) 
     (sources.add if is_added else sources.discard)(source)
     if not sources:
         del table[key]
+
+
+def _is_open_run(state: ClusterState, view: JobView) -> bool:
+    """Say whether the schedule that started a job has yet to record how it ended."""
+    source = view.job.source
+    schedule = (
+        state.schedule(view.cluster, source.removeprefix(SOURCE)) if source.startswith(SOURCE) else None
+    )
+    return schedule is not None and any(run.job == view.id for run in schedule.open_runs())
 
 
 def _has_invalid(state: ClusterState, view: JobView) -> bool:

@@ -182,6 +182,7 @@ class JobDraft(Source):
             run = step.run if step.run.started_by else replace(step.run, started_by=JOB + view.id)
             task = task_of_run(run, definition, view.cluster, view.job.team, self._now)
             variables = 700 + sum(len(name) + len(value) + 30 for name, value in step.variables.items())
+            variables += sum(len(f"{name}{it}".encode()) + 30 for name, it in view.job.environment.items())
             size = (
                 len(task.pack()) + variables * len(definition.container_definitions) + 300 * len(step.after)
             )
@@ -197,6 +198,7 @@ class JobDraft(Source):
                 name: it.replace("{index}", index).replace("{attempt}", number)
                 for name, it in step.variables.items()
             },
+            **self._view.job.environment,
             "SYNOD_JOB": self._view.id,
             "SYNOD_STEP": step.name,
             "SYNOD_TASK_INDEX": index,

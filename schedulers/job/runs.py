@@ -1,6 +1,8 @@
-"""Stored queued runs (``offers.enqueue``), in the same order as jobs. PURE.
+"""Queued runs: tasks of one definition that wait for capacity. PURE.
 
-Such a run leaves the queue when its last task is placed. Its tasks are never retried or preempted.
+A run is submitted as a job of one step (``job_of_run``). Programs of earlier releases store a ``QueuedRun``
+instead (``offers.enqueue``), which takes its turn among the jobs (``RunDraft``). Such a run leaves the queue
+when its last task is placed, and its tasks are never retried. No run is preempted.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from dataclasses import replace
 
 from cluster import keys, offers
 from cluster.records import QueuedRun
+from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState
 from journal.offers import Offer
 from schedulers.job.demand import (
@@ -26,6 +29,23 @@ from schedulers.placement import Plan
 RUN = "run/"
 PLACING_OPERATIONS = 12
 """The most that placing one task takes."""
+STEP = "run"
+ID_DIGITS = 12
+"""Of jobs that come in great numbers. Tasks are named after their job, and may be kept for longer than it."""
+TRIGGERED_KEEP_S = 600.0
+"""Of the runs of schedules and rules, which nobody waits for."""
+
+
+def job_of_run(run: QueuedRun, name: str, *, keep_s: float = TRIGGERED_KEEP_S, gang: bool = False) -> Job:
+    return Job(
+        name=name,
+        steps=(Step(name=STEP, run=run, gang=gang, preemptible=False),),
+        team=run.team,
+        owner=owner_of(run),
+        priority=run.priority,
+        keep_s=keep_s,
+        is_run=True,
+    )
 
 
 def owner_of(run: QueuedRun) -> str:
@@ -34,7 +54,7 @@ def owner_of(run: QueuedRun) -> str:
 
 
 def task_id(run: str, number: int) -> str:
-    """Return the id of the ``number``-th task (from 0) of a queued run, the same whoever places it."""
+    """Return the id of the ``number``-th task (from 0) of a stored run, the same whoever places it."""
     return hashlib.sha256(f"{run}/{number}".encode()).hexdigest()[:32]
 
 

@@ -9,11 +9,12 @@ import random
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
+from itertools import chain
 from typing import Any
 
 from cluster.query import QueryInvalid
 from cluster.sharing import standing_of, total_of
-from cluster.state import ClusterState
+from cluster.state import ClusterState, JobView
 from cluster.volumes import named
 from schedulers.job.backlog import Backlog
 from schedulers.job.demand import Demand, Source
@@ -90,6 +91,15 @@ def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict
         except Exception as error:
             found[name] = _cannot(error)
     return found
+
+
+def why_job_waits(state: ClusterState, view: JobView, now: float) -> str:
+    """Return why a job's ready tasks find no place; "" if they do. It looks at no other job."""
+    try:
+        draft, reasons = JobDraft(state, view, now, lambda _instance: False), _Reasons(state, view.cluster)
+        return next(filter(None, chain(draft.problems.values(), map(reasons.of, draft.demands))), "")
+    except Exception as error:
+        return _cannot(error)
 
 
 class _Reasons:

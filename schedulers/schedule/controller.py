@@ -14,7 +14,7 @@ from cluster.messages.records import QUEUES, Queue
 from cluster.records.events import readable
 from cluster.state import ScheduleView
 from journal.clocks import Repairs
-from schedulers.job.runs import task_id
+from schedulers.schedule import stored
 from schedulers.schedule.decide import decide, repair
 from schedulers.schedule.messages import Queues
 from schedulers.schedule.zones import zone_of
@@ -26,13 +26,16 @@ REPAIRED = "a clock that was far ahead had put its progress in the future"
 
 class ScheduleController(Controller):
     name = "schedule"
-    kinds = (Kind.SCHEDULE, Kind.SCHEDULE_PROGRESS, Kind.SCHEDULED_RUN, Kind.QUEUE, Kind.TASK, Kind.STATUS)
+    kinds = (
+        *(Kind.SCHEDULE, Kind.SCHEDULE_PROGRESS, Kind.SCHEDULED_RUN, Kind.JOB, Kind.JOB_STATUS),
+        *(Kind.QUEUE, Kind.TASK, Kind.STATUS),
+    )
     prefixes = (QUEUES,)
 
     def __init__(self) -> None:
         self._repairs = Repairs()
         self._open: dict[Key, list[Key]] = {}
-        """The tasks and queued runs of each schedule's open runs, as (cluster, name)..."""
+        """The jobs, or stored runs and their tasks, of each schedule's open runs, as (cluster, name)..."""
         self._owners: dict[Key, Key] = {}
         """...and the other way round."""
 
@@ -44,7 +47,9 @@ class ScheduleController(Controller):
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         if changed.schedule:
             return [(changed.cluster, changed.schedule)]
-        owner = self._owners.get((changed.cluster, changed.task or changed.name))
+        owner = self._owners.get((changed.cluster, changed.job or changed.task or changed.name))
+        if owner and changed.job and (job := context.state.job(changed.cluster, changed.job)):
+            return [owner] if job.state.has_ended else []
         return [owner] if owner else []
 
     def keys_for_record(self, context: Context, changed: bytes) -> Iterable[Key]:
@@ -67,11 +72,10 @@ class ScheduleController(Controller):
         """From now on, a change of a schedule's open runs concerns it."""
         for part in self._open.pop(key, ()):
             self._owners.pop(part, None)
-        if view is None or view.progress is None:
+        if view is None:
             return
-        runs = [view.runs[run].record for run in view.progress.record.open if run in view.runs]
-        tasks = [task_id(run.queued, number) for run in runs for number in range(run.count)]
-        self._open[key] = [(view.cluster, name) for name in (*(run.queued for run in runs), *tasks)]
+        names = (name for run in view.open_runs() for name in (run.job or run.queued, *stored.task_ids(run)))
+        self._open[key] = [(view.cluster, name) for name in names]
         self._owners.update(dict.fromkeys(self._open[key], key))
 
 

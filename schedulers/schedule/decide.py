@@ -1,41 +1,42 @@
 """What becomes of a schedule's runs: ``decide(view, state, now) -> Step``. PURE.
 
-* Each time at which a schedule is due gets a record, once: the offer stands on the schedule and its progress,
-  and the run's name in the queue comes from the time. So any number of copies may decide.
-* A run that is started waits in the queue until there is room for it.
+* Each time at which a schedule is due gets a record, once: the offer is conditional on the schedule and its
+  progress. So any number of copies may decide.
+* A run is started by submitting a job, in the same offer. ``stored`` follows the runs of earlier releases.
 * A run that nobody could start for longer than the schedule's ``startingDeadline`` is skipped, and listed.
-* A run ends when its tasks have; what the records of a task said is written down before they are forgotten.
+* A run ends when its job has. The job is not collected before that is written down.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache, partial
 from itertools import takewhile
 
 from cluster import keys, offers
+from cluster.kinds import digest
 from cluster.offers.schedules import decide_runs, delete_schedule
-from cluster.offers.tasks import stopping
 from cluster.records import (
-    ClusterStatus,
-    DefinitionStatus,
     Overlap,
     RunState,
     Schedule,
     ScheduledRun,
     ScheduleProgress,
-    StopCode,
     TaskOverride,
 )
-from cluster.state import ClusterState, ScheduleView, TaskView
+from cluster.records.jobs import Cancellation, Job, JobState
+from cluster.records.schedules import SOURCE
+from cluster.state import ClusterState, ScheduleView
 from journal.clocks import is_future
 from journal.offers import Offer
-from schedulers.job.runs import task_id
+from schedulers.job.runs import ID_DIGITS, job_of_run
+from schedulers.job.triggers import CannotStart, startable
+from schedulers.schedule import stored
 from schedulers.schedule.expression import Times, times
 from schedulers.schedule.fields import ExpressionInvalid
-from schedulers.schedule.messages import NO_QUEUES, NotSent, Queues, in_context, run_id, sending
+from schedulers.schedule.messages import NO_QUEUES, SCHEDULED_TIME, NotSent, Queues, in_context, sending
 
 RUNS_KEPT = 100
 """Of each schedule, the newest."""
@@ -123,7 +124,7 @@ def repair(view: ScheduleView, now: float) -> Offer | None:
         progress = replace(progress, future_change=(view.schedule.changed_at, now))
     newest = ((name, view.runs[name].record) for name in reversed(view.runs))
     early = dict(takewhile(lambda run: run[1].due_at > max(now, progress.through), newest))
-    forget = [name for name in early if name not in progress.open]
+    forget = [name for name in early if name not in progress.active]
     if progress == before and not forget:
         return None
     ran = {*progress.ran_early, *(run.due_at for run in early.values() if run.state is not RunState.SKIPPED)}
@@ -138,17 +139,21 @@ def decide(
 ) -> Step:
     """Return what is to be done of a schedule now."""
     progress = view.progress.record if view.progress else ScheduleProgress(through=0.0)
-    ended = {name: run for name in progress.open if (run := _ended(view, state, name, now)) is not None}
+    ended = {name: run for name in progress.active if (run := _ended(view, state, name, now)) is not None}
     if ended:
-        left = tuple(name for name in progress.open if name not in ended)
+        left = replace(
+            progress,
+            open=tuple(name for name in progress.open if name not in ended),
+            open_jobs=tuple(name for name in progress.open_jobs if name not in ended),
+        )
         label = f"schedule {view.name}: {len(ended)} ended"
-        return Step(decide_runs(view, replace(progress, open=left), [*ended.items()], label=label))
+        return Step(decide_runs(view, left, [*ended.items()], label=label))
     try:
         due_at = next_due(view, zones)
     except ExpressionInvalid:
         return Step()  # it was checked when it was made; who wrote it otherwise sees it in `synod cron list`
     if due_at is None:
-        is_over = view.schedule.enabled and view.schedule.delete_after and not progress.open
+        is_over = view.schedule.enabled and view.schedule.delete_after and not progress.active
         return _remove(view, now) if is_over else Step()
     if due_at > now:
         return Step(wake_at=due_at)
@@ -194,7 +199,7 @@ def _pass_over(due: _Due) -> Offer:
     """Return the offer that goes past a run which took place early. An open one keeps its record."""
     later = tuple(at for at in due.progress.ran_early if at > due.at)
     progress, name = replace(due.progress, through=due.at, ran_early=later), keys.due_name(due.at)
-    if name in progress.open:
+    if name in progress.active:
         return decide_runs(due.view, progress, [], label=f"schedule {due.view.name}: {name} began early")
     return replace(due, progress=progress).over(RunState.SKIPPED, RAN_EARLY)
 
@@ -249,39 +254,41 @@ def _start(due: _Due, state: ClusterState) -> Offer:
     """Return the offer by which a run is started, or skipped with the reason."""
     view, progress, due_at, now = due.view, due.progress, due.at, due.now
     schedule, name = view.schedule, keys.due_name(due_at)
-    assert schedule.run is not None
-    if progress.open and schedule.overlap is Overlap.FORBID:
-        return due.over(RunState.SKIPPED, f"the run of {progress.open[-1]} has not finished")
-    if len(progress.open) >= OPEN_MAX and schedule.overlap is Overlap.ALLOW:
-        return due.over(RunState.SKIPPED, f"{len(progress.open)} earlier runs have not finished")
-    definition = state.definition(schedule.run.task_definition)
-    if definition is None:
-        return due.given_up(f"there is no task definition {schedule.run.task_definition}")
-    if definition.record.status is not DefinitionStatus.ACTIVE:
-        return due.given_up(f"task definition {definition.record.name} is inactive")
-    if (cluster := state.cluster(view.cluster)) and cluster.record.status is not ClusterStatus.ACTIVE:
-        return due.given_up(f"cluster {view.cluster} is deleted")
-    queued = keys.run_name(schedule.run.priority, due_at, run_id(view, due_at))
-    run = replace(schedule.run, task_definition=definition.record.name, submitted_at=due_at)
-    if run.overrides is not None:
-        run = replace(run, overrides=_filled(run.overrides, partial(in_context, view, due_at)))
-    started = ScheduledRun(
-        due_at=due_at, state=RunState.STARTED, queued=queued, count=run.count, decided_at=now
-    )
-    more: Sequence[Offer] = ()
-    if schedule.overlap is Overlap.REPLACE:
-        more = [stop for each in progress.open for stop in _stops(view, state, each, now)]
-    if len(more) > STOPS_AT_ONCE:
-        return decide_runs(view, progress, [], *more[:STOPS_AT_ONCE], label=f"schedule {view.name}: stop")
+    active = progress.active
+    if active and schedule.overlap is Overlap.FORBID:
+        return due.over(RunState.SKIPPED, f"the run of {active[-1]} has not finished")
+    if len(active) >= OPEN_MAX and schedule.overlap is Overlap.ALLOW:
+        return due.over(RunState.SKIPPED, f"{len(active)} earlier runs have not finished")
+    try:
+        job = startable(state, view.cluster, _job(view, due_at))
+    except CannotStart as error:
+        return due.given_up(str(error))
+    assert view.desired is not None
+    firing = f"{view.desired.revision}/{view.progress.revision if view.progress else 0}/{name}"
+    job_id = keys.job_id(job.name, digest(f"{view.name}/{firing}")[:ID_DIGITS])
+    started = ScheduledRun(due_at=due_at, state=RunState.STARTED, job=job_id, decided_at=now)
+    for run in view.open_runs() if schedule.overlap is Overlap.REPLACE else ():
+        if stops := _stops(view, state, run, now):  # run by run: a cancellation rewrites the whole job
+            return decide_runs(
+                view, progress, [], *stops[:STOPS_AT_ONCE], label=f"schedule {view.name}: stop"
+            )
     return decide_runs(
         view,
-        replace(progress, through=due_at, open=(*progress.open, name)),
+        replace(progress, through=due_at, open_jobs=(*progress.open_jobs, name)),
         [(name, started)],
-        offers.enqueue(view.cluster, queued, run),
-        *more,
+        offers.submit_job(view.cluster, job_id, job),
         forget=_too_old(view, 1),
         label=f"schedule {view.name}: start {name}",
     )
+
+
+def _job(view: ScheduleView, due_at: float) -> Job:
+    job, run, filled = view.schedule.job, view.schedule.run, partial(in_context, view, due_at)
+    if job is None:
+        assert run is not None
+        job = job_of_run(replace(run, overrides=run.overrides and _filled(run.overrides, filled)), view.name)
+    environment = {"SYNOD_SCHEDULED_TIME": filled(SCHEDULED_TIME)}
+    return replace(job, submitted_at=due_at, source=SOURCE + view.name, environment=environment)
 
 
 def _filled(overrides: TaskOverride, filled: Callable[[str], str]) -> TaskOverride:
@@ -298,26 +305,19 @@ def _filled(overrides: TaskOverride, filled: Callable[[str], str]) -> TaskOverri
 
 def _too_old(view: ScheduleView, more: int) -> list[str]:
     """Return the runs to forget when there are so many more: ended ones, the oldest first."""
-    still = set(view.progress.record.open) if view.progress else set()
+    still = set(view.progress.record.active) if view.progress else set()
     over = len(view.runs) + more - RUNS_KEPT
     return [name for name in view.runs if name not in still][: max(over, 0)]
 
 
-def _tasks(view: ScheduleView, state: ClusterState, run: ScheduledRun) -> list[TaskView]:
-    found = (state.task(view.cluster, task_id(run.queued, number)) for number in range(run.count))
-    return [task for task in found if task is not None]
-
-
-def _stops(view: ScheduleView, state: ClusterState, name: str, now: float) -> list[Offer]:
-    """Return what ends a run: its place in the queue, and its tasks."""
-    at = view.runs.get(name)
-    if at is None:
-        return []
-    queued = state.queue(view.cluster).get(at.record.queued)
-    stops = [offers.dequeue(view.cluster, at.record.queued, queued.revision)] if queued else []
+def _stops(view: ScheduleView, state: ClusterState, run: ScheduledRun, now: float) -> list[Offer]:
+    """Return what ends a run; nothing if it is ending already."""
     reason = f"Replaced by the next run of schedule {view.name}"
-    tasks = _tasks(view, state, at.record)
-    return stops + [stop for task in tasks if (stop := stopping(task, StopCode.USER_INITIATED, reason, now))]
+    if not run.job:
+        return stored.stops(state, view.cluster, run, reason, now)
+    job = state.job(view.cluster, run.job)
+    cancel = job and offers.cancel_job(job, Cancellation(reason=reason, requested_at=now))
+    return [cancel] if cancel else []
 
 
 def _ended(view: ScheduleView, state: ClusterState, name: str, now: float) -> ScheduledRun | None:
@@ -326,16 +326,12 @@ def _ended(view: ScheduleView, state: ClusterState, name: str, now: float) -> Sc
     if at is None:
         return ScheduledRun(due_at=now, state=RunState.FAILED, ended_at=now, reason="its record was deleted")
     run: ScheduledRun = at.record
-    tasks = _tasks(view, state, run)
-    if run.queued in state.queue(view.cluster) or not all(task.stopped for task in tasks):
+    if not run.job:
+        return stored.ended(state, view.cluster, run, now)
+    job = state.job(view.cluster, run.job)
+    if job is None:
+        return replace(run, state=RunState.FAILED, ended_at=now, reason="its job was deleted, or is invalid")
+    if not job.state.has_ended:
         return None
-    if not tasks:
-        why = "it was removed from the queue, or the records of its tasks have expired"
-        return replace(run, state=RunState.FAILED, ended_at=now, reason=why)
-    statuses = [task.status for task in tasks if task.status]
-    bad = next((status for status in statuses if status.exit_code != 0), None)
-    ended_at = max((status.stopped_at or now for status in statuses), default=now)
-    if bad is None:
-        return replace(run, state=RunState.SUCCEEDED, ended_at=ended_at, reason="")
-    why = ": ".join(filter(None, (bad.stopped_reason, f"exit code {bad.exit_code}" if bad.exit_code else "")))
-    return replace(run, state=RunState.FAILED, ended_at=ended_at, reason=why)
+    outcome = RunState.SUCCEEDED if job.state is JobState.SUCCEEDED else RunState.FAILED
+    return replace(run, state=outcome, ended_at=job.status.ended_at, reason=job.status.reason)

@@ -18,6 +18,8 @@ from cluster.records.schedules import ScheduledMessage
 from cluster.state import ScheduleView
 from journal.offers import Offer
 
+SCHEDULED_TIME = "<aws.scheduler.scheduled-time>"
+
 
 @dataclass(frozen=True, slots=True)
 class Queues:
@@ -45,7 +47,7 @@ def run_id(view: ScheduleView, due_at: float) -> str:
 def in_context(view: ScheduleView, due_at: float, text: str) -> str:
     """Fill in those of EventBridge Scheduler's context attributes that differ from run to run."""
     due = f"{datetime.fromtimestamp(due_at, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    text = text.replace("<aws.scheduler.scheduled-time>", due)
+    text = text.replace(SCHEDULED_TIME, due)
     return text.replace("<aws.scheduler.execution-id>", run_id(view, due_at))
 
 

@@ -98,9 +98,8 @@ def list_schedules(target: AnyTarget, cluster_name: str) -> None:
 def runs(target: AnyTarget, name: str, cluster_name: str) -> None:
     """List a schedule's recent runs, including missed ones."""
     result = call(target, "synod", "ListRuns", {"cluster": cluster_name, "name": name})
-    emit_table(
-        target.as_json, result, ("due", "state", "reason"), [[*row.values()] for row in result["runs"]]
-    )
+    cells = map(itemgetter("due", "state", "job", "why"), result["runs"])
+    emit_table(target.as_json, result, ("due", "state", "job", "reason"), cells)
 
 
 @cron.command("rm", epilog=examples("synod cron rm backup        tasks that it started keep running"))

@@ -96,10 +96,8 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
     """Run a command as one or more tasks.
 
     Exit code 2 if some could not be placed; each instance's reason is printed. With --wait-for-capacity
-    they are queued by priority, and owners take turns. Ctrl-C leaves them in the queue.
+    they are queued as a job, by priority, and owners take turns. Ctrl-C leaves them in the queue.
     """
-    if params["gang"] and params["queue"]:
-        raise misuse("--gang cannot be combined with --wait-for-capacity: the queue places tasks one by one")
     limits = params.pop("limits")
     if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
         if cwd:
@@ -133,7 +131,8 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         table(COLUMNS, map(_cells, rows), right=NUMBERS)
     if codes := {failure["code"] for failure in run["failures"]}:
         return UNAVAILABLE if codes & {"UNKNOWN", "UNAVAILABLE"} else REJECTED
-    return FAILED if any(row["exit_code"] != 0 for row in rows) else DONE
+    has_failed = any(row["exit_code"] != 0 or row.get("outcome", "SUCCEEDED") != "SUCCEEDED" for row in rows)
+    return FAILED if has_failed else DONE
 
 
 @click.command(epilog=examples("synod ps", "synod ps --all", "synod ps --json | jq -r '.tasks[] | .task'"))

@@ -179,8 +179,8 @@ def test_runs_that_took_place_while_all_clocks_were_ahead_are_not_repeated(ends)
         first = len(world.journal.commits)
         for minute in minutes:
             world.settle(NOW + 60 * minute)
-            for name, at in world.queue().items() if ends else ():
-                world.journal.offer(offers.dequeue("c", name, at.revision))
+            if ends:
+                world.place(NOW + 60 * minute, exit_code=1)
             world.settle(NOW + 60 * minute)
         labels = [commit.label for commit in world.journal.commits[first:]]
         return [n for n in range(20) if f"schedule s: start {keys.due_name(NOW + 60 * n)}" in labels]

@@ -11,7 +11,6 @@ import pytest
 
 from cluster.offers.schedules import delete_schedule, put_schedule
 from cluster.records import (
-    DesiredStatus,
     Overlap,
     QueuedRun,
     RunState,
@@ -100,8 +99,7 @@ def test_a_run_that_still_goes_meets_the_next_one_as_its_schedule_says(overlap):
     world.place(61.0)
     world.settle(120.0)
     state, reason = world.runs()["19700101T000200Z"]
-    first = next(task for task in world.copies[0].state.tasks(CLUSTER))
-    assert (first.task.desired_status is DesiredStatus.STOPPED) is (overlap is Overlap.REPLACE)
+    assert (world.jobs()[0].job.cancellation is not None) is (overlap is Overlap.REPLACE)
     assert len(world.queue()) == (overlap is not Overlap.FORBID)
     assert state is (RunState.SKIPPED if overlap is Overlap.FORBID else RunState.STARTED), reason
 
@@ -111,7 +109,6 @@ def test_a_run_that_waits_is_taken_out_for_the_next_one():
     world.settle(60.0)
     world.settle(120.0)
     assert [at.record.submitted_at for at in world.queue().values()] == [120.0]
-    assert world.runs()["19700101T000100Z"][0] is RunState.FAILED
 
 
 def test_what_was_due_while_nobody_was_there_is_caught_up_or_listed():
@@ -182,8 +179,7 @@ def test_a_single_run_that_was_missed_is_listed_for_a_day():
     assert world.view is None
 
 
-def test_more_runs_are_replaced_than_one_offer_can_stop(monkeypatch):
-    monkeypatch.setattr(deciding, "STOPS_AT_ONCE", 2)
+def test_all_earlier_runs_are_replaced():
     world = World(expression="rate(1 minute)")
     world.settle(300.0)
     before = world.view.desired
@@ -192,6 +188,3 @@ def test_more_runs_are_replaced_than_one_offer_can_stop(monkeypatch):
     )
     world.settle(360.0)
     assert [at.record.submitted_at for at in world.queue().values()] == [360.0]
-    assert (
-        max(sum(change.value is None for change in commit.changes) for commit in world.journal.commits) == 2
-    )

@@ -237,7 +237,9 @@ async def test_a_scheduled_rule_fires_once_for_each_due_time_and_catches_up(auto
     async with site(tmp_path) as here:
         targets = await here.task_target(), await here.queue("q")
         await here.rule("a.b", *targets, ScheduleExpression="rate(20 minutes)")
-        await here.rule("other", await here.queue("other"), pattern={"source": [{"exists": True}]})
+        await here.rule(
+            "other", await here.queue("other"), pattern={"source": [{"anything-but": "synod.jobs"}]}
+        )
         here.start(here.schedule, "schedule")
         for _ in range(3):
             timers = background(here.api).controllers

@@ -100,7 +100,8 @@ class Site:
         return [json.loads(message.body)["detail"]["n"] for message in await self.messages(queue)]
 
     async def runs(self) -> list[Any]:
-        return [at.record for at in (await self.api.live.latest()).queue("default").values()]
+        jobs = (await self.api.live.latest()).jobs("default").values()
+        return [at.record.steps[0].run for at in sorted(jobs, key=lambda at: at.revision)]
 
     async def deliveries(self, prefix: bytes = OUTBOX) -> list[Delivery]:
         found = await self.journal.scan(*prefix_range(prefix))

@@ -47,13 +47,8 @@ async def test_each_run_happens_once_though_all_schedulers_die_around_the_moment
                 schedulers.cancel_scope.cancel()
             await trio.sleep(0.5)
             state = await here.now()
-            stages.add(
-                "queued"
-                if state.queue(CLUSTER)
-                else "placed"
-                if state.counts(CLUSTER).live > turns
-                else "due"
-            )
+            is_queued = any(state.job(CLUSTER, name).is_queued for name in state.jobs(CLUSTER))
+            stages.add("queued" if is_queued else "placed" if state.counts(CLUSTER).live > turns else "due")
         for kind in ("schedule", "queue"):
             here.nursery.start_soon(scheduler, here, kind)
         await trio.sleep(5)
@@ -70,7 +65,7 @@ async def test_a_run_waits_for_room_and_its_end_is_noticed(tmp_path, autojump_cl
             here.nursery.start_soon(scheduler, here, kind)
         once = wanted(expression="at(1970-01-01T01:00:10)")
         made = await call("CreateSchedule", **once, ScheduleExpressionTimezone="Europe/Berlin")
-        await here.until(lambda state: state.queue(CLUSTER))
+        await here.until(lambda state: state.jobs(CLUSTER))
         await here.start_agent(memory_runtime())
         (task,) = (await here.until(lambda state: state.counts(CLUSTER).live)).tasks(CLUSTER)
         assert task.task.overrides.container_overrides[0].command == (
@@ -193,7 +188,7 @@ async def test_a_schedule_whose_offers_fail_holds_up_no_other(tmp_path, autojump
         await call("CreateSchedule", **wanted("bad"), StartDate=5)
         await trio.sleep_until(7)
         await call("CreateSchedule", **wanted("good"), StartDate=9)
-        await here.until(lambda state: state.queue(CLUSTER))
+        await here.until(lambda state: state.jobs(CLUSTER))
 
 
 async def test_a_queue_gets_each_run_once_when_it_has_room(tmp_path, autojump_clock, monkeypatch):

@@ -6,17 +6,13 @@ from cluster import keys, offers
 from cluster.offers.schedules import put_schedule
 from cluster.records import (
     ContainerDefinition,
-    ContainerStatus,
-    LastStatus,
     QueuedRun,
     Schedule,
     TaskDefinition,
-    TaskStatus,
-    task_of,
 )
+from cluster.records.jobs import JobState, JobStatus
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
-from schedulers.job.runs import task_id
 from schedulers.schedule.decide import decide
 from schedulers.schedule.zones import zone_of
 from tests.cluster.naive import NaiveJournal, Refused
@@ -79,25 +75,32 @@ class World:
             if None not in (wakes := [self.step(copy, now) for copy in self.copies]):
                 return min(wakes)
 
-    def queue(self):
+    def jobs(self):
         self.copies[0].hear(self.journal)
-        return dict(self.copies[0].state.queue(CLUSTER))
+        state = self.copies[0].state
+        views = (state.job(CLUSTER, name) for name in state.jobs(CLUSTER))
+        return sorted(views, key=lambda view: view.job.submitted_at)
+
+    def queue(self):
+        waiting = (view for view in self.jobs() if view.state is JobState.WAITING)
+        return {view.id: view.desired for view in waiting if not view.job.cancellation}
 
     def place(self, now, exit_code=None):
-        """Give every queued run its task, which ends at once with ``exit_code``, or (None) runs on."""
+        """In the job scheduler's place: every waiting job ends with ``exit_code``, or (None) runs on."""
         for name, at in self.queue().items():
             self.started.append(at.record.submitted_at)
-            key = "i", task_id(name, 0)
-            status = LastStatus.RUNNING if exit_code is None else LastStatus.STOPPED
-            container = ContainerStatus(name="main", last_status=status, exit_code=exit_code)
-            told = TaskStatus(last_status=status, containers=(container,), stopped_at=now)
-            task = Put(keys.task(CLUSTER, *key), task_of(JOB, created_at=now).pack())
-            report = Put(keys.status(CLUSTER, *key), told.pack())
-            self.journal.offer(Offer((Delete(keys.queued(CLUSTER, name)), task, report)))
+            status = JobStatus(state=JobState.RUNNING)
+            if exit_code is not None:
+                outcome = JobState.FAILED if exit_code else JobState.SUCCEEDED
+                status = JobStatus(
+                    state=outcome, ended_at=now, reason=f"exit code {exit_code}" * bool(exit_code)
+                )
+            self.journal.offer(Offer((Put(keys.job_status(CLUSTER, name), status.pack()),)))
 
     def forget(self):
-        """Delete the records of all tasks, as agents do after some hours."""
-        self.copies[0].hear(self.journal)
-        for task in self.copies[0].state.tasks(CLUSTER):
-            key = task.instance, task.id
-            self.journal.offer(Offer((Delete(keys.task(CLUSTER, *key)), Delete(keys.status(CLUSTER, *key)))))
+        """Collect the jobs whose end is recorded."""
+        open_jobs = {run.job for run in self.view.open_runs()}
+        for view in self.jobs():
+            if view.id not in open_jobs:
+                own = keys.job(CLUSTER, view.id), keys.job_status(CLUSTER, view.id)
+                self.journal.offer(Offer(tuple(map(Delete, own))))

@@ -10,7 +10,10 @@ from typing import Any
 
 import pytest
 
+from cluster.records.shares import Hold
+from synod.cli.queue import _hold_cells
 from synod.local import LocalCluster
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_process
 
 SLEEP = ("--", "sleep", "300")
@@ -60,7 +63,7 @@ def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:
     assert "bob" in shown and "0 of 1" in shown and "needs 100 CPU units" in shown
 
     name = runs[0]["run"].rpartition("-")[2]
-    assert synod("unqueue", name).out == f"{name} was removed from the queue\n"
+    assert synod("unqueue", name).out == f"{runs[0]['run']} was removed from the queue\n"
     gone = synod("unqueue", name)
     assert gone.code == 1 and "no run" in gone.err
     _, err = hopeless.communicate(timeout=READY_S)
@@ -106,3 +109,20 @@ def test_what_is_due_runs_and_says_how_it_ended(synod):
     ):
         refused = synod("cron", *wrong)
         assert refused.code in (1, 64) and named in refused.err, refused
+
+
+def test_a_task_that_is_stopped_has_not_finished_though_it_exits_0(synod, tmp_path):
+    script = f"trap 'exit 0' TERM; touch {tmp_path}/up; sleep 300 & wait"
+    run = synod_process("run", "--wait-for-capacity", "--gang", "--wait", "--json", "--", "sh", "-c", script)
+    until((tmp_path / "up").exists)
+    [task] = synod("ps", "--json").json["tasks"]
+    assert synod("stop", task["task"]).code == 0
+    out, _ = run.communicate(timeout=READY_S)
+    [row] = json.loads(out)["tasks"]
+    assert (run.returncode, row["exit_code"], row["outcome"]) == (1, 0, "CANCELLED")
+
+
+def test_held_room_is_shown():
+    claimant = "job/large-1/run"
+    hold = Hold(claimant=claimant, tasks=2, cpu=512, memory=64, held_until=1.0).to_map()
+    assert _hold_cells({"instance": "i-1", **hold}) == ("i-1", claimant, 2, 1024, 128, "tasks there finish")

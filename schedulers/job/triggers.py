@@ -1,0 +1,28 @@
+"""A job that was stored for later, when a schedule or a rule starts it. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from cluster.records import ClusterStatus, DefinitionStatus
+from cluster.records.jobs import Job
+from cluster.state import ClusterState
+
+
+class CannotStart(Exception):
+    """What a job needs has been deleted since it was stored; the text says what."""
+
+
+def startable(state: ClusterState, cluster: str, job: Job) -> Job:
+    """Return the job with the latest revision of each family that it names. Raises ``CannotStart``."""
+    steps = []
+    for step in job.steps:
+        definition = state.definition(step.run.task_definition)
+        if definition is None:
+            raise CannotStart(f"there is no task definition {step.run.task_definition}")
+        if definition.record.status is not DefinitionStatus.ACTIVE:
+            raise CannotStart(f"task definition {definition.record.name} is inactive")
+        steps.append(replace(step, run=replace(step.run, task_definition=definition.record.name)))
+    if (at := state.cluster(cluster)) and at.record.status is not ClusterStatus.ACTIVE:
+        raise CannotStart(f"cluster {cluster} is deleted")
+    return replace(job, steps=tuple(steps))
