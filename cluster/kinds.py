@@ -168,6 +168,8 @@ class Kind(StrEnum):
     ATTEMPT = "attempt", _on_demand(
         "attempt/<cluster>/<job>/<step>/<index>/<number>", "records.jobs.Attempt",
         "the outcome of an attempt; written once", scheduler="create", agent_reads="attempt/**")
+    JOB_TEMPLATE = "job template", Declaration(
+        "cluster/<cluster>/template/<job template>", "records.jobs.Job", "a job that event rules submit")
     SHARE = "share", Declaration(
         "cluster/<cluster>/share/<team>", "records.shares.Share", "a team's weight, guarantee and maximum")
     QUOTA = "quota", Declaration(

@@ -30,12 +30,16 @@ OPERATIONS = {
         "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts", "CancelJob", "RetryJob"),
         "job_logs": ("GetJobLogs",),
         "job_outputs": ("GetJobOutputs",),
+        "templates": ("PutTemplate", "ListTemplates", "DeleteTemplate"),
         "services": (
             *("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
             "WaitDeployment",
         ),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
-        "schedules": ("ListSchedules", "ListRuns", "PutSchedule", "EnableSchedule", "DeleteSchedule"),
+        "schedules": (
+            *("ListSchedules", "ListRuns", "PutSchedule", "PutJobSchedule", "EnableSchedule"),
+            "DeleteSchedule",
+        ),
         "quotas": ("ListQuotas", "PutQuota", "DeleteQuota"),
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),

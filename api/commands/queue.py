@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
+from api.commands.job_lookup import SEE, TOUCH
 from api.commands.session import Json, Session
 from cluster import keys, offers
 from cluster.index_sets import below, members
@@ -15,8 +16,6 @@ from cluster.state import ClusterState, JobView
 from cluster.update import change
 from journal.offers import Offer
 from schedulers.job.why import ITS_TURN, Waiting, waiting
-
-SEE, TOUCH = "ecs:DescribeTasks", "ecs:StopTask"
 
 
 async def list_queue(session: Session, *, cluster: str) -> Json:

@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 
 import trio
 
-from api.commands.jobs import current, visible_job
+from api.commands.job_lookup import current, visible_job
 from api.commands.session import Json, Session
 from cluster import jobs, keys, offers, ops
 from cluster.records import ConstraintType, LastStatus, PlacementConstraint, QueuedRun, task_of

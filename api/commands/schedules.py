@@ -21,9 +21,10 @@ from api.commands.tasks import POSITIVE, permitted_family
 from cluster import keys, offers
 from cluster.ops import ClusterError, find_cluster, find_definition, near
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
-from cluster.records.jobs import JobState
+from cluster.records.jobs import Job, JobState
 from cluster.records.schedules import SCHEDULES_MAX
 from cluster.state import ClusterState, ScheduleView
+from cluster.submission import Submission
 from cluster.update import change
 from journal.offers import Offer
 from journal.types import Revision
@@ -80,30 +81,14 @@ async def put_schedule(
     team: str = "",
 ) -> Json:
     """Create a schedule of a command or a task definition. Only with a ``name`` does it update one."""
-    is_named, now = bool(name), time.time()
-    feed = await session.feed()
+    is_named, feed = bool(name), await session.feed()
     payer = session.permissions.payer(feed.state, cluster, team)
     prefix = f"{payer.team}-" if payer.confined else ""
     name = name or (prefix + family_of_command(command) if command else definition.partition(":")[0])
-    if overlap.upper() not in Overlap.__members__:
-        raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
     run = QueuedRun(task_definition=definition, count=count, started_by=f"schedule/{name}")
     run = replace(run, team=payer.team, confined=payer.confined)
-    schedule = Schedule(
-        expression=expression,
-        timezone=timezone,
-        run=run,
-        overlap=Overlap[overlap.upper()],
-        starting_deadline=deadline,
-        delete_after=expression.startswith("at("),
-        created_at=now,
-        changed_at=now,
-    )
-    with validating():
-        keys.check_name(name, "schedule")
-        check_due(schedule, zone_of)
-    action = "UpdateSchedule" if feed.state.schedule(cluster, name) else "CreateSchedule"
-    state = await _permitted(session, action, cluster, name)
+    schedule = replace(_timed(expression, timezone, overlap, deadline), run=run)
+    state = await _permitted_to_put(session, cluster, name)
     with _as_failed(), session.suggesting("ecs:ListClusters"):
         find_cluster(state, cluster)
     if command:
@@ -136,6 +121,62 @@ async def put_schedule(
     row = _row(_find(session, feed.state, cluster, name))
     await session.warn_no_scheduler()
     return row
+
+
+async def put_job_schedule(
+    session: Session,
+    *,
+    cluster: str,
+    expression: str,
+    timezone: str,
+    overlap: str,
+    deadline: Annotated[int, range(366 * 86_400 + 1)],
+    submission: Submission,
+    name: str = "",
+    owner: str = "",
+) -> Json:
+    """``put_schedule`` for a job, which is checked now as if the caller submitted it."""
+    from api.commands.submission import prepare, store
+
+    schedule, is_named = _timed(expression, timezone, overlap, deadline), bool(name)
+    prepared = await prepare(session, cluster, submission, owner)
+    name = name or prepared.own_name()
+    await _permitted_to_put(session, cluster, name)
+
+    def decide(state: ClusterState, job: Job) -> tuple[Offer, None]:
+        if not session.permissions.may_work("ecs:ListTasks", cluster, team_of_schedule(state, cluster, name)):
+            raise Failed(f"schedule {name} already exists")
+        return _put(state, cluster, name, replace(schedule, job=job), is_named), None
+
+    await store(session, prepared, decide)
+    await session.warn_no_scheduler(for_jobs=True)
+    return _row(_find(session, (await session.feed()).state, cluster, name))
+
+
+def _timed(expression: str, timezone: str, overlap: str, deadline: int) -> Schedule:
+    """Return a schedule that lacks only its target. Raises ``Misused``."""
+    if overlap.upper() not in Overlap.__members__:
+        raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
+    now = time.time()
+    schedule = Schedule(
+        expression=expression,
+        timezone=timezone,
+        overlap=Overlap[overlap.upper()],
+        starting_deadline=deadline,
+        delete_after=expression.startswith("at("),
+        created_at=now,
+        changed_at=now,
+    )
+    with validating():
+        check_due(schedule, zone_of)
+    return schedule
+
+
+async def _permitted_to_put(session: Session, cluster: str, name: str) -> ClusterState:
+    with validating():
+        keys.check_name(name, "schedule")
+    exists = (await session.feed()).state.schedule(cluster, name) is not None
+    return await _permitted(session, "UpdateSchedule" if exists else "CreateSchedule", cluster, name)
 
 
 @contextmanager

@@ -27,6 +27,7 @@ from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import definition_of, tags_of
 from cluster import keys, offers, sandbox
+from cluster.confinement import owner_of
 from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.common import put_if
 from cluster.offers.shares import set_share
@@ -75,6 +76,14 @@ class Prepared:
     """By step. One that the job brings along has revision 0."""
     needs_share: bool
     """Whether an operator named a team that has none yet."""
+    payer: Payer
+
+    def own_name(self) -> str:
+        """Return the job's name; for a tenant, which owns only what is named after it, ``TEAM-NAME``."""
+        name, payer = self.job.name, self.payer
+        return (
+            f"{payer.team}-{name}" if payer.confined and owner_of(name, payer.tenants) != payer.team else name
+        )
 
 
 async def prepare(session: Session, cluster: str, submission: Submission, owner: str = "") -> Prepared:
@@ -102,7 +111,7 @@ async def prepare(session: Session, cluster: str, submission: Submission, owner:
     job = replace(
         submission.job(), steps=tuple(steps), team=payer.team, owner=permissions.who.name or owner[:255]
     )
-    return Prepared(cluster, job, used, needs_share)
+    return Prepared(cluster, job, used, needs_share, payer)
 
 
 async def store(

@@ -100,7 +100,7 @@ def definitions(state: ClusterState, before: float, now: float) -> Iterator[Offe
     highest revision of a family leaves a placeholder, so that its number is not used again. A deletion that
     a wrong clock dated in the future counts as past.
     """
-    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB):
+    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB, Kind.JOB_TEMPLATE):
         return
     named: set[str] | None = None
     for at, is_highest in state.deleted_definitions():
@@ -124,7 +124,7 @@ def job_definitions(state: ClusterState, now: float) -> Iterator[Offer]:
     A submission that reuses a definition clears the mark, and is conditional on the record. So one of the two
     offers is rejected, or the job is in the state from which the next step is decided.
     """
-    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB):
+    if state.has_invalid(Kind.TASK, Kind.SERVICE, Kind.QUEUE, Kind.SCHEDULE, Kind.JOB, Kind.JOB_TEMPLATE):
         return
     named: set[str] | None = None
     for at in (at for family in state.family_names() for at in state.revisions(family)):
@@ -147,11 +147,10 @@ def job_definitions(state: ClusterState, now: float) -> Iterator[Offer]:
 
 
 def named_definitions(state: ClusterState) -> Iterator[str]:
-    """Yield the task definitions of all services, jobs, queued runs and schedules."""
+    """Yield the task definitions of all services, jobs, templates, queued runs and schedules."""
     for cluster in state.cluster_names():
-        yield from (
-            step.run.task_definition for at in state.jobs(cluster).values() for step in at.record.steps
-        )
+        for at in (*state.jobs(cluster).values(), *state.templates(cluster).values()):
+            yield from (step.run.task_definition for step in at.record.steps)
         for view in state.services(cluster):
             if view.service.status is not ServiceStatus.INACTIVE:
                 yield view.service.task_definition

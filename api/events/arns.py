@@ -18,6 +18,7 @@ class Sink(Enum):
     TASK = "ecs", "cluster/", r"[A-Za-z0-9_-]{1,255}"
     QUEUE = "sqs", "", r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo"
     WEBHOOK = "events", "api-destination/", NAME
+    TEMPLATE = "synod", "job-template/", r"[A-Za-z0-9_-]{1,255}/[A-Za-z0-9_-]{1,255}"
 
 
 def sink_of(arn: str) -> tuple[Sink | None, str]:
@@ -35,6 +36,10 @@ def rule_arn(arns: Arns, name: str) -> str:
 
 def webhook_arn(arns: Arns, name: str) -> str:
     return arns.arn("events", f"api-destination/{name}")
+
+
+def template_arn(arns: Arns, cluster: str, name: str) -> str:
+    return arns.arn("synod", f"job-template/{cluster}/{name}")
 
 
 def bus_arn(arns: Arns) -> str:

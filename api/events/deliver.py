@@ -17,13 +17,14 @@ from api.events.arns import Sink, rule_arn, sink_of
 from api.events.retries import Undelivered
 from api.events.store import WEBHOOK_TABLE
 from api.events.targets import dead_letter_arn
+from api.events.templates import job_for_event
 from api.events.timing import started_by
 from api.sqs.replica import queues_of
 from cluster import keys, offers
 from cluster.iam.resource_policies import from_service
 from cluster.messages.offers import is_full, send
 from cluster.messages.records import MESSAGE_BYTES_MAX, QUEUES, Attribute, Message, Queue, queue_key
-from cluster.records.events import Delivery, Endpoint, Rule, Webhook, webhook_key
+from cluster.records.events import Delivery, Endpoint, Rule, TargetPayer, Webhook, webhook_key
 from cluster.records.jobs import Job
 from cluster.state import At, ClusterState
 from cluster.targets import address_of
@@ -56,7 +57,12 @@ class Courier:
         sink, name = sink_of(self.target["Arn"])
         if sink is Sink.QUEUE:
             return await self._to_queue(name, batch)
-        await (self._run_task(batch[0]) if sink is Sink.TASK else self._to_webhook(name, batch[0]))
+        if sink is Sink.TASK:
+            await self._run_task(batch[0])
+        elif sink is Sink.TEMPLATE:
+            await self._run_job(name, batch[0])
+        else:
+            await self._to_webhook(name, batch[0])
         return 1
 
     async def give_up(self, at: At[Delivery]) -> None:
@@ -141,6 +147,11 @@ class Courier:
         if inputs.depends_on_event(self.target) and (others := documents.load(payload).keys() - FROM_EVENTS):
             raise Undelivered(f"{min(others)} can only be overridden by a constant Input", is_final=True)
         await self._submit(at, state, cluster, job_of_run(run, f"rule-{delivery.rule}"))
+
+    async def _run_job(self, template: str, at: At[Delivery]) -> None:
+        event, state = self._read(at.record)[1] or at.record.event, await self.api.live.latest()
+        job = job_for_event(state, template, self.rule.payers.get(self.target["Id"], TargetPayer()), event)
+        await self._submit(at, state, template.partition("/")[0], job)
 
     async def _submit(self, at: At[Delivery], state: ClusterState, cluster: str, job: Job) -> None:
         """Submit a job, in the offer that takes its delivery out of the outbox."""

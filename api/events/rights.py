@@ -12,6 +12,7 @@ from api.ecs.calls import Call
 from api.events.arns import Sink, bus_arn, rule_arn, sink_of, webhook_arn
 from api.events.store import rule_name
 from api.events.targets import dead_letter_arn
+from api.events.templates import needs_of_template
 
 
 def on_rule(call: Call) -> Iterator[Need]:
@@ -21,8 +22,11 @@ def on_rule(call: Call) -> Iterator[Need]:
 def on_targets(call: Call) -> Iterator[Need]:
     yield from on_rule(call)
     for target in call.get("Targets"):
-        if sink_of(target["Arn"])[0] is Sink.TASK:
+        sink, name = sink_of(target["Arn"])
+        if sink is Sink.TASK:
             yield from needs_of(call, target)
+        elif sink is Sink.TEMPLATE:
+            yield from needs_of_template(call, name)
         for sink, name in map(sink_of, (target["Arn"], dead_letter_arn(target))):
             if sink is Sink.QUEUE:
                 yield Need("sqs:SendMessage", call.arns.arn("sqs", name))

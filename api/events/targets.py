@@ -14,6 +14,7 @@ from api.ecs.as_target import ECS_PARAMETERS, ECS_PARAMETERS_STORED, TARGET_UNEN
 from api.ecs.calls import Call
 from api.events import inputs, store
 from api.events.arns import Sink, sink_of
+from api.events.templates import payer_of_template, visible_template
 from cluster.messages.records import queue_key
 from cluster.records.events import Rule, TargetPayer, webhook_key
 
@@ -79,18 +80,21 @@ def foreign_member(target: Mapping[str, Any]) -> str:
 
 def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
     """Return who is charged for what it starts. Raises ``ValueError`` or ``ApiError``."""
-    sink, _ = sink_of(target["Arn"])
+    sink, name = sink_of(target["Arn"])
     if sink is None:
-        raise ValueError("Arn must name an ECS cluster, an SQS queue or a webhook (`synod webhook list`).")
-    if name := foreign_member(target):
-        raise ValueError(f"{name} is not supported for this target.")
+        raise ValueError(
+            "Arn must name an ECS cluster, an SQS queue or a webhook (`synod webhook list`),"
+            " or a job template (`synod job template list`)."
+        )
+    if member := foreign_member(target):
+        raise ValueError(f"{member} is not supported for this target.")
     if dead_letter_arn(target) and sink_of(dead_letter_arn(target))[0] is not Sink.QUEUE:
         raise ValueError("DeadLetterConfig.Arn must name an SQS queue.")
     inputs.check(target)
     if sink is Sink.TASK:
         _, run = run_of(call, target, "")
         return TargetPayer(team=run.team, confined=run.confined)
-    return TargetPayer()
+    return payer_of_template(call, name) if sink is Sink.TEMPLATE else TargetPayer()
 
 
 async def _missing(call: Call, target: Mapping[str, Any]) -> str:
@@ -99,6 +103,8 @@ async def _missing(call: Call, target: Mapping[str, Any]) -> str:
             return f"Queue {name} does not exist."
         if sink is Sink.WEBHOOK and not await call.api.journal.get(webhook_key(name)):
             return f"Webhook {name} does not exist: an operator adds it with `synod webhook add`."
+        if sink is Sink.TEMPLATE and not visible_template(call, name):
+            return f"Job template {name} does not exist: store it with `synod job template add`."
     return ""
 
 

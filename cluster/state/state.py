@@ -596,6 +596,10 @@ class ClusterState:
             open=self.records(Kind.OPEN_ATTEMPT, cluster, job_id),
         )
 
+    def templates(self, cluster: str) -> Mapping[str, At[Job]]:
+        """Return the job templates, by name, in order."""
+        return self.records(Kind.JOB_TEMPLATE, cluster)
+
     def shares(self, cluster: str) -> Mapping[str, At[Share]]:
         """Return the share of each team that has one, in order."""
         return self.records(Kind.SHARE, cluster)

@@ -21,7 +21,7 @@ DEADLINE_S_MAX = 366 * 86_400
 
 @click.group(epilog=examples('synod cron add "0 3 * * *" -- ./backup.sh', "synod cron list"))
 def cron() -> None:
-    """Run tasks on a schedule.
+    """Run tasks and jobs on a schedule.
 
     A run that is due is queued until there is capacity. Each runs once, however many schedulers there are,
     and none is lost while they are down.
@@ -33,6 +33,7 @@ def cron() -> None:
         'synod cron add "0 3 * * *" --timezone Europe/Berlin -- ./backup.sh',
         'synod cron add "rate(5 minutes)" --name probe --overlap forbid -- ./probe.sh',
         'synod cron add "cron(0 18 ? * MON-FRI *)" --definition report',
+        'synod cron add "@daily" --job nightly.yaml --overlap forbid',
         'synod cron add "at(2030-01-31T03:00:00)" -- ./once.sh',
     )
 )
@@ -41,6 +42,7 @@ def cron() -> None:
 @click.argument("command", nargs=-1)
 @option("--name", default="", help="Name of the schedule.  [default: derived from the command]")
 @option("--definition", default="", help="Task definition to run instead of a command: FAMILY[:REVISION].")
+@option("--job", "job_file", default="", metavar="FILE", help="Job to submit instead; the file is read now.")
 @option("--timezone", default="UTC", metavar="ZONE", help="Time zone, such as Europe/Berlin.")
 @option(
     "--overlap",
@@ -58,22 +60,31 @@ def cron() -> None:
 @option("--count", type=click.IntRange(1, 200), default=1, help="Tasks per run.")
 @command_options
 @team_option
-def add(target: AnyTarget, command: tuple[str, ...], definition: str, cluster_name: str, **how: Any) -> None:
+def add(
+    target: AnyTarget, command: tuple[str, ...], definition: str, job_file: str, cluster_name: str, **how: Any
+) -> None:
     """Create or update a schedule.
 
     Runs COMMAND whenever EXPRESSION is due: five fields as in crontab, or AWS's rate(…), cron(…) or at(…).
     An existing --name is updated.
     """
-    if bool(command) is bool(definition):
-        raise misuse("expected either a command after --, or --definition")
+    if sum(map(bool, (command, definition, job_file))) != 1:
+        raise misuse("expected either a command after --, or --definition, or --job")
+    source = click.get_current_context().get_parameter_source
     for name, flag in {"environment": "--env", "cpu": "--cpu", "memory": "--memory"}.items():
-        if (
-            definition
-            and click.get_current_context().get_parameter_source(name) is not ParameterSource.DEFAULT
-        ):
-            raise misuse(f"{flag} is for a command: a task definition has its own")
-    params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
-    row = call(target, "synod", "PutSchedule", params)
+        if not command and source(name) is not ParameterSource.DEFAULT:
+            raise misuse(f"{flag} is for a command: a {'job' if job_file else 'task definition'} has its own")
+    if job_file:
+        from synod.cli.job import submission_params
+
+        if source("count") is not ParameterSource.DEFAULT:
+            raise misuse("--count cannot be combined with --job: its steps have their own")
+        params = {name: how[name] for name in ("name", "expression", "timezone", "overlap", "deadline")}
+        params |= submission_params(job_file, team=how.get("team") or None)
+        row = call(target, "synod", "PutJobSchedule", {"cluster": cluster_name, **params})
+    else:
+        params = {"cluster": cluster_name, "command": command, "definition": definition, **how}
+        row = call(target, "synod", "PutSchedule", params)
     emit(
         target.as_json,
         row,

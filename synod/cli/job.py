@@ -25,6 +25,7 @@ from synod.cli.failures import (
     unwrap,
     validating,
 )
+from synod.cli.job_template import template
 from synod.cli.options import examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
 
@@ -47,6 +48,9 @@ def job() -> None:
     """
 
 
+job.add_command(template)
+
+
 def load_job(file: str) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
     from synod.apply.read import FILE_BYTES_MAX
@@ -56,6 +60,12 @@ def load_job(file: str) -> Submission:
     path = Path("job" if file == "-" or file.startswith("/dev/") else file)
     with validating():
         return read_job(data, source, str(path.parent.resolve() / path.name))
+
+
+def submission_params(file: str, **changes: Any) -> Json:
+    """Return the parameters by which an operation gets a file's job. Changes that are None do not count."""
+    submission = replace(load_job(file), **{key: it for key, it in changes.items() if it is not None})
+    return {"submission": submission.to_params(), "owner": user_name()}
 
 
 def user_name() -> str:
@@ -82,8 +92,7 @@ def run_job(target: AnyTarget, file: str, wait: bool, cluster_name: str, **chang
 
     It is submitted whole, or refused with the line and the cause. Ctrl-C leaves it running.
     """
-    submission = replace(load_job(file), **{key: it for key, it in changes.items() if it is not None})
-    params = {"submission": submission.to_params(), "owner": user_name(), "wait": wait}
+    params = {**submission_params(file, **changes), "wait": wait}
     return _run(target, "SubmitJob", cluster_name, params, "was submitted")
 
 

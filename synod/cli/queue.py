@@ -33,8 +33,8 @@ def queue(target: AnyTarget, cluster_name: str) -> None:
     emit_table(target.as_json, {"cluster": cluster_name, **result}, columns, rows, right=("priority",))
     if result["holds"] and not target.as_json:
         click.echo()
-        columns = ("held on", "for", "tasks", "cpu", "memory", "until")
-        table(columns, map(_hold_cells, result["holds"]), right=("tasks", "cpu", "memory"))
+        held = ("held on", "for", "tasks", "cpu", "memory", "until")
+        table(held, map(_hold_cells, result["holds"]), right=("tasks", "cpu", "memory"))
 
 
 def _hold_cells(hold: Json) -> tuple[object, ...]:

@@ -1,4 +1,4 @@
-"""The operations of ``run --wait-for-capacity``, ``queue`` and ``unqueue``, with a real agent on virtual time."""
+"""``run --wait-for-capacity``, ``queue`` and ``unqueue``, with a real agent on virtual time."""
 
 from contextlib import asynccontextmanager
 
@@ -35,7 +35,7 @@ class Caller(Session):
     def note(self, line):
         self.notes.append(line)
 
-    context = invoke = log_reader = None
+    context = invoke = log_reader = agent_access = None
 
     async def __call__(self, operation, **params):
         result = await self.call("synod", operation, {"cluster": CLUSTER, **params})
@@ -104,7 +104,7 @@ async def test_one_name_removes_450_tasks_and_leaves_those_that_run(tmp_path, au
         await here.journal.offer(offers.enqueue(CLUSTER, stored, QueuedRun(task_definition="run-x", count=2)))
         listed = await Caller(here)("ListQueue")
         job, old = listed["runs"]
-        assert job.keys() == old.keys() | {"placed"} and old["run"] == stored
+        assert job.keys() == old.keys() | {"placed", "owner", "startedBy"} and old["run"] == stored
         assert (job["count"], job["owner"], job["priority"]) == (448, "ann", 3)
         assert sorted(job["placed"]) == sorted(task for task, _ in runtime.starts)
         shown = [(row["name"], row["begun"], row["total"]) for row in listed["waiting"]]

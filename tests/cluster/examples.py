@@ -149,6 +149,10 @@ RECORDS: dict[bytes, Any] = {
             {"name": "b", "run": {"taskDefinition": "web:1", "count": 4}, "after": [{"step": "a"}]},
         ],
     },
+    Kind.JOB_TEMPLATE.key(C, "t"): {
+        "name": "t",
+        "steps": [{"name": "a", "run": {"taskDefinition": "web:1", "count": 1}}],
+    },
     keys.job_status(C, "j"): {"state": "RUNNING", "startedAt": THEN},
     Kind.STEP.key(C, "j", "a"): {"begun": "0-2", "succeeded": "0", "highestAttempt": 1, "startedAt": THEN},
     keys.open_attempt(C, "j", "t1"): {

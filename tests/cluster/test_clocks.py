@@ -13,10 +13,10 @@ from agent.decide.model import ContainerState
 from agent.decide.stamps import Stamps
 from api.events import timing
 from api.sqs.replica import Queues
-from cluster import keys, offers
+from cluster import keys
 from cluster.messages.offers import Stored
 from cluster.messages.records import Envelope, Queue, Sent
-from cluster.processes import warnings
+from cluster.processes import lacks_job_scheduler, warnings
 from cluster.records import Overlap, RunState, ScheduleProgress
 from cluster.records.events import Fired, Rule
 from cluster.state import At
@@ -154,6 +154,7 @@ def test_only_a_scheduler_counts_as_one(role, is_listed):
 def test_a_process_is_missing_only_if_the_nodes_asked_would_know_of_it(facts, names):
     status = replace(said(1), **{"leader": 1, "uptime_s": 60.0, "time_ms": int(NOW * 1000), **facts})
     assert [warning.name for warning in warnings([status], NOW)] == names
+    assert lacks_job_scheduler([status]) is bool(names), "one of an earlier release does not count"
 
 
 @pytest.mark.parametrize("changed_at", [NOW, AHEAD])

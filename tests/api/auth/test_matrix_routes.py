@@ -43,7 +43,7 @@ OTHERWISE = {
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
-    ".*/synod/Wait(Tasks|Job)": READERS,
+    ".*/synod/Wait(Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
     RESET: {"admin"},
 }

@@ -47,6 +47,8 @@ REFUSES = {
     "job run job.yaml": "job.yaml:1: tasks.a: TaskDefinition not found",
     "job cancel nightly": "has no job nightly",
     "job retry nightly": "has no job nightly",
+    "job template add nothing.yaml": "cannot read nothing.yaml",
+    "job template rm nightly": "has no job template nightly",
     "cron add @daily --definition run-ture": "did you mean run-true:1?",
     "cron add @daily --cluster-name defualt -- true": "did you mean default?",
     "quota set data --cluster-name defualt": "did you mean default?",

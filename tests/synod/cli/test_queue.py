@@ -126,3 +126,26 @@ def test_held_room_is_shown():
     claimant = "job/large-1/run"
     hold = Hold(claimant=claimant, tasks=2, cpu=512, memory=64, held_until=1.0).to_map()
     assert _hold_cells({"instance": "i-1", **hold}) == ("i-1", claimant, 2, 1024, 128, "tasks there finish")
+
+
+def test_a_job_file_is_scheduled_or_stored_as_it_is_now(synod, tmp_path):
+    file = tmp_path / "etl.yaml"
+    file.write_text(f"tasks:\n  a: {{command: 'echo $SYNOD_SCHEDULED_TIME >>{tmp_path}/ran'}}\n")
+    due = f"{datetime.now(UTC) + timedelta(seconds=3):%Y-%m-%dT%H:%M:%S}"
+    times = ("cron", "add", "@yearly", "--job", str(file))
+    for more, named in (
+        (("--count", "2"), "--count cannot"),
+        (("--cpu", "2"), "a job has"),
+        (("x",), "either"),
+    ):
+        refused = synod(*times, *more)
+        assert refused.code == 64 and named in refused.err
+    while (added := synod("cron", "add", f"at({due})", "--job", str(file))).code:
+        assert "never due" in added.err  # the machine is slow
+        due = f"{datetime.now(UTC) + timedelta(seconds=10):%Y-%m-%dT%H:%M:%S}"
+    arn = synod("job", "template", "add", str(file), "--json").json["arn"]
+    file.unlink()
+    until(lambda: synod("cron", "runs", "etl").code, "it has succeeded, and is deleted")
+    assert (tmp_path / "ran").read_text() == f"{due}Z\n"
+    assert arn in synod("job", "template", "list").out
+    assert synod("job", "template", "rm", "etl").out == "template etl is deleted\n"

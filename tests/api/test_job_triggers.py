@@ -1,0 +1,143 @@
+"""Schedules and rules that start jobs from files, behind the API's gate, on virtual time."""
+
+import json
+
+import pytest
+import trio
+
+from api.commands import templates
+from api.ecs.deleted import job_definitions
+from cluster.records.events import DEAD, Delivery
+from journal.offers import prefix_range
+from schedulers.schedule.decide import decide
+from schedulers.schedule.zones import zone_of
+from synod.jobs.file import read_job
+from tests.agent.world import CLUSTER
+from tests.support.api.tenants import Refused, shared_cluster
+
+TIMES = {"expression": "rate(1 minute)", "timezone": "UTC", "overlap": "allow", "deadline": 60}
+CANCELLED = {"detail-type": ["Job State Change"], "detail": {"jobName": ["flaky"], "state": ["CANCELLED"]}}
+
+
+def job(name="report", head="", more=""):
+    steps = f"{{a: {{image: x, cpu: 100, memory: 10{more}}}, b: {{image: x, after: [a]}}}}"
+    return read_job(f"{head}\ntasks: {steps}".encode(), name, f"/{name}.yaml").to_params()
+
+
+def named(it, name):
+    return [at.record for at in it.state.jobs(CLUSTER).values() if at.record.name == name]
+
+
+async def rule(it, caller, name, arn, **more):
+    await it.aws(caller, "events:PutRule", Name=name, EventPattern=json.dumps(CANCELLED))
+    targets = [{"Id": "t", "Arn": arn, **more}]
+    return (await it.aws(caller, "events:PutTargets", Rule=name, Targets=targets))["FailedEntries"]
+
+
+async def cause_event(it, caller):
+    flaky = (await it.command(caller, "SubmitJob", submission=job("flaky")))["job"]
+    await it.command(caller, "CancelJob", job=flaky)
+    await trio.sleep(15)
+    return flaky
+
+
+async def dead_letters(it):
+    return [
+        Delivery.unpack(at.value).error for _, at in (await it.here.journal.scan(*prefix_range(DEAD))).items
+    ]
+
+
+async def test_a_schedule_submits_its_job_as_its_author(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        row = await it.command("data", "PutJobSchedule", **TIMES, submission=job())
+        assert (row["name"], row["runs"]) == ("data-report", "job report")
+        assert not (await it.command("zebra", "ListSchedules"))["schedules"]
+        await it.command("data", "PutJobSchedule", **TIMES, submission=job())
+        for caller, params, why in (
+            ("data", {"submission": job(head="priority: 1")}, "already exists"),
+            ("zebra", {"submission": job(), "name": "data-report"}, "not authorized"),
+            ("zebra", {"submission": job(head="team: data")}, "not a member of team data"),
+            (
+                "data",
+                {"submission": job(more=", container: {privileged: true}"), "name": "data-x"},
+                "privileged",
+            ),
+        ):
+            with pytest.raises(Refused, match=why):
+                await it.command(caller, "PutJobSchedule", **TIMES, **params)
+
+        view = it.state.schedule(CLUSTER, "data-report")
+        assert not list(job_definitions(it.state, 0.0)), "its definitions are in use"
+        await it.here.journal.offer(decide(view, it.state, view.schedule.created_at + 61, zone_of).offer)
+        [run] = (await it.command("data", "ListRuns", name="data-report"))["runs"]
+        shown = await it.command("data", "DescribeJob", job=run["job"])
+        assert (run["state"], shown["team"], shown["owner"]) == ("WAITING", "data", "data")
+        assert shown["source"] == "schedule/data-report"
+        assert all(step.run.confined for step in named(it, "report")[0].steps)
+
+
+async def test_a_rule_submits_a_template_once_for_each_event_that_its_author_sees(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
+        assert arn.endswith(f":job-template/{CLUSTER}/data-report")
+        assert not list(job_definitions(it.state, 0.0)), "its definitions are in use"
+        assert not await rule(it, "data", "data-r", arn, InputPath="$.detail")
+        await cause_event(it, "zebra")
+        flaky = await cause_event(it, "data")
+        assert not await dead_letters(it)
+        [started] = named(it, "report")
+        assert (started.team, started.owner, started.source) == ("data", "data", "events-rule/data-r")
+        assert json.loads(started.environment["SYNOD_EVENT"])["jobId"] == flaky
+
+
+async def test_a_team_neither_sees_nor_uses_nor_changes_the_template_of_another(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
+        assert not (await it.command("zebra", "ListTemplates"))["templates"]
+        assert "does not exist" in (await rule(it, "zebra", "zebra-r", arn))[0]["ErrorMessage"]
+        with pytest.raises(Refused, match="has no job template data-report, nor any other"):
+            await it.command("zebra", "DeleteTemplate", name="data-report")
+        with pytest.raises(Refused, match="must be named zebra"):
+            await it.command("zebra", "PutTemplate", submission=job(), name="data-report")
+        await it.command("admin", "PutTemplate", submission=job(), name="zebra-taken")
+        with pytest.raises(Refused, match="you may not change it"):
+            await it.command("zebra", "PutTemplate", submission=job(), name="zebra-taken")
+        await it.command("admin", "PutTemplate", submission=job(head="team: data"), name="data-report")
+        with pytest.raises(Refused, match="only an operator can target it"):
+            await rule(it, "data", "data-r", arn)
+
+
+async def test_what_cannot_be_submitted_is_a_dead_letter_that_says_why(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        arn = (await it.command("data", "PutTemplate", submission=job()))["arn"]
+        assert not await rule(it, "data", "data-r", arn, Input=json.dumps("é" * 5_000, ensure_ascii=False))
+        await cause_event(it, "data")
+        await it.command("admin", "PutTemplate", submission=job(), name="data-report")
+        await cause_event(it, "data")
+        await it.command("admin", "DeleteTemplate", name="data-report")
+        await cause_event(it, "data")
+        too_large, replaced, deleted = await dead_letters(it)
+        assert "takes 8192 bytes, not 10002" in too_large and "changed its team" in replaced
+        assert "does not exist" in deleted and not named(it, "report")
+
+
+async def test_a_team_has_only_so_many_templates(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr(templates, "TEMPLATES_MAX", 1)
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        for caller in ("data", "data", "zebra"):
+            await it.command(caller, "PutTemplate", submission=job())
+        with pytest.raises(Refused, match="at most 1 job templates"):
+            await it.command("data", "PutTemplate", submission=job("other"))
+
+
+async def test_a_team_sees_and_removes_only_its_own_jobs_in_the_queue(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        own = (await it.command("data", "SubmitJob", submission=job()))["job"]
+        listed = await it.command("data", "ListQueue")
+        assert [(row["name"], row["team"]) for row in listed["waiting"]] == [
+            (f"{own}/{s}", "data") for s in "ab"
+        ]
+        assert listed["waiting"][1]["reason"] == "after a" and not listed["runs"]
+        assert not (await it.command("zebra", "ListQueue"))["waiting"]
+        assert not (await it.command("zebra", "DequeueRuns", runs=[own]))["taken"]
+        assert list((await it.command("data", "DequeueRuns", runs=[own]))["taken"]) == [own]
