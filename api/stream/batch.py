@@ -54,7 +54,7 @@ def changes(
     state: ClusterState, job: find.BatchJob, was: Before, arns: BatchArns
 ) -> Iterator[dict[str, Any]]:
     """Yield the details of a job's events: those of its children, then its own."""
-    statuses, moved = statuses_of(state, job.view), []
+    statuses, moved = statuses_of(state, job.view), list[find.BatchJob]()
     if job.is_parent and was.statuses:
         placed = (
             statuses[Status.STARTING] | statuses[Status.RUNNING] | sum(1 << index for index in was.placed)
