@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from api.aws.errors import invalid, shortened
-from api.batch.calls import Json, record_of, refuse
+from api.batch.checks import Json, record_of, refuse
 from cluster.records import ContainerDefinition, ContainerOverride, TaskDefinition
 from cluster.records.logs import AWSLOGS
 

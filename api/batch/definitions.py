@@ -11,7 +11,8 @@ from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
 from api.batch import containers, find
 from api.batch.arns import DEFINITION, check_new_name, numbered
-from api.batch.calls import NAMED_MAX, Call, Json, record_of, refuse, unsupported
+from api.batch.calls import NAMED_MAX, Call
+from api.batch.checks import Json, record_of, refuse, unsupported
 from api.ecs.log_groups import check_log_options
 from api.ecs.run_task import ALWAYS_EXEC
 from cluster import offers

@@ -1,4 +1,4 @@
-"""Finds Batch's resources in the state."""
+"""Finds Batch's resources in the state. PURE."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from cluster.records import ClusterStatus
 from cluster.records.batch import BatchSubmission, JobDefinition, JobQueue, SchedulingPolicy, definition_id
 from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState, JobView
-from cluster.update import SetAside
 from journal.types import Revision
 
 DEFAULT_QUEUE = "default"
@@ -105,7 +104,8 @@ def queues(state: ClusterState) -> Mapping[str, At[JobQueue]]:
 def require_queue(state: ClusterState, given: str) -> tuple[str, At[JobQueue]]:
     name = name_of(QUEUE, given)
     if name == DEFAULT_QUEUE and (why := state.invalid.get(Kind.JOB_QUEUE.key(name))):
-        raise SetAside(Kind.JOB_QUEUE.key(name), why)  # it may have been disabled
+        # It may have been disabled, so it does not count as absent.
+        raise invalid(f"The record of job queue {name} is invalid ({why}). Repair or delete it.")
     if at := queues(state).get(name):
         return name, at
     raise invalid(f"Job queue {shortened(given)} does not exist.")

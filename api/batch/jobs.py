@@ -11,7 +11,8 @@ from api.aws.pages import foreign_token
 from api.aws.parameters import acts_on
 from api.batch import find, present
 from api.batch.arns import DEFINITION, numbered
-from api.batch.calls import NAMED_MAX, Call, Json, refuse, unsupported
+from api.batch.calls import NAMED_MAX, Call
+from api.batch.checks import Json, refuse, unsupported
 from api.batch.find import BatchJob
 from api.batch.rights import may_see, visible_job
 from api.batch.statuses import Status, Statuses, status_of, statuses_of

@@ -10,7 +10,8 @@ from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
 from api.batch import find
 from api.batch.arns import ENVIRONMENT, POLICY, QUEUE, check_new_name, name_of
-from api.batch.calls import NAMED_MAX, Call, Json, check_room, refuse, unsupported
+from api.batch.calls import NAMED_MAX, Call, check_room
+from api.batch.checks import Json, refuse, unsupported
 from api.batch.containers import UNITS_PER_VCPU
 from cluster.kinds import Kind
 from cluster.offers.common import delete_if, put_if

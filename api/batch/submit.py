@@ -8,7 +8,8 @@ from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
 from api.batch import containers, find
 from api.batch.arns import JOB, check_new_name
-from api.batch.calls import Call, Json, record_of, refuse, unsupported
+from api.batch.calls import Call
+from api.batch.checks import Json, record_of, refuse, unsupported
 from api.batch.definitions import NO_CONSUMABLES, ONE_CONTAINER, SETTINGS
 from api.batch.rights import to_run_in, visible_job
 from api.ecs.log_groups import check_log_groups

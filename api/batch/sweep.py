@@ -1,4 +1,4 @@
-"""Deletes deregistered job definitions with their task definitions, once nothing refers to them. PURE.
+"""Deletes deregistered job definitions with their task definitions, once nothing refers to them.
 
 Some tools register a definition for every job, so nothing of one may stay behind, not even its name.
 """

@@ -10,7 +10,8 @@ from api.aws import tags
 from api.aws.parameters import acts_on
 from api.batch import find
 from api.batch.arns import DEFINITION, JOB, QUEUE, tagged_by
-from api.batch.calls import Call, Json, unsupported
+from api.batch.calls import Call
+from api.batch.checks import Json, unsupported
 from api.batch.jobs import require_job
 from cluster import keys
 from cluster.kinds import Kind
