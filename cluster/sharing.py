@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 from cluster.keys import PRIORITY_MAX
@@ -33,7 +34,7 @@ class Rank(NamedTuple):
     waiting_since: float
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Standing:
     """What a team has, and is entitled to."""
 
@@ -48,11 +49,11 @@ class Standing:
         """Return the largest part that it has of any resource, from 0 to 1."""
         return _largest_part(self.used, self.total)
 
-    @property
+    @cached_property
     def weighted(self) -> float:
         return round(self.dominant / self.share.weight, _DIGITS)
 
-    @property
+    @cached_property
     def is_within_guarantee(self) -> bool:
         """A resource that a guarantee does not name is guaranteed in the same proportion as those that it
         does: otherwise a guarantee of CPU would cover all memory."""

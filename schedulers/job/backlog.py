@@ -5,10 +5,10 @@ It is a cache: a new one that is told of every source comes to the same demands.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
+from typing import TypeVar
 
 from sortedcontainers import SortedKeyList, SortedList
 
@@ -18,6 +18,7 @@ from cluster.state import ClusterState, JobView
 from schedulers.job.collect import collecting
 from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import JOB, JobDraft, priority_of
+from schedulers.job.peers import Peers, peers_of
 from schedulers.job.runs import RUN, RunDraft
 from schedulers.job.services import SERVICE, ServiceDraft
 from schedulers.job.turns import Lane, LaneKey
@@ -31,6 +32,8 @@ INHERITED_FROM_MAX = 200
 OWNERS_REMEMBERED_MAX = 10_000
 """The one that was served longest ago is forgotten: it goes first either way."""
 
+_Key = TypeVar("_Key")
+
 
 @dataclass(slots=True)
 class _Entry:
@@ -40,6 +43,8 @@ class _Entry:
     wake_at: float = inf
     team: str = ""
     preemptible: dict[str, int] = field(default_factory=dict)
+    peers: list[Peers] | None = None
+    """Worked out when a search first asks."""
     waits_for: frozenset[str] = frozenset()
     """Other jobs."""
     ended_at: float | None = None
@@ -58,8 +63,8 @@ class Backlog:
         """Sources that must be looked at again."""
         self.served: dict[tuple[str, str], int] = {}
         """By team and owner, a number that is higher the later they were given a task."""
-        self.preemptible: Counter[tuple[str, int]] = Counter()
-        """How many steps of each team and priority have tasks that could be preempted."""
+        self.preemptible: dict[tuple[str, int], set[str]] = {}
+        """By team and priority, the jobs that have tasks which could be preempted."""
         self.has_deferred = False
         """Whether the last round left its turns to this one."""
         self._entries: dict[str, _Entry] = {}
@@ -119,10 +124,14 @@ class Backlog:
         entry = self._entries.get("/".join(claimant.split("/")[:2]))
         return [demand for _, demand in entry.demands if demand.claimant == claimant] if entry else []
 
-    def preemptible_priority(self, job: str, step: str) -> int | None:
-        """Return the priority of a step whose tasks may be preempted, else None."""
-        entry = self._entries.get(JOB + job)
-        return entry.preemptible.get(step) if entry else None
+    def peers(self, state: ClusterState, team: str, priority: int) -> Iterator[Peers]:
+        """Yield the tasks of a team and priority that could be preempted."""
+        for source in sorted(self.preemptible[team, priority]):
+            entry = self._entries[source]
+            if entry.peers is None:
+                view = state.job(self.cluster, source.removeprefix(JOB))
+                entry.peers = peers_of(state, view, entry.preemptible) if view else []
+            yield from (each for each in entry.peers if each.priority == priority)
 
     def due(self, now: float) -> list[str]:
         """Return the sources to look at. They stay due until they are ``remember``ed."""
@@ -244,13 +253,11 @@ class Backlog:
         else:
             for task in entry.attempts:
                 self._of_task.pop(task, None)
-        for priority in entry.preemptible.values():
-            self.preemptible[entry.team, priority] += by
-            if not self.preemptible[entry.team, priority]:
-                del self.preemptible[entry.team, priority]
+        for priority in set(entry.preemptible.values()):
+            _link(self.preemptible, (entry.team, priority), source, is_added=by > 0)
 
 
-def _link(table: dict[str, set[str]], key: str, source: str, *, is_added: bool) -> None:
+def _link(table: dict[_Key, set[str]], key: _Key, source: str, *, is_added: bool) -> None:
     sources = table.setdefault(key, set())
     (sources.add if is_added else sources.discard)(source)
     if not sources:

@@ -12,10 +12,9 @@ from cluster.records.shares import Amounts
 from cluster.sharing import total_of
 from schedulers.job.backlog import Backlog
 from schedulers.job.draft import JOB
-from schedulers.job.round import TASKS_MAX, InVain, Round
+from schedulers.job.round import TASKS_MAX, InVain, Round, SearchKey
 from schedulers.job.runs import RUN, owner_of
 from schedulers.job.services import SERVICE
-from schedulers.job.turns import LaneKey
 from schedulers.losses import GRACE_S_DEFAULT, Losses
 
 PAUSE_S_PER_ITEM = 10e-6
@@ -37,7 +36,7 @@ class _Memory:
     next_loss_at: float = -inf
     """Monotonic; -inf: an instance has changed."""
     total: Amounts | None = None
-    in_vain: dict[LaneKey, InVain] = field(default_factory=dict)
+    in_vain: dict[SearchKey, InVain] = field(default_factory=dict)
 
 
 class JobController(Controller):

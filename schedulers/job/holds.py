@@ -16,15 +16,18 @@ from cluster import keys, offers
 from cluster.feasible import Judge
 from cluster.keys import Kind
 from cluster.offers.tasks import stopping
+from cluster.query import QueryInvalid
 from cluster.records.jobs import Outcome
-from cluster.records.shares import Hold, Quota, charge_of
-from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.records.shares import Amounts, Hold, Quota, charge_of
+from cluster.sharing import Contender, may_preempt
+from cluster.state import ClusterState, InstanceView
 from journal.offers import Offer, prefix_range
 from schedulers.job.backlog import Backlog
 from schedulers.job.demand import Demand, Source
 from schedulers.job.ledger import Ledger
-from schedulers.job.outcomes import PREEMPTIONS_MAX, STOPS
-from schedulers.job.room import Preemption, Room, Victim, awaiting
+from schedulers.job.outcomes import STOPS
+from schedulers.job.peers import Peers
+from schedulers.job.room import Preemption, Room, Victim, awaiting, can_be_overtaken, claimed_names, has_some
 
 HOLD_AFTER_S = 60.0
 """Smaller tasks may overtake one that finds no room for this long. Then room is held for it."""
@@ -67,7 +70,9 @@ class Holds(Source):
         self.placed_on: set[str] = set()
         """Instances on which this round's other offers place tasks, or release holds."""
         self._new: list[Hold] = []
-        self._victims: dict[tuple[str, ...], Victim | None] = {}
+        self._with_some: dict[tuple[str, ...], list[str]] = {}
+        """By names of resources, the instances that had some of each left when the round first asked."""
+        self._victims: dict[str, Victim] = {}
         for instance, holds in sorted(state.room_held(self._cluster).items()):
             for name, at in sorted(holds.items()):
                 self.of.setdefault(at.record.claimant, []).append(Held(instance, name, at.record))
@@ -132,21 +137,27 @@ class Holds(Source):
     def preempt(self, demand: Demand, source: Source) -> bool:
         """Make room for a demand's next task or gang, if that can be done."""
         yielding = [*self._outranked(demand), *self.waiting_holds(demand.claimant)]
-        yielded: dict[str, dict[str, int]] = {}
+        coming: dict[str, list[Amounts]] = {}
         for each in yielding:
-            there = yielded.setdefault(each.instance, {})
-            there.update({name: there.get(name, 0) + value for name, value in each.hold.amounts.items()})
+            coming.setdefault(each.instance, []).append(each.hold.amounts)
+        for task in self._ledger.leaving.values():
+            coming.setdefault(task.instance, []).append(task.task.claim.numbers())
         if demand.team and demand.team not in self._state.shares(self._cluster):
+            return False
+        for_fairness = self._now >= demand.waiting_since + FAIRNESS_AFTER_S
+        quota = self._quota_soon(demand)
+        has_own = self._exposed.lowest_of_team.get(demand.team, inf) < demand.priority
+        if quota is not None and not quota.allows(demand.charge) and not has_own:
             return False
         room = Preemption(
             judge=Judge(self._ledger.state, demand.need),
             demand=demand,
             standing=self._ledger.standing,
             victim=self._victim,
-            is_leaving=lambda task: task.id in self._ledger.leaving,
-            yielded=yielded,
-            quota=self._quota_soon(demand),
-            for_fairness=self._now >= demand.waiting_since + FAIRNESS_AFTER_S,
+            candidates=self._candidates(demand, for_fairness),
+            coming=coming,
+            quota=quota,
+            for_fairness=for_fairness,
         ).search(self._instances())
         if room is None:
             return False
@@ -171,7 +182,18 @@ class Holds(Source):
             return False
         if any(hold.claimant == demand.claimant for hold in self._new):
             return False
-        return not self._are_all_taken() or any(self._outranked(demand))
+        return (not self._are_all_taken() or any(self._outranked(demand))) and self._can_be_overtaken(demand)
+
+    def _can_be_overtaken(self, demand: Demand) -> bool:
+        """While nothing is free of what it lacks, a hold would gain it nothing."""
+        state, names = self._ledger.state, claimed_names(demand.need.claim)
+        if names not in self._with_some:
+            self._with_some[names] = [it.id for it in state.instances(self._cluster) if has_some(it, names)]
+        views = (state.instance(self._cluster, each) for each in self._with_some[names])
+        try:
+            return can_be_overtaken(Judge(state, demand.need), filter(None, views))
+        except QueryInvalid:  # ``why`` tells
+            return False
 
     def wait(self, demand: Demand, source: Source) -> bool:
         """Hold room for a demand until enough tasks have finished, if any instance can get that far."""
@@ -245,23 +267,37 @@ class Holds(Source):
             left.update({name: left.get(name, 0) + value for name, value in charge.items()})
         return Quota(extra=left)
 
-    def _victim(self, task: TaskView) -> Victim | None:
-        link = task.task.job
-        priority = self._backlog.preemptible_priority(link.job, link.step) if link else None
-        if link is None or priority is None:
+    def _candidates(self, demand: Demand, for_fairness: bool) -> dict[str, list[Peers]]:
+        """Return, by instance, the tasks that would have to give way if they were the only victim."""
+        standing, found = self._ledger.standing, dict[str, list[Peers]]()
+        waiting = Contender(standing(demand.team), demand.charge, demand.priority)
+        for team, priority in sorted(self._backlog.preemptible):
+            smallest = Contender(standing(team), {}, priority)
+            if may_preempt(waiting, smallest, for_fairness=for_fairness):
+                for peers in self._backlog.peers(self._state, team, priority):
+                    if may_preempt(
+                        waiting, smallest._replace(charge=peers.charge), for_fairness=for_fairness
+                    ):
+                        for instance in peers.tasks:
+                            found.setdefault(instance, []).append(peers)
+        return found
+
+    def _victim(self, task_id: str, priority: int) -> Victim | None:
+        if task_id in self._ledger.leaving:
             return None
-        if (link.job, task.id) not in self._victims:
-            view = self._state.job(self._cluster, link.job)
-            step, own = (view.job.step(link.step), view.open.get(task.id)) if view else (None, None)
-            tasks, victim = [task], None
-            if view and step and own and own.record.preemptions < PREEMPTIONS_MAX:
-                if step.gang:
-                    ids = (at.record.task for at in view.open.values() if at.record.step == step.name)
-                    found = filter(None, (self._state.task(self._cluster, each) for each in ids))
-                    tasks = [it for it in found if not it.stopped and it.id not in self._ledger.leaving]
-                victim = Victim(tasks, priority)
-            self._victims.update(((link.job, each.id), victim) for each in tasks)
-        return self._victims[link.job, task.id]
+        if task_id not in self._victims:
+            task = self._state.task(self._cluster, task_id)
+            link = task.task.job if task else None
+            view = self._state.job(self._cluster, link.job) if link else None
+            if task is None or link is None or view is None:
+                return None
+            tasks, step = [task], view.job.step(link.step)
+            if step and step.gang:
+                ids = (at.record.task for at in view.open.values() if at.record.step == step.name)
+                found = filter(None, (self._state.task(self._cluster, each) for each in ids))
+                tasks = [it for it in found if not it.stopped and it.id not in self._ledger.leaving]
+            self._victims.update(dict.fromkeys((each.id for each in tasks), Victim(tasks, priority)))
+        return self._victims[task_id]
 
     @cached_property
     def _exposed(self) -> _Exposed:

@@ -5,17 +5,19 @@ Only amounts count: a task that waits for a port or for a constraint gets no roo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from itertools import islice
 
 from cluster.feasible import Judge
-from cluster.records import Capacity
+from cluster.records import Capacity, Claim
 from cluster.records.common import RESOURCE_FIELD
 from cluster.records.shares import Amounts, Quota, charge_of
 from cluster.sharing import Contender, Standing, may_preempt
 from cluster.state import InstanceView, TaskView
 from schedulers.job.demand import Demand
+from schedulers.job.peers import Peers
 
 CHOICES_MAX = 16
 """Instances that would do, of which the best is taken."""
@@ -23,7 +25,7 @@ VICTIMS_MAX = 200
 """For one task or gang: they are stopped in one offer."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class Victim:
     """A task that may be interrupted; with all its gang, if it has one."""
 
@@ -34,11 +36,17 @@ class Victim:
     def team(self) -> str:
         return self.tasks[0].task.team
 
-    @property
+    @cached_property
     def charge(self) -> Amounts:
         return _sum(charge_of(task.task.claim) for task in self.tasks)
 
+    @cached_property
+    def cost(self) -> tuple[int, int, float]:
+        return _cost([self])
+
     def frees(self, instance: str) -> Amounts:
+        if len(self.tasks) == 1:
+            return self.charge if self.tasks[0].instance == instance else {}
         return _sum(charge_of(task.task.claim) for task in self.tasks if task.instance == instance)
 
 
@@ -63,10 +71,9 @@ def can_make_room(judge: Judge, view: InstanceView, taken: int = 0) -> bool:
 def awaiting(judge: Judge, demand: Demand, views: Sequence[InstanceView], now: float) -> Room | None:
     """Return where to hold room until tasks have finished by themselves.
 
-    None also where nothing is free yet of what it lacks: then nobody can overtake it. The instance is the one
-    whose tasks are youngest, because what has run for long tends to run on.
+    The instance is the one whose tasks are youngest, because what has run for long tends to run on.
     """
-    room, is_overtaken = Room(), False
+    room = Room()
     for _ in range(demand.unit):
         choices = (
             (_wait_s(judge, view, room.tasks.get(view.id, 0) + 1, now), view.id, view)
@@ -77,12 +84,22 @@ def awaiting(judge: Judge, demand: Demand, views: Sequence[InstanceView], now: f
         if best is None:
             return None
         room.tasks[best[1]] = room.tasks.get(best[1], 0) + 1
-    wanted = judge.need.claim.numbers()
-    for view in views:
-        if view.capacity is not None and _lacks_only_amounts(judge, view, 0):
-            left = _amounts(view.capacity.record)
-            is_overtaken |= all(left.get(name, 0) > 0 for name in _lacking(left, wanted))
-    return room if is_overtaken else None
+    return room
+
+
+def can_be_overtaken(judge: Judge, views: Iterable[InstanceView]) -> bool:
+    """Say whether an instance that could take a task has some of all that it claims left for others."""
+    names = claimed_names(judge.need.claim)
+    return any(has_some(view, names) and _lacks_only_amounts(judge, view, 0) for view in views)
+
+
+def claimed_names(claim: Claim) -> tuple[str, ...]:
+    return tuple(name for name, value in claim.numbers().items() if value)
+
+
+def has_some(view: InstanceView, names: Iterable[str]) -> bool:
+    left = _amounts(view.capacity.record) if view.capacity else {}
+    return all(left.get(name, 0) > 0 for name in names)
 
 
 def _wait_s(judge: Judge, view: InstanceView, tasks: int, now: float) -> float:
@@ -105,11 +122,12 @@ class Preemption:
     judge: Judge
     demand: Demand
     standing: Callable[[str], Standing]
-    victim: Callable[[TaskView], Victim | None]
-    """Returns the same object for the tasks of one gang; None for a task that must not be interrupted."""
-    is_leaving: Callable[[TaskView], bool]
-    yielded: Mapping[str, Amounts]
-    """By instance, held room that the demand may take over."""
+    candidates: Mapping[str, Sequence[Peers]]
+    """By instance."""
+    victim: Callable[[str, int], Victim | None]
+    """Of a task's id and priority: the same object for the tasks of one gang, None if it is leaving."""
+    coming: Mapping[str, Sequence[Amounts]]
+    """By instance, the room of tasks that are leaving, and of holds that the demand may take over."""
     quota: Quota | None
     """Its team's, once the tasks that are leaving have stopped."""
     for_fairness: bool
@@ -117,6 +135,9 @@ class Preemption:
     def search(self, views: Sequence[InstanceView]) -> Room | None:
         """None: no victims would make enough room, so nobody is stopped."""
         room = Room()
+        if self.quota is not None and self.demand.unit == 1 and not self.quota.allows(self.demand.charge):
+            own = {at for at, there in self.candidates.items() for it in there if it.team == self.demand.team}
+            views = [view for view in views if view.id in own]  # only its own tasks give quota back
         for _ in range(self.demand.unit):
             found = ((view.id, self._victims(view, room)) for view in views)
             choices = islice(((it, victims) for it, victims in found if victims is not None), CHOICES_MAX)
@@ -130,29 +151,48 @@ class Preemption:
     def _victims(self, view: InstanceView, room: Room) -> list[Victim] | None:
         """Return who must stop for one more task on an instance."""
         taken = room.tasks.get(view.id, 0)
-        if view.capacity is None or not _lacks_only_amounts(self.judge, view, taken):
+        if view.capacity is None or not self._could_suffice(view.id, view.capacity.record, taken):
             return None
-        tasks = self.judge.state.live_tasks(view.cluster, view.id)
-        soon = [_amounts(view.capacity.record), self.yielded.get(view.id, {})]
-        left = _sum([*soon, _claimed(filter(self.is_leaving, tasks))])
-        found = (self.victim(task) for task in tasks if not self.is_leaving(task))
-        candidates = [each for each in dict.fromkeys(found) if each and each not in room.victims]
+        if not _lacks_only_amounts(self.judge, view, taken):
+            return None
+        left = _sum([_amounts(view.capacity.record), *self.coming.get(view.id, ())])
+        groups = (self._in_turn(peers, view.id, room) for peers in self.candidates.get(view.id, ()))
+        candidates = {first: rest for rest in groups if (first := next(rest, None))}
         chosen: list[Victim] = []
         while lacking := self._still_lacking(view.id, left, room, chosen):
-            before = [*room.victims, *chosen]
             useful = (
-                ((-part / len(each.tasks), _cost([each])), each)
+                ((-part / len(each.tasks), each.cost), each)
                 for each in candidates
-                if each not in chosen and (part := self._part(each, view.id, lacking))
+                if (part := self._part(each, view.id, lacking))
             )
-            ranked = (each for _, each in sorted(useful, key=lambda pair: pair[0]))
-            if (best := next((each for each in ranked if self._may_stop(each, before)), None)) is None:
+            for _, each in sorted(useful, key=lambda pair: pair[0]):
+                peers = candidates.pop(each)  # if it may not stop, they may not, nor after further victims
+                if self._may_stop(each, [*room.victims, *chosen]):
+                    chosen.append(each)
+                    if (following := next(peers, None)) and following not in chosen:
+                        candidates[following] = peers
+                    break
+            else:
                 return None
-            chosen.append(best)
         for each in list(chosen):  # a later one may have made an earlier one unnecessary
             if not self._still_lacking(view.id, left, room, rest := [it for it in chosen if it is not each]):
                 chosen = rest
         return chosen
+
+    def _in_turn(self, peers: Peers, instance: str, room: Room) -> Iterator[Victim]:
+        found = (self.victim(task, peers.priority) for task in peers.tasks[instance])
+        return (each for each in found if each and each not in room.victims)
+
+    def _could_suffice(self, instance: str, left: Capacity, taken: int) -> bool:
+        """Rule out, without a look at any task, an instance where all candidates together are too little."""
+        claim, cpu, memory = self.demand.need.claim, left.cpu, left.memory
+        for amounts in self.coming.get(instance, ()):
+            cpu, memory = cpu + amounts.get("cpu", 0), memory + amounts.get("memory", 0)
+        for peers in self.candidates.get(instance, ()):
+            tasks = len(peers.tasks[instance])
+            cpu += tasks * peers.charge.get("cpu", 0)
+            memory += tasks * peers.charge.get("memory", 0)
+        return cpu >= claim.cpu * (taken + 1) and memory >= claim.memory * (taken + 1)
 
     def _still_lacking(
         self, instance: str, left: Amounts, room: Room, chosen: Sequence[Victim]

@@ -33,6 +33,9 @@ SEARCH_AGAIN_S = (0.5, 30.0)
 """After a search in vain: at first, and at most."""
 OFFERS_MAX = 256
 
+SearchKey = tuple[LaneKey, str]
+"""With the kind of search."""
+
 
 @dataclass(frozen=True, slots=True)
 class InVain:
@@ -55,7 +58,7 @@ class Round:
     rng: random.Random
     total: Callable[[], Amounts]
     is_lost: Callable[[str], bool]
-    in_vain: dict[LaneKey, InVain]
+    in_vain: dict[SearchKey, InVain]
     """Kept from round to round."""
     passed_over: Set[str] = frozenset()
     tasks_max: int = TASKS_MAX
@@ -70,6 +73,8 @@ class Round:
     _given: Counter[Demand] = field(default_factory=Counter)
     _with_volumes: set[str] = field(default_factory=set)
     _searches: int = 0
+    _has_vacated: bool = False
+    """A job's offer gives held room back. Others can have it once that is accepted: in the next round."""
     _ledger: Ledger = field(init=False)
     _holds: Holds = field(init=False)
 
@@ -79,7 +84,8 @@ class Round:
             self._ledger = Ledger(self.state, self.backlog.cluster, self.total)
             self._holds = Holds(self.state, self._ledger, self.backlog, self.now, self.rng)
             self._settle_holds()
-            self._give_turns()
+            if not self._has_vacated:
+                self._give_turns()
             if offer := self._holds.offer():
                 self.parts[HOLDS] = offer  # first: it is conditional on what the others change
         for source, draft in self._drafts.items():
@@ -155,7 +161,7 @@ class Round:
         return is_usable and self.now < until <= self.now + 2 * HELD_FOR_S  # a clock may have been ahead
 
     def _convert(self, demand: Demand, group: list[Held]) -> None:
-        ledger, draft, tasks = self._ledger, self._draft(demand.source), Counter[str]()
+        ledger, tasks = self._ledger, Counter[str]()
         for each in group:
             tasks[each.instance] += each.hold.tasks
         views = [ledger.state.instance(ledger.cluster, instance) for instance in tasks]
@@ -165,8 +171,8 @@ class Round:
         plan = ledger.plan_on(demand, tasks) if tasks.total() == demand.unit else None
         if plan is None and group[0].hold.preempts:
             plan = ledger.plan(demand, demand.unit, self.rng)
-        if plan is not None and self._has_space(demand, draft):
-            self._holds.release(group, draft)
+        if plan is not None and self._has_space(demand, draft := self._draft(demand.source)):
+            self._release(group, draft, plan)
             self._start(demand, draft, plan)
         elif plan is None and is_free and not self._awaits_quota(demand):  # something else is in the way
             self._holds.release(group)
@@ -174,6 +180,14 @@ class Round:
             self._holds.set_aside(group, -1)
             self._given[demand] += demand.unit * group[0].hold.preempts
             self.wake_at = min(self.wake_at, group[0].hold.held_until)
+
+    def _release(self, held: list[Held], draft: Source, plan: Plan) -> None:
+        """Release holds that are set aside, in the offer that places their tasks."""
+        self._holds.release(held, draft)
+        placed = Counter(plan.placements)
+        if vacated := [each for each in held if placed[each.instance] < each.hold.tasks]:
+            self._holds.set_aside(vacated, -1)
+            self._has_vacated, self.wake_at = True, self.now
 
     def _awaits_quota(self, demand: Demand) -> bool:
         is_returning = any(task.task.team == demand.team for task in self._ledger.leaving.values())
@@ -183,7 +197,8 @@ class Round:
 
     def _give_turns(self) -> None:
         lanes = self.backlog.lanes()
-        for key in self.in_vain.keys() - {lane.key for lane in lanes}:
+        waiting = {lane.key for lane in lanes}
+        for key in [key for key in self.in_vain if key[0] not in waiting]:
             del self.in_vain[key]
         turns = Turns(lanes, self._ledger.standing, self.backlog.served)
         for lane in turns:
@@ -230,11 +245,16 @@ class Round:
         if wanted > 1 and not demand.gang and (demand.source.startswith(SERVICE) or turns.is_unopposed(lane)):
             count = wanted if demand.source.startswith(SERVICE) else min(wanted, self.tasks_max)
             plan = ledger.plan(demand, count, self.rng) or plan
-        holds.release(own, draft)
+        self._release(own, draft, plan)
         self._start(demand, draft, plan)
+        self._end_turn(lane, turns)
+        return not self._has_vacated
+
+    def _end_turn(self, lane: Lane, turns: Turns) -> None:
+        """A team must not be ranked by a demand that has got all its tasks."""
         turns.serve(lane)
-        turns.back(lane)
-        return True
+        if self._given[lane.head] < lane.head.count or lane.advance():
+            turns.back(lane)
 
     def _has_space(self, demand: Demand, draft: Source) -> bool:
         """Two plans in one offer could give a pinned volume two homes, or two writers."""
@@ -256,25 +276,30 @@ class Round:
     def _make_room(self, lane: Lane, turns: Turns, is_allowed: bool) -> bool:
         demand, holds = lane.head, self._holds
         self.wake_at = min(self.wake_at, holds.next_right_at(demand))
-        may_preempt, may_wait = holds.may_preempt(demand), is_allowed and holds.may_wait(demand)
-        if (may_preempt or may_wait) and HOLDS not in self.passed_over and self._may_search(lane.key):
-            if may_preempt and holds.preempt(demand, self._draft(demand.source)):
-                self._given[demand] += demand.unit
-                self.in_vain.pop(lane.key, None)
-                turns.serve(lane)
-                turns.back(lane)
-                return bool(holds.room_for(3 * VICTIMS_MAX))
-            if may_wait and holds.wait(demand, self._draft(demand.source)):
-                return bool(holds.room_for(3 * VICTIMS_MAX))
-            before = self.in_vain.get(lane.key)
-            wait_s = min(2 * before.wait_s, SEARCH_AGAIN_S[1]) if before else SEARCH_AGAIN_S[0]
-            until = holds.next_right_at(demand)
-            self.in_vain[lane.key] = InVain(self.state.revision, self.now + wait_s, wait_s, until)
+        if holds.may_preempt(demand) and self._search(lane, holds.preempt):
+            self._given[demand] += demand.unit
+            self._end_turn(lane, turns)
+            return bool(holds.room_for(3 * VICTIMS_MAX))
+        if is_allowed and holds.may_wait(demand) and self._search(lane, holds.wait):
+            return bool(holds.room_for(3 * VICTIMS_MAX))
         if not is_allowed and holds.is_overdue(demand) and self._can_ever_afford(demand):
             turns.drop_team(demand.team)  # or its smaller tasks would keep the quota from ever sufficing
         return True
 
-    def _may_search(self, key: LaneKey) -> bool:
+    def _search(self, lane: Lane, search: Callable[[Demand, Source], bool]) -> bool:
+        """Each kind of search backs off by itself: room to hold may be free only in this very round."""
+        key, demand = (lane.key, search.__name__), lane.head
+        if HOLDS in self.passed_over or not self._may_search(key):
+            return False
+        is_found = search(demand, self._draft(demand.source))
+        before = self.in_vain.pop(key, None)
+        if not is_found:
+            wait_s = min(2 * before.wait_s, SEARCH_AGAIN_S[1]) if before else SEARCH_AGAIN_S[0]
+            until = self._holds.next_right_at(demand)
+            self.in_vain[key] = InVain(self.state.revision, self.now + wait_s, wait_s, until)
+        return is_found
+
+    def _may_search(self, key: SearchKey) -> bool:
         before = self.in_vain.get(key)
         if before is not None and self.now < before.valid_until:
             if before.revision == self.state.revision:

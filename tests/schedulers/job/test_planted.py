@@ -15,6 +15,7 @@ from schedulers.job import (
     holds,
     ledger,
     outcomes,
+    peers,
     progress,
     quotas,
     room,
@@ -22,12 +23,18 @@ from schedulers.job import (
     turns,
 )
 from schedulers.job.round import Round
+from tests.schedulers.job import test_busy_cluster as busy
 from tests.schedulers.job import test_progress as jobs
 from tests.schedulers.job import test_scenarios as known
 from tests.schedulers.job import test_sharing as teams
 from tests.schedulers.job import test_storm
 
-storm = partial(test_storm.test_every_attempt_has_one_outcome_and_everything_is_given_back, 0)
+
+def storm():
+    for seed in range(4):  # which seed shows a bug changes with every change of the scheduler
+        test_storm.test_every_attempt_has_one_outcome_and_everything_is_given_back(seed)
+
+
 urgent = partial(known.test_one_urgent_task_takes_one_victim_though_the_scheduler_restarts, 3)
 refunds = known.test_every_way_to_end_gives_the_quota_back_once
 bad_machine = partial(jobs.test_one_bad_machine_cannot_fail_a_job, 1, 2)
@@ -46,9 +53,9 @@ BUGS = {
         teams.test_a_claimed_priority_counts_only_within_the_team),
     "guarantees do not go first": (sharing.Standing.rank, "not self.covers(charge)", "True",
         teams.test_a_guarantee_goes_before_priority_and_priority_before_share),
-    "weights are ignored": (sharing.Standing.weighted.fget, " / self.share.weight", "",
+    "weights are ignored": (sharing.Standing.weighted.func, " / self.share.weight", "",
         partial(known.test_shares_follow_the_dominant_resource, 2, {"a": 5, "b": 3})),
-    "a guarantee covers too much": (sharing.Standing.is_within_guarantee.fget, "(others,", "({},",
+    "a guarantee covers too much": (sharing.Standing.is_within_guarantee.func, "(others,", "({},",
         teams.test_a_guarantee_of_cpu_does_not_cover_all_memory),
     "guaranteed tasks are preempted": (sharing.may_preempt, "theirs.is_within_guarantee", "False",
         teams.test_a_team_is_not_preempted_below_its_guarantee_while_another_is_over),
@@ -66,7 +73,7 @@ BUGS = {
         teams.test_one_large_victim_is_better_than_two_small_ones),
     "important tasks go first": (room._cost, "each.priority", "-each.priority",
         teams.test_the_fewest_and_least_important_tasks_are_preempted),
-    "a task is preempted without end": (holds.Holds._victim, "< PREEMPTIONS_MAX", "< 99",
+    "a task is preempted without end": (peers.peers_of, ">= PREEMPTIONS_MAX", ">= 99",
         teams.test_a_task_that_was_preempted_often_is_left_to_finish),
     "large tasks starve": (holds.Holds.may_wait, "not self.is_overdue(demand)", "True",
         known.test_a_stream_of_small_tasks_delays_a_large_one_only_so_long),
@@ -76,6 +83,12 @@ BUGS = {
         teams.test_small_tasks_do_not_keep_a_large_one_from_its_teams_quota),
     "one owner has all turns": (turns.Turns.serve, "= self._next_turn\n", "= 0\n",
         teams.test_owners_take_turns_task_by_task),
+    "room that is given back is planned at once": (Round._release, "if vacated :=", "if vacated := [] and",
+        busy.test_room_that_one_job_gives_back_is_not_planned_for_another_before_that_is_accepted),
+    "searches share their back-off": (Round._search, "search.__name__", "''",
+        busy.test_room_is_held_though_it_is_free_only_in_the_round_that_refills_it),
+    "a team is ranked by a served job": (Round._end_turn, "< lane.head.count", "<= lane.head.count",
+        busy.test_a_job_that_has_all_its_tasks_does_not_rank_its_team),
     "a gang starts in part": (ledger.Ledger.plan, ">= demand.unit", ">= 1",
         known.test_gangs_start_whole_and_are_retried_whole),
     "exit 0 after SIGTERM succeeds": (outcomes._outcome, "status.stop_code in (", "1 or 1 in (",
@@ -109,6 +122,8 @@ def test_a_planted_bug_is_caught(name, monkeypatch):
     source = "from __future__ import annotations\n" + source.replace(right, wrong, 1)
     exec(source, function.__globals__, made)
     planted = made[function.__name__]
-    monkeypatch.setattr(function, "__code__", getattr(planted, "fget", planted).__code__)
+    monkeypatch.setattr(
+        function, "__code__", getattr(planted, "fget", getattr(planted, "func", planted)).__code__
+    )
     with pytest.raises((AssertionError, ValueError)):
         notices()
