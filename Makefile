@@ -74,6 +74,11 @@ soak: MINUTES = 20
 soak: $(STAMP) ## Churn tasks, deployments, messages and secrets on a small disk; all must level off: MINUTES=20
 	@$(BIN)/python -m synod.soak --minutes $(MINUTES) $(ARGS)
 
+.PHONY: replay
+replay: $(STAMP) ## Replay a cluster's trace through the job scheduler, beside two plain ones: TRACE=path SEED=
+	@[ -n "$(TRACE)" ] || { echo "make replay needs TRACE=path: see docs/trace-replay.md" >&2; exit 2; }
+	@$(BIN)/python -m scripts.replay "$(TRACE)" $(if $(SEED),--seed $(SEED)) $(ARGS)
+
 check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated
 	$(BIN)/ruff format --check
 	$(BIN)/ruff check

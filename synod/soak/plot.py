@@ -31,7 +31,7 @@ def plot(all_series: Sequence[Series], title: str, subtitle: str) -> str:
     processes = sorted({series.process for series in all_series})
     colours = {name: COLOURS[number % len(COLOURS)] for number, name in enumerate(processes)}
     seconds = max((series.points[-1][0] for series in all_series), default=0.0) or 1.0
-    shapes = [_text(LEFT, 24, title, size=17), _text(LEFT, 44, subtitle)]
+    shapes = [label(LEFT, 24, title, size=17), label(LEFT, 44, subtitle)]
     for number, quantity in enumerate(quantities):
         panel = [series for series in all_series if series.quantity is quantity]
         shapes += _panel(panel, TOP + number * (PANEL_HEIGHT + PANEL_GAP), seconds, colours)
@@ -47,16 +47,16 @@ def _panel(panel: Sequence[Series], top: int, seconds: float, colours: dict[str,
     quantity, bottom, width = panel[0].quantity, top + PANEL_HEIGHT, WIDTH - LEFT - RIGHT
     peak = max(value for series in panel for _, value in series.points) or 1
     shapes = [
-        _text(LEFT, top - 8, quantity.name.capitalize(), size=14),
+        label(LEFT, top - 8, quantity.name.capitalize(), size=14),
         f"<rect x='{LEFT}' y='{top}' width='{width / 3:.0f}' height='{PANEL_HEIGHT}' fill='#f5f6f7'/>",
     ]
     for fraction in (0, 0.5, 1):
         y = bottom - fraction * PANEL_HEIGHT
         shapes.append(f"<path d='M{LEFT} {y}h{width}' stroke='{GRID}'/>")
-        shapes.append(_text(LEFT - 6, y + 4, quantity.show(fraction * peak), anchor="end"))
+        shapes.append(label(LEFT - 6, y + 4, quantity.show(fraction * peak), anchor="end"))
     step = next((step for step in MINUTE_STEPS if seconds / 60 / step <= 10), MINUTE_STEPS[-1])
     shapes += [
-        _text(LEFT + width * minute * 60 / seconds, bottom + 15, f"{minute} min", anchor="middle")
+        label(LEFT + width * minute * 60 / seconds, bottom + 15, f"{minute} min", anchor="middle")
         for minute in range(0, round(seconds / 60) + 1, step)
     ]
     for row, series in enumerate(sorted(panel, key=lambda series: -series.points[-1][1])):
@@ -66,11 +66,11 @@ def _panel(panel: Sequence[Series], top: int, seconds: float, colours: dict[str,
             for at, value in series.points
         )
         shapes.append(f"<polyline points='{points}' fill='none' stroke='{colour}' stroke-width='1.3'/>")
-        shapes.append(_text(LEFT + width + 12, top + 10 + 15 * row, series.process, fill=colour))
+        shapes.append(label(LEFT + width + 12, top + 10 + 15 * row, series.process, fill=colour))
     return shapes
 
 
-def _text(x: float, y: float, words: str, *, anchor: str = "start", size: int = 12, fill: str = TEXT) -> str:
+def label(x: float, y: float, words: str, *, anchor: str = "start", size: int = 12, fill: str = TEXT) -> str:
     return (
         f"<text x='{x:.0f}' y='{y:.0f}' text-anchor='{anchor}' font-size='{size}' fill='{fill}'>"
         f"{escape(words)}</text>"
