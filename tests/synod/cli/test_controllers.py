@@ -40,7 +40,9 @@ def here(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_denied_queue_is_listed_and_holds_up_no_other(cluster: LocalCluster, synod: Synod) -> None:
     def failing() -> list[str]:
-        return [line for line in synod("status", "--json").out.splitlines() if "queue other/run: " in line]
+        return [
+            line for line in synod("status", "--json").out.splitlines() if "queue other/run/run: " in line
+        ]
 
     assert synod("put", "identity/clusters/scheduler/scheduler-1", "default").code == 0
     with connect(cluster.endpoints) as journal:
@@ -48,7 +50,7 @@ def test_a_denied_queue_is_listed_and_holds_up_no_other(cluster: LocalCluster, s
         expired = QueuedRun(task_definition="any:1", count=1, not_after=1.0).pack()
         # A node learns of the binding a moment after its commit.
         until(lambda: journal.put(keys.queued("other", "run"), expired) and failing())
-        assert "may not" in failing()[0] and "queue other/run: " in synod("status").err
+        assert "may not" in failing()[0] and "queue other/run/run: " in synod("status").err
         metrics = families(fetch(cluster.programs()["scheduler-1"], "/metrics")[1])
         assert value(metrics, "synod_controller_failing_keys", controller="queue") == 1
         assert synod("run", "--wait-for-capacity", "--wait", "--", "true").code == 0
