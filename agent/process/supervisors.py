@@ -33,6 +33,7 @@ class Supervisors:
     async def request(self, folder: Path, held: Mapping[str, int], *, adopts: bool = False) -> bool:
         """Have a container started or adopted; say whether it runs by that. Raises ``OSError``."""
         packet = json.dumps({"folder": str(folder), "adopts": adopts, "held": [*held]}).encode()
+        asked = None
         with trio.move_on_after(RESPONSE_S_MAX):
             while True:
                 ours, theirs = os.pipe()
@@ -49,6 +50,10 @@ class Supervisors:
                     return response == RUNS
                 if asked in self._newest:
                     _hang_up(self._newest)
+        if (
+            asked is None or asked in self._newest
+        ):  # it is stuck, or was stopped: the next request gets another
+            _hang_up(self._newest)
         return False
 
     async def _send(self, packet: bytes, files: list[int]) -> socket.socket:

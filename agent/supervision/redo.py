@@ -16,13 +16,13 @@ import os
 import threading
 import zlib
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from agent.supervision.state import put_text, read_bytes, write_all
 
 REDO = "redo"
 CHECKPOINT_S = 30.0
-AHEAD_BYTES_MAX = 256 * 1024
+AHEAD_BYTES_MIN, AHEAD_BYTES_MAX = 32 * 1024, 256 * 1024
 """A segment grows by zeros ahead of its lines: the sync of a file that has grown commits the file system's
 journal, with everybody's changes."""
 SYNCED_SINGLY_MAX = 64
@@ -36,14 +36,15 @@ class RedoLog:
         """``root``: the agent's directory."""
         self._root = root
         self._folder = f"{root}/{REDO}/{owner}"
-        self._lock = _own(root, self._folder)
+        self._lock = -1
+        """Its directory, from the first commit on: an agent must be able to start on a full disk."""
         self._appending = threading.Lock()
         self._syncing = threading.Lock()
         self._checkpointing = threading.Lock()
         self._file = -1
         self._end = self._size = 0
         """Of the open segment: where its lines end, and the zeros after them."""
-        self._number = max(_segments(self._folder), default=0)
+        self._number = 0
         self._waiting: list[bytes] = []
         self._paths: dict[str, int] = {}
         """The newest segment that has a path, or will have it."""
@@ -69,6 +70,8 @@ class RedoLog:
             self._paths.update(dict.fromkeys(files, self._number))
 
     def _append(self, data: bytes) -> None:
+        if self._lock < 0:
+            self._lock = _own(self._root, self._folder)
         if self._file < 0:
             self._number += 1
             self._file = os.open(f"{self._folder}/{self._number}", os.O_WRONLY | os.O_CREAT, 0o600)
@@ -78,7 +81,9 @@ class RedoLog:
             if (end := self._end + len(data)) > self._size:
                 self._size = end
                 with suppress(OSError):  # the disk is nearly full
-                    self._size += os.pwrite(self._file, bytes(min(4 * end, AHEAD_BYTES_MAX)), end)
+                    self._size += os.pwrite(
+                        self._file, bytes(min(max(4 * end, AHEAD_BYTES_MIN), AHEAD_BYTES_MAX)), end
+                    )
             os.fdatasync(self._file)
             if not self._end:
                 os.fsync(self._lock)
@@ -103,7 +108,7 @@ class RedoLog:
     def retire(self, sealed: int) -> None:
         """Sync the files of the segments up to ``sealed``, and delete those."""
         with self._checkpointing:
-            numbers = [number for number in _segments(self._folder) if number <= sealed]
+            numbers = [number for number in _segments(self._folder) if number <= sealed] if sealed else []
             if not numbers:
                 return
             with self._syncing:
@@ -123,7 +128,8 @@ class RedoLog:
     def abandon(self) -> None:
         """Close the log, and leave it for ``recover``."""
         self._end_segment()
-        os.close(self._lock)
+        if self._lock >= 0:
+            os.close(self._lock)
 
 
 def owners(root: str) -> list[str]:
@@ -149,7 +155,9 @@ def recover(root: str, owner: str, is_wanted: Callable[[str], bool]) -> None:
     else:
         files: dict[str, str | None] = {}
         for number in numbers:
-            for line in read_bytes(f"{folder}/{number}").split(b"\n"):
+            lines = read_bytes(f"{folder}/{number}").rstrip(b"\0")
+            os.truncate(f"{folder}/{number}", len(lines))  # on a full disk, this makes room for the files
+            for line in lines.split(b"\n"):
                 checksum, _, text = line.rstrip(b"\0").partition(b" ")
                 if checksum == b"%08x" % zlib.crc32(text) and text:  # else its commit never returned
                     files.update(json.loads(text))
@@ -185,11 +193,13 @@ def _own(root: str, folder: str) -> int:
             lock = os.open(folder, os.O_RDONLY)
         except FileNotFoundError:
             continue
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if os.path.isdir(folder):  # else a recovery took it for a dead owner's
-            _flush(root, [folder])
-            return lock
-        os.close(lock)
+        with ExitStack() as stack:
+            stack.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if os.path.isdir(folder):  # else a recovery took it for a dead owner's
+                _flush(root, [folder])
+                stack.pop_all()
+                return lock
 
 
 def _segments(folder: str) -> list[int]:

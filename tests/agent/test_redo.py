@@ -93,6 +93,18 @@ async def test_a_removed_task_does_not_come_back(disk: Disk) -> None:
     assert not list((disk.after_power_loss().path / "tasks").iterdir())
 
 
+def test_an_agent_that_was_killed_starts_on_a_full_disk(disk: Disk) -> None:
+    folder = disk.open()
+    folder.update(seen=7)
+    folder._redo.abandon()
+    folder._redo.close = folder._write_identity = lambda: None
+    folder.close()
+    with pytest.raises(OSError, match="No space"), (disk.agent / "filler").open("wb", buffering=0) as filler:
+        while True:
+            filler.write(bytes(4096))
+    assert disk.open().identity.seen == 7
+
+
 def test_a_log_that_an_older_agent_has_passed_is_not_replayed(tmp_path: Path) -> None:
     with closing(AgentFolder.open(tmp_path / "killed", "default", "i-1")) as folder:
         folder.write(local_task("true"))

@@ -145,6 +145,26 @@ async def test_a_fault_with_one_container_ends_no_other(machine: Machine) -> Non
     assert start_time(supervisor_of(machine)) is not None
 
 
+async def test_a_supervisor_that_does_not_respond_is_replaced_and_nothing_runs_twice(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runtime, local = machine.agent(), local_task("echo", "ran")
+    await started(runtime, local_task("true", task="t2"))
+    await end_of(runtime, "t2")
+    os.kill(stuck := supervisor_of(machine, "t2"), signal.SIGSTOP)
+    try:
+        await eventually(lambda: stat_of(stuck)[0] == b"T")
+        with monkeypatch.context() as patch:
+            patch.setattr("agent.process.supervisors.RESPONSE_S_MAX", 0.01)
+            assert (await started(runtime, local)).phase is Phase.CREATED
+        await started(runtime, local)
+        assert (await ended(runtime)).exit_code == 0
+    finally:
+        os.kill(stuck, signal.SIGCONT)
+    await eventually(lambda: start_time(stuck) is None)
+    assert machine.log() == "ran\n"
+
+
 CROWD = """
 import resource, sys, trio
 from pathlib import Path
