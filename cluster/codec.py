@@ -29,6 +29,7 @@ TIME_S_MIN, TIME_S_MAX = -62_135_596_800, 253_402_300_799
 """The years 1 to 9999, as ``datetime`` has them."""
 _TIMES = ("_at", "_until", "_date", "_time", "since", "through")
 """A number whose field's name ends so is a time, in seconds since 1970."""
+_SCALARS = frozenset((str, int, float, bool, bytes))
 
 
 class RecordInvalid(ValueError):
@@ -54,13 +55,11 @@ class Record:
     def to_map(self) -> dict[str, Any]:
         """Return the map of plain values under ECS's names."""
         packed: dict[str, Any] = {}
-        for name, wire, _ in _fields(type(self)):
+        for name, wire, empty in _written(type(self)):
             value = getattr(self, name)
-            if value is None:
-                continue
-            if value in ("", (), {}) and value == _default(type(self), name):
+            if value is None or (empty is not None and value == empty):
                 continue  # its reader puts the same thing in its place
-            packed[wire] = _plain(value)
+            packed[wire] = value if type(value) in _SCALARS else _plain(value)
         packed.update(self.extra)
         return packed
 
@@ -133,6 +132,13 @@ def _fields(cls: type[Record]) -> tuple[tuple[str, str, Any], ...]:
     """Return (name, name on the wire, type) of each field but ``extra``."""
     hints, own = typing.get_type_hints(cls), (f for f in fields(cls) if f.name != "extra")
     return tuple((f.name, f.metadata.get("wire") or wire_name(f.name), hints[f.name]) for f in own)
+
+
+@_per_class
+def _written(cls: type[Record]) -> tuple[tuple[str, str, Any], ...]:
+    """Return (name, name on the wire, its default if that is empty, else None) of each field."""
+    defaults = ((name, wire, _default(cls, name)) for name, wire, _ in _fields(cls))
+    return tuple((name, wire, it if it in ("", (), {}) else None) for name, wire, it in defaults)
 
 
 def _default(cls: type[Record], name: str) -> Any:

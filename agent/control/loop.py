@@ -76,6 +76,7 @@ RETRY_S = 0.5
 """After an offer or a read that failed. The client has tried for its ``timeout_s`` before."""
 CONFIRM_AGAIN_S = 5.0
 COUNT_AGAIN_S = 2.0
+FORGOTTEN_AT_ONCE_MAX = 100
 OUTCOME_S = 15.0
 """Between tries to forget a task whose outcome the job scheduler has not recorded."""
 GATHER_FROM_TASKS, GATHER_S_A_TASK, GATHER_S_MAX = 16, 0.0001, 0.15
@@ -244,6 +245,7 @@ class Agent:
             self._unsettled.difference_update(decision.settled, decision.steady)
             self._steady.update((task, self._local[task]) for task in decision.steady)
             self._report([each for each in decision.actions if isinstance(each, Report)])
+            self._forget_all([each for each in decision.actions if isinstance(each, ForgetRecords)])
             for action in decision.actions:
                 self._perform(action)
             if self._write_down([each.local for each in decision.actions if isinstance(each, WriteDown)]):
@@ -341,7 +343,7 @@ class Agent:
         self._retry_at = min(self._retry_at, trio.current_time() + MACHINE_RETRY_S)
 
     def _perform(self, action: Action) -> None:
-        """Begin to do it. Tasks are reported together, and written down together: not here."""
+        """Begin to do it. What is done for many tasks together is not done here."""
         try:
             match action:
                 case Terminate(task, container):
@@ -349,6 +351,7 @@ class Agent:
                 case Kill(task, container):
                     self.machine.signal(task, container, kill=True)
                 case ForgetFolder(task):
+                    self._unsettled.discard(task)  # until that is done, or has failed
                     self._under_way("remove", task, lambda: self._forget(task))
                 case Start(local, container, attempt):
                     if not local.task.service and local.id not in self._records.reported:
@@ -363,11 +366,9 @@ class Agent:
                     self._under_way("fetch", name, lambda: self._fetch(name, revision))
                 case FetchSecrets(local):
                     self._under_way("give", local.id, lambda: self._give(local))
-                case Confirm(task):
+                case Confirm(task) if ("forget", task) not in self._busy:  # else the response will tell
                     if trio.current_time() >= self._confirmed_at.get(task, float("-inf")) + CONFIRM_AGAIN_S:
                         self._under_way("confirm", task, lambda: self._confirm(task))
-                case ForgetRecords(task):
-                    self._under_way("forget", task, lambda: self._forget_records(action))
         except OSError as error:
             self._refused(type(action).__name__, error)
 
@@ -438,6 +439,7 @@ class Agent:
         except OSError as error:
             self._log.error("machine.refused", action="ForgetFolder", task=task, reason=str(error))
             await trio.sleep(MACHINE_RETRY_S)
+            self._look_at(task)
             return
         del self._local[task]
         self._look_at(task)
@@ -454,7 +456,7 @@ class Agent:
             if report.status.last_status is LastStatus.STOPPED:  # nothing more to do until the response
                 self._unsettled.discard(report.task)
                 self._young.pop(report.task, None)
-        self._reporter.flush(self._nursery, expects_more=bool(self._young))
+        self._reporter.flush(self._nursery, expected=len(self._young))
 
     async def _fetch(self, name: str, revision: Revision) -> None:
         """Read a definition. The task that names it was placed while it was there."""
@@ -518,31 +520,53 @@ class Agent:
             self._log.info("task.taken_in", task=task)
         return True
 
-    async def _forget_records(self, action: ForgetRecords) -> None:
-        job = action.desired.record.job
-        offer = offers.forget(
-            self.cluster,
-            self.instance,
-            action.task,
-            action.desired.revision,
-            action.reported.record,
-            action.reported.revision,
-            job=job.job if job else "",
-        )
+    def _forget_all(self, actions: list[ForgetRecords]) -> None:
+        fresh = [action for action in actions if ("forget", action.task) not in self._busy]
+        self._busy.update(("forget", action.task) for action in fresh)
+        self._unsettled.difference_update(action.task for action in actions)  # until the response
+        for start in range(0, len(fresh), FORGOTTEN_AT_ONCE_MAX):
+            self._nursery.start_soon(self._forget_records, fresh[start : start + FORGOTTEN_AT_ONCE_MAX])
+
+    async def _forget_records(self, actions: list[ForgetRecords]) -> None:
+        """Delete the records of tasks in one offer; if that is rejected, each task's alone."""
+        parts = [
+            offers.forget(
+                self.cluster,
+                self.instance,
+                action.task,
+                action.desired.revision,
+                action.reported.record,
+                action.reported.revision,
+                job=action.desired.record.job.job if action.desired.record.job else "",
+            )
+            for action in actions
+        ]
+        first = actions[0]
+        label = f"forget {len(parts)} tasks" if len(parts) > 1 else ""
         try:
-            await self._journal.offer(offer)
+            await self._journal.offer(offers.together(*parts, label=label))
         except OfferRejected as rejected:  # the tail brings what was newer
-            self._log.info("forget.rejected", task=action.task, reason=str(rejected))
-            await trio.sleep(OUTCOME_S if job else 0)
+            if len(actions) > 1:
+                for action in actions:
+                    self._nursery.start_soon(self._forget_records, [action])
+                return
+            self._log.info("forget.rejected", task=first.task, reason=str(rejected))
+            await trio.sleep(OUTCOME_S if first.desired.record.job else 0)
             await self._pause()
         except JournalError as error:
-            self._log.info("forget.delayed", task=action.task, reason=str(error))
+            self._log.info("forget.delayed", task=first.task, tasks=len(actions), reason=str(error))
             await trio.sleep(LOOK_AGAIN_S)  # nothing waits for it, and thousands of tasks may be due
         else:
-            # The response may come before the tail does, and the records would be deleted a second time.
-            if (self._records.desired or {}).get(action.task) == action.desired:
-                self._records.hear_task(action.task, None, action.desired.revision)
-                self._records.hear_status(action.task, None, action.reported.revision)
+            for action in actions:
+                # The response may come before the tail does, and the records would be deleted a second time.
+                if (self._records.desired or {}).get(action.task) == action.desired:
+                    self._records.hear_task(action.task, None, action.desired.revision)
+                    self._records.hear_status(action.task, None, action.reported.revision)
+                if action.task in self._local and action.task not in (self._records.desired or ()):
+                    self._records.gone.add(action.task)  # the commit is as good as a consistent read
+        for action in actions:
+            self._busy.discard(("forget", action.task))
+            self._look_at(action.task)
 
     async def _pause(self) -> None:
         await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.5))

@@ -19,7 +19,7 @@ from journal.types import Revision
 
 REPORTS_MAX = 32
 """In one offer. One that is too large for the journal all the same is split, like one that is rejected."""
-GATHER_S = 0.01
+GATHER_S = 0.05
 """How long a report may wait for those of other short tasks."""
 REPAIR_S = 60.0
 
@@ -59,9 +59,9 @@ class Reporter:
         self._queued += fresh
         return fresh
 
-    def flush(self, nursery: trio.Nursery, *, expects_more: bool) -> None:
-        """Send what is queued, unless more is expected and may still be waited for."""
-        if expects_more and trio.current_time() < self.due_at and len(self._queued) < REPORTS_MAX // 2:
+    def flush(self, nursery: trio.Nursery, *, expected: int) -> None:
+        """Send what is queued, unless as many more are ``expected`` soon, and may still be waited for."""
+        if trio.current_time() < self.due_at and len(self._queued) <= min(expected, REPORTS_MAX - 1):
             return
         for start in range(0, len(self._queued), REPORTS_MAX):
             nursery.start_soon(self.send, self._queued[start : start + REPORTS_MAX])

@@ -180,6 +180,11 @@ class Cgroups:
         """Return the file that has the most processes that a task had at one time, from Linux 6.1."""
         return None if self._pids is None else str(self._pids / self.base / task / "pids.peak")
 
+    def has(self, task: str) -> bool:
+        """Say whether ``remove`` has anything to do. A supervisor removes the groups of what has ended."""
+        roots = (*self._roots.values(), *self._others)
+        return self.version == 2 or any(os.access(f"{root}/{self.base}/{task}", os.F_OK) for root in roots)
+
     def remove(self, task: str, containers: Iterable[str] = ()) -> None:
         """Kill what is left in a task's groups, and remove them."""
         for root in (*sorted(set(self._roots.values())), *self._others):

@@ -197,7 +197,7 @@ class LogKeeper:
         self._leaving.add(local.id)
         for key in keys:
             self._jobs.pop(key, None)
-        for key in keys:
+        for key in (key for key in keys if key in self._cut_short or self._store.get(key)):
             with suppress(OSError):  # ``expire`` tries again, and removing the task makes room for that
                 await trio.to_thread.run_sync(self._close, key)
 

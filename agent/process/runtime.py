@@ -195,7 +195,7 @@ class ProcessRuntime:
         """Remove its control groups. The files are the agent folder's, which removes them."""
         await trio.lowlevel.checkpoint()
         self._joining.pop(local.id, None)
-        if self._cgroups is not None:
+        if self._cgroups is not None and self._cgroups.has(local.id):
             names = [container.name for container in local.containers]
             await trio.to_thread.run_sync(self._cgroups.remove, local.id, names)
 

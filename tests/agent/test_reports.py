@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -58,6 +58,24 @@ async def test_a_conflict_delays_no_other_report(tmp_path: Path, autojump_clock:
         await stop_task(here.journal, here.feed.state.task(CLUSTER, stale), now=1.0)
         await here.until_status(stale, "STOPPED")
         assert here.left() == (1000, 1000, ())
+
+
+async def test_tasks_are_forgotten_together_and_without_asking_again(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(loop.Agent, "_confirm", confirm := AsyncMock())
+    async with world(tmp_path) as here:
+        runtime = memory_runtime()
+        agent = (await here.start_agent(runtime, keep_stopped_s=10.0)).agent
+        for task in await running(here, 10):
+            runtime.finish(task, "main")
+        await trio.sleep(5)
+        before = await here.journal.revision()
+        await here.until(lambda state: not state.tasks(CLUSTER), within_s=2 * loop.LOOK_AGAIN_S)
+        await trio.sleep(1)
+        assert await here.journal.revision() == before + 1
+        assert not agent.local and not list((tmp_path / "a" / "tasks").iterdir())
+        assert not confirm.called
 
 
 async def test_a_short_task_is_reported_once(
