@@ -76,7 +76,9 @@ def move(key: bytes, old: Capacity, new: Capacity) -> list[Mutation]:
     deltas = {name: delta for name, delta in changes.items() if delta}
     mutations: list[Mutation] = []
     if deltas:
-        mutations.append(Adjust(key, deltas, minimum=dict.fromkeys(deltas, 0)))
+        mutations.append(
+            Adjust(key, deltas, minimum={name: 0 for name, delta in deltas.items() if delta < 0})
+        )
     for field, was, becomes in (
         ("ports", set(old.ports), set(new.ports)),
         ("portsUdp", set(old.ports_udp), set(new.ports_udp)),

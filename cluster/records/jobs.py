@@ -22,7 +22,8 @@ STEPS_MAX = 1_000
 DEPENDENCIES_MAX = 10_000
 """Of all steps of a job together."""
 GANG_TASKS_MAX = 64
-"""A gang starts in one offer, and the journal limits the operations of an offer."""
+GANG_BYTES_MAX = 300_000
+"""A gang starts in one offer, and the journal limits the size of an offer."""
 ATTEMPTS_MAX = 100
 KEEP_S_DEFAULT = 7 * 86_400
 
@@ -127,6 +128,8 @@ class Step(Record):
             return "count must be at least 1"
         if self.gang and self.count > GANG_TASKS_MAX:
             return f"a gang has at most {GANG_TASKS_MAX} tasks, not {self.count}"
+        if self.gang and self.run.overrides and self.count * len(self.run.overrides.pack()) > GANG_BYTES_MAX:
+            return f"the overrides of a gang's tasks take at most {GANG_BYTES_MAX} bytes together"
         if self.gang and (self.sequential or self.parallel or any(each.each for each in self.after)):
             return "the tasks of a gang start together, so they cannot wait one by one"
         if not 1 <= self.attempts <= ATTEMPTS_MAX:

@@ -116,6 +116,8 @@ class Hold(Record):
     """Of each task."""
     preempts: bool = False
     """Whether tasks were stopped for it. Otherwise it waits for them to finish."""
+    renewed: bool = False
+    """Whether it follows a hold of the same claimant that expired."""
     held_until: float
 
     @property

@@ -8,13 +8,9 @@ Neither applies where that would leave the task no instance.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 
-from cluster.feasible import Judge, Need
 from cluster.records.jobs import Attempt, Outcome, Suspect
-from cluster.state import ClusterState
 from schedulers.job.outcomes import FAILURES
-from schedulers.job.room import can_make_room
 
 AVOIDED_FOR_S = 600.0
 """After waiting this long, a retry takes any instance."""
@@ -42,15 +38,3 @@ def suspected(suspects: Iterable[Suspect], instances: int, now: float) -> dict[s
     until = {it.instance: it.failed_at + SUSPECTED_FOR_S for it in suspects if it.failures >= SUSPECTED_AFTER}
     until = {instance: at for instance, at in until.items() if now < at}
     return until if 2 * len(until) <= instances else {}
-
-
-def has_other(state: ClusterState, cluster: str, need: Need, avoided: Iterable[str], tasks: int = 1) -> bool:
-    """Say whether instances other than these could take so many tasks, now or when some have finished."""
-    judge = Judge(state, replace(need, avoid=frozenset(avoided)))
-    for instance in state.instance_ids(cluster):
-        view, taken = state.instance(cluster, instance), 0
-        while view is not None and taken < tasks and can_make_room(judge, view, taken):
-            taken += 1
-        if not (tasks := tasks - taken):
-            return True
-    return False

@@ -16,7 +16,7 @@ from cluster import keys
 from cluster.records.schedules import SOURCE
 from cluster.state import ClusterState, JobView
 from schedulers.job.collect import collecting
-from schedulers.job.demand import Demand, Source
+from schedulers.job.demand import Demand, Source, source_of
 from schedulers.job.draft import JOB, JobDraft, priority_of
 from schedulers.job.peers import Peers, peers_of
 from schedulers.job.runs import RUN, RunDraft
@@ -71,6 +71,8 @@ class Backlog:
         self._lanes: dict[LaneKey, SortedKeyList] = {}
         self._timers, self._ended = SortedList(), SortedList()
         self._dependents: dict[str, set[str]] = {}
+        self._paired: dict[str, set[str]] = {}
+        self._told: dict[str, object] = {}
         self._of_family: dict[str, set[str]] = {}
         self._of_task: dict[str, str] = {}
         self._begun: set[str] = set()
@@ -80,7 +82,6 @@ class Backlog:
 
     def touch(self, source: str) -> None:
         self.changed.add(source)
-        self.changed.update(self._dependents.get(source, ()))
 
     def touch_begun(self) -> None:
         """Instances have changed."""
@@ -121,7 +122,7 @@ class Backlog:
         return [Lane(key, demands) for key, demands in self._lanes.items()]
 
     def demands_of(self, claimant: str) -> list[Demand]:
-        entry = self._entries.get("/".join(claimant.split("/")[:2]))
+        entry = self._entries.get(source_of(claimant))
         return [demand for _, demand in entry.demands if demand.claimant == claimant] if entry else []
 
     def peers(self, state: ClusterState, team: str, priority: int) -> Iterator[Peers]:
@@ -190,6 +191,7 @@ class Backlog:
     def link(self, state: ClusterState, source: str) -> None:
         """Note which jobs a job waits for. When that changes, their priority and expiry may."""
         view = state.job(self.cluster, source.removeprefix(JOB)) if source.startswith(JOB) else None
+        self._tell_dependents(source, view)
         steps = view.job.steps if view and not view.state.has_ended else ()
         waits_for = frozenset(JOB + each.job for step in steps for each in step.after if each.job)
         entry = self._entries.get(source, _Entry())
@@ -197,9 +199,25 @@ class Backlog:
             return
         for other in entry.waits_for ^ waits_for:
             _link(self._dependents, other, source, is_added=other in waits_for)
+            is_paired = any(it.each and JOB + it.job == other for step in steps for it in step.after)
+            _link(self._paired, other, source, is_added=is_paired)
         self.changed.update(entry.waits_for)
         self._entries[source], entry.waits_for = entry, waits_for
         self.changed.update(self._related(source, lambda it: self._entries.get(it, _Entry()).waits_for))
+
+    def _tell_dependents(self, source: str, view: JobView | None) -> None:
+        """A step that ends or is set back concerns them; those that pair tasks, every change."""
+        if source not in self._dependents:
+            self._told.pop(source, None)
+            return
+        ends = view and (
+            view.job.retries,
+            view.observed and view.observed.record.retries,
+            [at.record.ended_at for at in view.steps.values()],
+        )
+        is_news = source not in self._told or self._told[source] != ends
+        self.changed.update((self._dependents if is_news else self._paired).get(source, ()))
+        self._told[source] = ends
 
     def remember(self, state: ClusterState, source: str, draft: Source) -> None:
         """Replace what is known of a source."""

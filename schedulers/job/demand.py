@@ -69,6 +69,10 @@ class Demand:
         return need.claim, named, group, need.constraints, need.demands, need.volumes, need.avoid, self.unit
 
 
+def source_of(claimant: str) -> str:
+    return "/".join(claimant.split("/")[:2])
+
+
 class Source:
     """Something that has demands, with the offer that one round is making for it."""
 

@@ -18,7 +18,7 @@ from cluster.records.jobs import Attempt, Job, JobState, Step
 from cluster.records.tasks import JobTask
 from cluster.state import ClusterState, JobView
 from journal.offers import Offer
-from schedulers.job import avoid
+from schedulers.job import avoid, room
 from schedulers.job.demand import (
     Demand,
     Source,
@@ -143,15 +143,13 @@ class JobDraft(Source):
     def _avoiding(self, need: Need, step: Step, choices: list[tuple[str, ...]]) -> Need:
         """Return the need with the first of these sets of instances that it can do without."""
         for avoided in filter(None, choices):
-            if avoid.has_other(
-                self._state, self._view.cluster, need, avoided, step.count if step.gang else 1
-            ):
+            if room.has_other(self._state, self._view.cluster, need, avoided, step.count if step.gang else 1):
                 return replace(need, avoid=frozenset(avoided))
         return need
 
     def capacity(self, demand: Demand) -> int:
-        room = self.room_for(_STARTING_OPERATIONS, self._template(demand.step)[2])
-        return max(room, demand.unit) if not self.parts else room
+        fit = self.room_for(_STARTING_OPERATIONS, self._template(demand.step)[2])
+        return max(fit, demand.unit) if not self.parts else fit
 
     def start(self, demand: Demand, plan: Plan) -> None:
         view, now, draft = self._view, self._now, self.progress.steps[demand.step]
@@ -159,10 +157,17 @@ class JobDraft(Source):
         attempts = [retries.popleft() for _ in range(min(len(retries), len(plan.placements)))]
         for index in islice(members(draft.fresh & draft.ready), len(plan.placements) - len(attempts)):
             number = draft.first_attempt(index)
-            task = keys.attempt_task(view.id, demand.step, index, number)
-            attempts.append(Attempt(step=demand.step, index=index, number=number, task=task))
-        self.add(*placing(view.cluster, plan, [(it.task, self._task(draft, it)) for it in attempts]))
-        for attempt, instance in zip(attempts, plan.placements, strict=True):
+            task_id = keys.attempt_task(view.id, demand.step, index, number)
+            attempts.append(Attempt(step=demand.step, index=index, number=number, task=task_id))
+        # After a restore, an agent may have entered the attempt's task already.
+        known = {
+            it.task: task.instance for it in attempts if (task := self._state.task(view.cluster, it.task))
+        }
+        new = {it: at for it, at in zip(attempts, plan.placements, strict=True) if it.task not in known}
+        tasks = [(it.task, self._task(draft, it)) for it in new]
+        self.add(*placing(view.cluster, replace(plan, placements=tuple(new.values())), tasks) if new else ())
+        for attempt in attempts:
+            instance = known.get(attempt.task) or new[attempt]
             draft.begun |= 1 << attempt.index
             self.add(self.progress.opening(replace(attempt, instance=instance, placed_at=now)))
         record, status = draft.record, self.progress.status

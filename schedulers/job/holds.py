@@ -27,7 +27,17 @@ from schedulers.job.demand import Demand, Source
 from schedulers.job.ledger import Ledger
 from schedulers.job.outcomes import STOPS
 from schedulers.job.peers import Peers
-from schedulers.job.room import Preemption, Room, Victim, awaiting, can_be_overtaken, claimed_names, has_some
+from schedulers.job.room import (
+    VICTIM_BYTES_MAX,
+    VICTIMS_MAX,
+    Preemption,
+    Room,
+    Victim,
+    awaiting,
+    can_be_overtaken,
+    claimed_names,
+    has_some,
+)
 
 HOLD_AFTER_S = 60.0
 """Smaller tasks may overtake one that finds no room for this long. Then room is held for it."""
@@ -70,6 +80,7 @@ class Holds(Source):
         self.placed_on: set[str] = set()
         """Instances on which this round's other offers place tasks, or release holds."""
         self._new: list[Hold] = []
+        self._expired: set[str] = set()
         self._with_some: dict[tuple[str, ...], list[str]] = {}
         """By names of resources, the instances that had some of each left when the round first asked."""
         self._victims: dict[str, Victim] = {}
@@ -84,12 +95,16 @@ class Holds(Source):
         unchanged = Offer((), ranges=(holds,) if self._new else (), at=self._state.revision)
         return offers.together(*self.parts, unchanged)
 
+    def has_space(self, holds: int = 0) -> bool:
+        """Say whether its offer can take one more preemption, and release so many holds."""
+        return bool(self.room_for(3 * holds + 3 * VICTIMS_MAX, VICTIM_BYTES_MAX))
+
     # -- releasing ------------------------------------------------------------------------
 
     def set_aside(self, held: list[Held], by: int = 1) -> None:
         """Plan as if these holds were released; ``by`` -1 undoes that."""
         for each in held:
-            self._ledger.take(each.instance, each.hold.team, each.hold.each, -by * each.hold.tasks)
+            self._ledger.hold(each.instance, each.hold, -by)
 
     def release(self, held: list[Held], into: Source | None = None) -> None:
         """Release holds that are ``set_aside``."""
@@ -102,6 +117,10 @@ class Holds(Source):
     def drop(self, held: list[Held]) -> None:
         self.set_aside(held)
         self.release(held)
+
+    def expire(self, held: list[Held]) -> None:
+        self._expired.update(each.hold.claimant for each in held)
+        self.drop(held)
 
     def waiting_holds(self, claimant: str) -> list[Held]:
         return [each for each in self.of.get(claimant, ()) if not each.hold.preempts]
@@ -182,7 +201,8 @@ class Holds(Source):
             return False
         if any(hold.claimant == demand.claimant for hold in self._new):
             return False
-        return (not self._are_all_taken() or any(self._outranked(demand))) and self._can_be_overtaken(demand)
+        has_turn = not self._are_all_taken(demand) or any(self._outranked(demand))
+        return has_turn and self._can_be_overtaken(demand)
 
     def _can_be_overtaken(self, demand: Demand) -> bool:
         """While nothing is free of what it lacks, a hold would gain it nothing."""
@@ -201,7 +221,7 @@ class Holds(Source):
         if room is None:
             return False
         self._check_untouched(room)
-        if self._are_all_taken():
+        if self._are_all_taken(demand):
             self.drop(self.waiting_holds(next(self._outranked(demand)).hold.claimant))
         self._take(demand, source, room, preempts=False)
         return True
@@ -210,12 +230,15 @@ class Holds(Source):
         if not self.placed_on.isdisjoint(room.tasks):
             raise NextRound
 
-    def _are_all_taken(self) -> bool:
-        stored = (each.hold for held in self.of.values() for each in held)
-        claimants = {hold.claimant for hold in (*stored, *self._new) if not hold.preempts}
-        return len(claimants) >= max(
-            1, self._state.instance_count(self._cluster) // INSTANCES_PER_WAITING_HOLD
+    def _are_all_taken(self, demand: Demand) -> bool:
+        """A renewed hold may be on a machine that never empties, so it leaves its turn to another."""
+        stored, is_renewed = (
+            (it.hold for held in self.of.values() for it in held),
+            demand.claimant in self._expired,
         )
+        claimants = {it.claimant: it.renewed for it in (*stored, *self._new) if not it.preempts}
+        most = max(1, self._state.instance_count(self._cluster) // INSTANCES_PER_WAITING_HOLD)
+        return len(claimants) >= 2 * most or (not is_renewed and [*claimants.values()].count(False) >= most)
 
     def _take(self, demand: Demand, source: Source, room: Room, *, preempts: bool) -> None:
         claim = demand.need.claim
@@ -229,11 +252,12 @@ class Holds(Source):
                 memory=claim.memory,
                 resources=claim.resources,
                 preempts=preempts,
+                renewed=demand.claimant in self._expired,
                 held_until=self._now + HELD_FOR_S,
             )
             name = f"{self._rng.getrandbits(64):016x}"
             self.add(offers.take_hold(self._cluster, instance, name, hold, at=self._state.revision))
-            self._ledger.take(instance, demand.team, hold.each, tasks)
+            self._ledger.hold(instance, hold)
             self._new.append(hold)
         self.add(Offer((), expect=source.condition))
 
@@ -244,7 +268,7 @@ class Holds(Source):
                 is_behind = each.hold.priority < demand.priority
             else:
                 mine, theirs = self._ledger.standing(demand.team), self._ledger.standing(each.hold.team)
-                their_rank = not theirs.is_within_guarantee, -theirs.priority(each.hold.priority)
+                their_rank = not theirs.covers(each.hold.amounts), -theirs.priority(each.hold.priority)
                 is_behind = (not mine.covers(demand.charge), -mine.priority(demand.priority)) < their_rank
             if is_behind and each.hold.claimant != demand.claimant:
                 yield each

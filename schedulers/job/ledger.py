@@ -9,7 +9,7 @@ from functools import cached_property
 
 from cluster.feasible import Judge, allowance
 from cluster.records import Claim, InstanceStatus
-from cluster.records.shares import Amounts, charge_of
+from cluster.records.shares import Amounts, Hold, charge_of
 from cluster.sharing import Standing, standing_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
@@ -18,8 +18,8 @@ from schedulers.placement import Plan, Request, place
 
 
 class Ledger:
-    """Held room counts as used, and tasks that are stopping count as gone: so a team does not preempt twice
-    for the same share, and is not preempted twice for it."""
+    """Room that a team has preempted for counts as used, and tasks that are stopping count as gone: so a team
+    does not preempt twice for the same share, and is not preempted twice for it."""
 
     def __init__(self, state: ClusterState, cluster: str, total: Callable[[], Amounts]) -> None:
         self.cluster, self.state, self._total = cluster, PlannedState(state, cluster), total
@@ -32,7 +32,7 @@ class Ledger:
             self.leave(task)
         for holds in state.room_held(cluster).values():
             for hold in (at.record for at in holds.values()):
-                self.charge(hold.team, hold.each, hold.tasks)
+                self.charge(hold.team, hold.each, hold.tasks, is_used=hold.preempts)
 
     def standing(self, team: str) -> Standing:
         standing = self._standings.get(team) or standing_of(self.state, self.cluster, team, self._total())
@@ -41,15 +41,20 @@ class Ledger:
         self._standings[team] = standing
         return standing
 
-    def charge(self, team: str, claim: Claim, tasks: int) -> None:
+    def charge(self, team: str, claim: Claim, tasks: int, *, is_used: bool = True) -> None:
         self.state.charge(team, claim, tasks)
-        self._changes.setdefault(team, []).append((charge_of(claim), tasks))
+        if is_used:
+            self._changes.setdefault(team, []).append((charge_of(claim), tasks))
 
-    def take(self, instance: str, team: str, claim: Claim, tasks: int, group: str = "") -> None:
-        """Count tasks, or held room; a negative number gives it back."""
+    def take(self, instance: str, team: str, claim: Claim, tasks: int, group: str) -> None:
         self.state.take(instance, claim, tasks, group)
         self.charge(team, claim, tasks)
-        if tasks < 0:
+
+    def hold(self, instance: str, hold: Hold, by: int = 1) -> None:
+        """Count held room; ``by`` -1 gives it back."""
+        self.state.take(instance, hold.each, by * hold.tasks)
+        self.charge(hold.team, hold.each, by * hold.tasks, is_used=hold.preempts)
+        if by < 0:
             self.__dict__.pop("_largest_gaps", None)
 
     def leave(self, task: TaskView) -> None:

@@ -76,9 +76,13 @@ def _outcome(status: TaskStatus, containers: Sequence[ContainerStatus], may_move
         main, *others = containers
         is_clean = not any(it.reason or it.exit_code not in (0, *_ENDED_BY_SIGNAL) for it in others)
         return Outcome.SUCCEEDED if main.exit_code == 0 and not main.reason and is_clean else Outcome.FAILED
-    reason = status.stopped_reason or ""
-    asked = (it for it, (code, text) in STOPS.items() if code is status.stop_code and reason.startswith(text))
-    return next(asked, Outcome.LOST)
+    return asked(status.stop_code, status.stopped_reason)
+
+
+def asked(code: StopCode | None, reason: str | None) -> Outcome:
+    """Return the outcome of a task that did not end by itself."""
+    found = (it for it, stop in STOPS.items() if stop[0] is code and (reason or "").startswith(stop[1]))
+    return next(found, Outcome.LOST)
 
 
 def following(job_id: str, step: Step, group: Sequence[Attempt], now: float) -> list[Attempt]:

@@ -16,11 +16,11 @@ from cluster.records import StopCode, TaskStatus
 from cluster.records.jobs import Attempt, Dependency, JobState, JobStatus, Outcome, When
 from cluster.state import ClusterState, JobView, TaskView
 from journal.offers import Delete, Offer, Put
-from schedulers.job import avoid, outcomes
+from schedulers.job import avoid, outcomes, room
 from schedulers.job.demand import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
 
-_SETTLING_OPERATIONS = 11
+_SETTLING_OPERATIONS = 12
 """The most that the end of one attempt takes."""
 
 
@@ -48,7 +48,6 @@ class Progress:
             return False
         for step in self.steps.values():  # all first: a lost input sets an earlier step back
             if step.running:
-                self._into.spend(1)
                 self._watch(step)
         for step in self.steps.values():
             if not self._into.room_for(3):
@@ -59,9 +58,16 @@ class Progress:
         return job.cancellation is None
 
     def _retry(self) -> None:
-        for step in self.steps.values():
-            if again := step.over & ~step.succeeded:
-                step.set_back(step.all if step.step.gang else again)
+        """Set back what has not succeeded, and what ran because of that: its result is about to be stale."""
+        redone: dict[str, int] = {}
+        for name, step in self.steps.items():
+            again = step.failed | step.cancelled | (0 if step.step.when is When.FAILURE else step.skipped)
+            for each in step.step.after:
+                if before := 0 if each.job else redone[each.step]:
+                    again |= before if each.each else step.all
+            redone[name] = step.all if again and step.step.gang else again
+            if again:
+                step.set_back(redone[name])
                 step.record = replace(step.record, reason="", suspects=())
         self.status = JobStatus(retries=self._view.job.retries)
         self.did["retry"] = 1
@@ -103,13 +109,14 @@ class Progress:
             )
         if task.task.abandoned or self._is_lost(attempt.instance):
             started = replace(attempt, started_at=task.status.started_at if task.status else None)
-            return outcomes.lost(started, _given_up(attempt.instance), self._now)
+            ended = outcomes.lost(started, _given_up(attempt.instance), self._now)
+            return replace(ended, outcome=outcomes.asked(task.task.stop_code, task.task.stopped_reason))
         return None
 
     def _has_other(self, step: StepDraft, attempt: Attempt) -> bool:
         try:
             need = need_of_run(step.step.run, definition_of(self._state, step.step.run), "")
-            return avoid.has_other(self._state, self._view.cluster, need, (*attempt.avoid, attempt.instance))
+            return room.has_other(self._state, self._view.cluster, need, (*attempt.avoid, attempt.instance))
         except (Unplaceable, QueryInvalid):
             return False
 
@@ -135,6 +142,7 @@ class Progress:
     def _settle(self, step: StepDraft, group: Sequence[Attempt], tasks: Iterable[TaskView]) -> None:
         """Record the outcome of one attempt, or of those of a gang."""
         view, now = self._view, self._now
+        self._into.spend(1)
         for task in tasks:
             if not task.stopped and not task.task.abandoned:
                 self._into.add(abandoning(task, StopCode.TERMINATION_NOTICE, _given_up(task.instance), now))
@@ -230,7 +238,10 @@ class Progress:
         found = other.job.step(dependency.step) if other else None
         if other is None or found is None:
             is_unknown = keys.job(self._view.cluster, dependency.job) in self._state.invalid
-            return Ended(0 if is_unknown else step.all, 0)
+            had_run = step.begun | step.rerun  # so the dependency was met before its job expired
+            return Ended(
+                0 if is_unknown else step.all, had_run if dependency.each else step.all * bool(had_run)
+            )
         end = StepDraft(found, other.progress(found.name)).as_dependency(step, each=dependency.each)
         is_retried = other.observed is not None and other.observed.record.retries != other.job.retries
         return end._replace(over=end.succeeded) if is_retried else end

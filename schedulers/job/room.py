@@ -5,23 +5,26 @@ Only amounts count: a task that waits for a port or for a constraint gets no roo
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import islice
 
-from cluster.feasible import Judge
+from cluster.feasible import Judge, Need
+from cluster.query import QueryInvalid
 from cluster.records import Capacity, Claim
 from cluster.records.common import RESOURCE_FIELD
-from cluster.records.shares import Amounts, Quota, charge_of
+from cluster.records.shares import UNLIMITED, Amounts, Quota, charge_of
 from cluster.sharing import Contender, Standing, may_preempt
-from cluster.state import InstanceView, TaskView
+from cluster.state import ClusterState, InstanceView, TaskView
 from schedulers.job.demand import Demand
 from schedulers.job.peers import Peers
 
 CHOICES_MAX = 16
 """Instances that would do, of which the best is taken."""
 VICTIMS_MAX = 200
+VICTIM_BYTES_MAX = 400_000
 """For one task or gang: they are stopped in one offer."""
 
 
@@ -66,6 +69,34 @@ def can_make_room(judge: Judge, view: InstanceView, taken: int = 0) -> bool:
     lasting = [task for task in judge.state.live_tasks(view.cluster, view.id) if task.task.service]
     room = _sum([_amounts(view.record.capacity()), _scaled(_claimed(lasting), -1)])
     return not _lacking(room, _scaled(judge.need.claim.numbers(), taken + 1))
+
+
+def has_other(state: ClusterState, cluster: str, need: Need, avoided: Iterable[str], tasks: int = 1) -> bool:
+    """Say whether instances other than these could take so many tasks, now or when some have finished."""
+    judge = Judge(state, replace(need, avoid=frozenset(avoided)))
+    for instance in state.instance_ids(cluster):
+        view, taken = state.instance(cluster, instance), 0
+        while view is not None and taken < tasks and can_make_room(judge, view, taken):
+            taken += 1
+        if not (tasks := tasks - taken):
+            return True
+    return False
+
+
+def may_block_team(state: ClusterState, cluster: str, demand: Demand) -> bool:
+    """Say whether a demand could start if its team ran nothing but its services. Only then may the team's
+    other work be made to wait for it."""
+    share, wanted = state.shares(cluster).get(demand.team), Counter(demand.charge)
+    for view in state.services(cluster):
+        if view.service.team == demand.team:
+            for task in state.service_tasks(cluster, view.name):
+                wanted.update(charge_of(task.task.claim))
+    if share is None or any(it > share.record.maximum.get(name, UNLIMITED) for name, it in wanted.items()):
+        return False
+    try:
+        return has_other(state, cluster, demand.need, demand.need.avoid, demand.unit)
+    except QueryInvalid:
+        return False
 
 
 def awaiting(judge: Judge, demand: Demand, views: Sequence[InstanceView], now: float) -> Room | None:
@@ -146,7 +177,9 @@ class Preemption:
                 return None
             room.tasks[best[0]] = room.tasks.get(best[0], 0) + 1
             room.victims += best[1]
-        return room if sum(len(each.tasks) for each in room.victims) <= VICTIMS_MAX else None
+        tasks = [task.task for each in room.victims for task in each.tasks]
+        fits = len(tasks) <= VICTIMS_MAX and sum(len(task.pack()) for task in tasks) <= VICTIM_BYTES_MAX
+        return room if fits else None
 
     def _victims(self, view: InstanceView, room: Room) -> list[Victim] | None:
         """Return who must stop for one more task on an instance."""

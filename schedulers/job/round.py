@@ -11,14 +11,14 @@ from math import inf
 
 from cluster.feasible import allowance
 from cluster.query import QueryInvalid
-from cluster.records.shares import UNLIMITED, Amounts, charge_of
+from cluster.records.shares import Amounts
 from cluster.state import ClusterState
 from journal.offers import Offer
 from schedulers.job.backlog import Backlog
-from schedulers.job.demand import Demand, Source
+from schedulers.job.demand import Demand, Source, source_of
 from schedulers.job.holds import HELD_FOR_S, Held, Holds, NextRound
 from schedulers.job.ledger import Ledger
-from schedulers.job.room import VICTIMS_MAX
+from schedulers.job.room import may_block_team
 from schedulers.job.services import SERVICE
 from schedulers.job.turns import Lane, LaneKey, Turns
 from schedulers.placement import Plan, StrategyInvalid
@@ -145,13 +145,18 @@ class Round:
         for claimant, held in self._holds.of.items():
             demands = self.backlog.demands_of(claimant)
             for group in [list(held)] if demands and demands[0].gang else [[each] for each in held]:
-                if not self._holds.room_for(3 * len(group) + 3 * VICTIMS_MAX):
+                if not self._holds.has_space(len(group)):
                     self.wake_at = self.now
                     return
-                demand = next((each for each in demands if self._given[each] < each.count), None)
-                if demand is None or not all(map(self._is_valid, group)):
+                fitting = (it for it in demands if it.need.avoid.isdisjoint(each.instance for each in group))
+                demand = next((each for each in fitting if self._given[each] < each.count), None)
+                if not all(map(self._is_valid, group)):
+                    self._holds.expire(group)
+                elif self._is_out(source_of(claimant)):  # its demands are not known
+                    self.wake_at = min(self.wake_at, group[0].hold.held_until)
+                elif demand is None:
                     self._holds.drop(group)
-                elif not self._is_out(demand.source):
+                else:
                     with self._guarding(demand.source):
                         self._convert(demand, group)
 
@@ -275,14 +280,20 @@ class Round:
 
     def _make_room(self, lane: Lane, turns: Turns, is_allowed: bool) -> bool:
         demand, holds = lane.head, self._holds
+        if demand.unit > 1 and demand.need.volumes:  # the searches would spread it over instances
+            return True
         self.wake_at = min(self.wake_at, holds.next_right_at(demand))
         if holds.may_preempt(demand) and self._search(lane, holds.preempt):
             self._given[demand] += demand.unit
             self._end_turn(lane, turns)
-            return bool(holds.room_for(3 * VICTIMS_MAX))
+            return holds.has_space()
         if is_allowed and holds.may_wait(demand) and self._search(lane, holds.wait):
-            return bool(holds.room_for(3 * VICTIMS_MAX))
-        if not is_allowed and holds.is_overdue(demand) and self._can_ever_afford(demand):
+            return holds.has_space()
+        if (
+            not is_allowed
+            and holds.is_overdue(demand)
+            and may_block_team(self.state, self.backlog.cluster, demand)
+        ):
             turns.drop_team(demand.team)  # or its smaller tasks would keep the quota from ever sufficing
         return True
 
@@ -311,15 +322,3 @@ class Round:
         if self._searches > SEARCHES_MAX:
             self.wake_at = self.now
         return self._searches <= SEARCHES_MAX
-
-    def _can_ever_afford(self, demand: Demand) -> bool:
-        """Say whether its team's maximum has room for it beside the team's services."""
-        state, cluster = self.state, self.backlog.cluster
-        share, wanted = state.shares(cluster).get(demand.team), Counter(demand.charge)
-        for view in state.services(cluster):
-            if view.service.team == demand.team:
-                for task in state.service_tasks(cluster, view.name):
-                    wanted.update(charge_of(task.task.claim))
-        return share is not None and all(
-            it <= share.record.maximum.get(name, UNLIMITED) for name, it in wanted.items()
-        )

@@ -12,6 +12,7 @@ from functools import cache, partial
 from itertools import chain
 from typing import Any
 
+from cluster.feasible import allowance
 from cluster.query import QueryInvalid
 from cluster.sharing import standing_of, total_of
 from cluster.state import ClusterState, JobView
@@ -19,6 +20,8 @@ from cluster.volumes import named
 from schedulers.job.backlog import Backlog
 from schedulers.job.demand import Demand, Source
 from schedulers.job.draft import RETRYING_MAX, JobDraft
+from schedulers.job.holds import HOLD_AFTER_S
+from schedulers.job.room import may_block_team
 from schedulers.job.runs import RunDraft, owner_of
 from schedulers.job.steps import StepDraft
 from schedulers.job.turns import Turns
@@ -61,8 +64,12 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
         unready += _unready(state, cluster, source, draft, now)
     standing = cache(partial(standing_of, state, cluster, total=total_of(state, cluster)))
     turns, reasons, ready = Turns(backlog.lanes(), standing, {}), _Reasons(state, cluster), []
+    blocked: dict[str, str] = {}
     for lane in turns:
         demand = lane.head
+        reason = reasons.of(demand) or blocked.get(demand.team, ITS_TURN)
+        if demand.team not in blocked and _blocks_team(state, cluster, demand, now):
+            blocked[demand.team] = f"behind {demand.claimant}, which waits for team {demand.team}'s quota"
         ready.append(
             _row(
                 demand.source,
@@ -71,7 +78,7 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
                 owner=demand.owner,
                 priority=demand.priority,
                 count=demand.count,
-                reason=reasons.of(demand) or ITS_TURN,
+                reason=reason,
                 is_ready=True,
             )
         )
@@ -79,6 +86,12 @@ def waiting(state: ClusterState, cluster: str, now: float) -> list[Waiting]:
         if lane.advance():
             turns.back(lane)
     return ready + unready
+
+
+def _blocks_team(state: ClusterState, cluster: str, demand: Demand, now: float) -> bool:
+    is_overdue = now >= demand.waiting_since + HOLD_AFTER_S
+    lacks_quota = is_overdue and allowance(state, cluster, demand.need) < demand.unit
+    return lacks_quota and may_block_team(state, cluster, demand)
 
 
 def why_waiting(state: ClusterState, cluster: str, names: Iterable[str]) -> dict[str, str]:

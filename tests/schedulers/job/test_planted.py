@@ -67,7 +67,7 @@ BUGS = {
     "a hold takes no room": (shares.take_hold, "-value", "0", teams.test_freed_room_never_shows_as_free),
     "a hold goes before placements": (holds.Holds._check_untouched, "raise NextRound", "pass",
         teams.test_a_hold_does_not_take_the_room_of_a_task_that_goes_first),
-    "held room does not count as used": (ledger.Ledger.__init__, "hold.each, hold.tasks", "hold.each, 0",
+    "held room does not count as used": (ledger.Ledger.__init__, "is_used=hold.preempts", "is_used=False",
         teams.test_a_team_preempts_no_more_than_its_share_while_victims_are_stopping),
     "more victims than needed": (room.Preemption._victims, "-part / len(each.tasks)", "part",
         teams.test_one_large_victim_is_better_than_two_small_ones),

@@ -44,7 +44,9 @@ def test_a_failure_stops_only_what_depends_on_it_and_a_retry_runs_only_that():
     assert [(it.step, it.index, it.attempt) for it in world.starts()[before:]] == [
         ("crunch", 1, 2),
         ("report", 0, 1),
+        ("cleanup", 0, 2),
     ]
+    assert world.job("j").tallies()["alarm"].skipped == 1
     with pytest.raises(IllegalTransition, match="nothing to retry"):
         offers.retry_job(world.job("j"))
 

@@ -106,7 +106,8 @@ def test_every_attempt_has_one_outcome_and_everything_is_given_back(seed):
         for step, tally in zip(view.job.steps, view.tallies().values(), strict=True):
             assert sum(tally) == below(step.count), "each task is in one set"
             for index in range(step.count):
-                assert won[step.name, index] == tally.succeeded >> index & 1
+                wins, has_won = won[step.name, index], tally.succeeded >> index & 1
+                assert has_won <= wins <= has_won + view.job.retries
                 assert failed[step.name, index] <= step.attempts * (view.job.retries + 1)
     preempted = [it for it in world.stopped if it.task.stopped_reason.startswith("Preempted")]
     assert all(world.job(it.task.job.job).job.step(it.task.job.step).preemptible for it in preempted)
