@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, call
 from synod.cli.failures import misuse
+from synod.cli.job_file import submission_params
 from synod.cli.options import examples, option, team_option
 from synod.cli.output import emit, emit_table
 from synod.cli.tasks import command_options
@@ -75,8 +76,6 @@ def add(
         if not command and source(name) is not ParameterSource.DEFAULT:
             raise misuse(f"{flag} is for a command: a {'job' if job_file else 'task definition'} has its own")
     if job_file:
-        from synod.cli.job import submission_params
-
         if source("count") is not ParameterSource.DEFAULT:
             raise misuse("--count cannot be combined with --job: its steps have their own")
         params = {name: how[name] for name in ("name", "expression", "timezone", "overlap", "deadline")}

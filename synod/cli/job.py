@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import getpass
 from collections import Counter
-from contextlib import closing, suppress
-from dataclasses import replace
+from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,7 +13,7 @@ from journal.text import printable
 from synod.cli import job_text
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.common import read_input, until_interrupted
+from synod.cli.common import until_interrupted
 from synod.cli.failures import (
     DONE,
     FAILED,
@@ -23,14 +21,11 @@ from synod.cli.failures import (
     UNAVAILABLE,
     CommandFailed,
     unwrap,
-    validating,
 )
+from synod.cli.job_file import submission_params
 from synod.cli.job_template import template
 from synod.cli.options import examples, option
 from synod.cli.output import Listing, emit_bytes, emit_json, warn
-
-if TYPE_CHECKING:
-    from cluster.submission import Submission
 
 TROUBLES_SHOWN = 10
 
@@ -49,29 +44,6 @@ def job() -> None:
 
 
 job.add_command(template)
-
-
-def load_job(file: str) -> Submission:
-    """Return the job in a file ("-": standard input), or raise a usage error with its line."""
-    from synod.apply.read import FILE_BYTES_MAX
-    from synod.jobs.file import read_job
-
-    data, source = read_input(file, FILE_BYTES_MAX + 1)
-    path = Path("job" if file == "-" or file.startswith("/dev/") else file)
-    with validating():
-        return read_job(data, source, str(path.parent.resolve() / path.name))
-
-
-def submission_params(file: str, **changes: Any) -> Json:
-    """Return the parameters by which an operation gets a file's job. Changes that are None do not count."""
-    submission = replace(load_job(file), **{key: it for key, it in changes.items() if it is not None})
-    return {"submission": submission.to_params(), "owner": user_name()}
-
-
-def user_name() -> str:
-    with suppress(KeyError, OSError):
-        return getpass.getuser()
-    return ""
 
 
 @job.command(

@@ -6,6 +6,7 @@ import click
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, call
+from synod.cli.job_file import submission_params
 from synod.cli.options import examples, option
 from synod.cli.output import clock, emit, emit_table
 
@@ -25,8 +26,6 @@ def template() -> None:
 @option("--team", default="", help="The team to charge, in place of the file's.")
 def add(target: AnyTarget, file: str, name: str, team: str, cluster_name: str) -> None:
     """Store a job file as a template, or update one."""
-    from synod.cli.job import submission_params
-
     params = {"cluster": cluster_name, "name": name, **submission_params(file, team=team or None)}
     row = call(target, "synod", "PutTemplate", params)
     emit(target.as_json, row, f"template {row['name']} is stored: {row['arn']}")

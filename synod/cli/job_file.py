@@ -1,0 +1,39 @@
+"""Reads the job file of a command."""
+
+from __future__ import annotations
+
+import getpass
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from synod.cli.client import Json
+from synod.cli.common import read_input
+from synod.cli.failures import validating
+
+if TYPE_CHECKING:
+    from cluster.submission import Submission
+
+
+def load_job(file: str) -> Submission:
+    """Return the job in a file ("-": standard input), or raise a usage error with its line."""
+    from synod.apply.read import FILE_BYTES_MAX
+    from synod.jobs.file import read_job
+
+    data, source = read_input(file, FILE_BYTES_MAX + 1)
+    path = Path("job" if file == "-" or file.startswith("/dev/") else file)
+    with validating():
+        return read_job(data, source, str(path.parent.resolve() / path.name))
+
+
+def submission_params(file: str, **changes: Any) -> Json:
+    """Return the parameters by which an operation gets a file's job. Changes that are None do not count."""
+    submission = replace(load_job(file), **{key: it for key, it in changes.items() if it is not None})
+    return {"submission": submission.to_params(), "owner": user_name()}
+
+
+def user_name() -> str:
+    with suppress(KeyError, OSError):
+        return getpass.getuser()
+    return ""
