@@ -15,7 +15,7 @@ from cluster.offers.common import put_if
 from cluster.query import QueryInvalid
 from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, TaskOverride
 from cluster.records.jobs import Attempt, Job, JobState, Step
-from cluster.records.tasks import JobTask
+from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
 from journal.offers import Offer
 from schedulers.job import avoid, room
@@ -160,9 +160,8 @@ class JobDraft(Source):
             task_id = keys.attempt_task(view.id, demand.step, index, number)
             attempts.append(Attempt(step=demand.step, index=index, number=number, task=task_id))
         # After a restore, an agent may have entered the attempt's task already.
-        known = {
-            it.task: task.instance for it in attempts if (task := self._state.task(view.cluster, it.task))
-        }
+        found = filter(None, (self._state.task(view.cluster, it.task) for it in attempts))
+        known = {task.id: task.instance for task in found if task.task.started_by == TAKEN_IN}
         new = {it: at for it, at in zip(attempts, plan.placements, strict=True) if it.task not in known}
         tasks = [(it.task, self._task(draft, it)) for it in new]
         self.add(*placing(view.cluster, replace(plan, placements=tuple(new.values())), tasks) if new else ())
