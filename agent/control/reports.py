@@ -19,7 +19,7 @@ from journal.types import Revision
 
 REPORTS_MAX = 32
 """In one offer. One that is too large for the journal all the same is split, like one that is rejected."""
-GATHER_S = 0.05
+GATHER_S = 0.01
 """How long a report may wait for those of other short tasks."""
 REPAIR_S = 60.0
 

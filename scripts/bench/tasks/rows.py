@@ -26,6 +26,8 @@ class Work(NamedTuple):
     count: int = 1
     is_chain: bool = False
     """Whether each task waits for the one before."""
+    measured: trio.Event | None = None
+    """Set when the clock has stopped. A client that would block the measuring process waits for it."""
 
 
 Run = Callable[[Work], Awaitable[None]]
@@ -49,9 +51,10 @@ async def many(run: Run, folder: Path, count: int, *, is_chain: bool = False) ->
     with trio.fail_after(ROW_S_MAX):
         async with trio.open_nursery() as nursery:
             began = time.perf_counter()
-            nursery.start_soon(run, Work(_append(file), count, is_chain))
+            nursery.start_soon(run, Work(_append(file), count, is_chain, measured := trio.Event()))
             await _until_lines(file, count)
             seconds = time.perf_counter() - began
+            measured.set()
     if (lines := file.read_bytes().count(b"\n")) != count:
         raise RuntimeError(f"{count} tasks wrote {lines} lines")
     used = {name: 1000 * (after - before.get(name, 0.0)) / count for name, after in _cpu_s().items()}
@@ -71,9 +74,10 @@ async def one(run: Run, folder: Path, times: int) -> float:
             with trio.fail_after(ROW_S_MAX):
                 async with trio.open_nursery() as nursery:
                     began = time.perf_counter()
-                    nursery.start_soon(run, Work(_append(path)))
+                    nursery.start_soon(run, Work(_append(path), measured=(measured := trio.Event())))
                     await pipe.receive_some()
                     seconds.append(time.perf_counter() - began)
+                    measured.set()
     return statistics.median(seconds)
 
 

@@ -72,15 +72,18 @@ def hyperqueue(folder: Path, slots: int, peers: Path, measure: Measure) -> Figur
     os.environ["TQDM_DISABLE"] = "1"
     package, local = import_module("hyperqueue"), import_module("hyperqueue.cluster")
 
-    def run(client: Any, work: Work) -> None:
+    async def run(client: Any, work: Work) -> None:
         job, before = package.Job(default_workdir=folder), []
         for _ in range(work.count):
             task = job.program(["sh", "-c", work.script], stdout=None, stderr=None, deps=before)
             before = [task] * work.is_chain
-        client.wait_for_jobs([client.submit(job)])
+        submitted = client.submit(job)
+        if work.measured is not None:  # its wait holds the interpreter's lock for a second at a time
+            await work.measured.wait()
+        await trio.to_thread.run_sync(client.wait_for_jobs, [submitted])
 
     with local.LocalCluster(str(folder / "hyperqueue"), local.WorkerConfig(cores=slots)) as cluster:
-        return trio.run(measure, partial(trio.to_thread.run_sync, partial(run, cluster.client())))
+        return trio.run(measure, partial(run, cluster.client()))
 
 
 def nomad(folder: Path, slots: int, peers: Path, measure: Measure) -> Figures:
