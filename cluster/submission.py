@@ -16,6 +16,7 @@ from cluster.records.jobs import KEEP_S_DEFAULT, Job, Step
 MAIN = "main"
 """The name of a task's own container. In overrides it stands for a definition's first essential one."""
 NAME_CHARACTERS_MAX = 128
+DURATION_S_MAX = 365 * 86_400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,4 +61,8 @@ class Submission(Record):
             return f"a job's name has 1 to {NAME_CHARACTERS_MAX} characters"
         if any(other.job for each in self.steps for other in each.step.after):
             return "a step can only be after steps of its own job"
+        steps = self.job().steps
+        durations = self.keep_s, *(it.retry_delay_s for it in steps), *(it.timeout_s or 0 for it in steps)
+        if max(durations) > DURATION_S_MAX:
+            return f"keep, a timeout and a retry delay are at most {DURATION_S_MAX // 86_400} days"
         return self.job().problem()

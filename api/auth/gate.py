@@ -87,7 +87,7 @@ class Gate:
         who, secret = found
         signature.verify(said, request, secret, self._wall())
         self._check_use(said, request, asked)
-        return who._replace(live=live) if who.teams else who
+        return who._replace(live=live, admitted={}) if who.teams else who
 
     def holds(self, who: Principal, caller: Caller, live: Live) -> bool:
         """Whether somebody who was let in still has the same rights: for replies that go on and on."""

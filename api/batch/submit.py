@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from api.auth.policy.charging import TEAM_TAG, payer_of
+from api.auth.policy.charging import TEAM_TAG, check_backlog, payer_of
 from api.aws import tags
 from api.aws.errors import invalid, shortened
 from api.aws.parameters import acts_on
@@ -57,6 +57,7 @@ async def submit_job(call: Call) -> Json:
         _check_queue(call, queue_name, queue.record)
         job_id = _new_id(call, name)
         job = _job(call, job_id, queue_name, queue.record, definition.record)
+        check_backlog(state, queue.record.cluster, job)
         offer = submitting(queue.record.cluster, job_id, job)
         unchanged = (
             (Kind.JOB_QUEUE.key(queue_name), queue.revision),

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import trio
 
+from api.auth.policy.charging import check_backlog
 from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
 from api.commands.session import Json, Rejected, Session
 from api.console import job_rows
@@ -41,7 +42,8 @@ async def submit_job(
         await session.permissions.require_own_work(SEE, cluster)
     prepared, rng = await prepare(session, cluster, submission, owner), random.SystemRandom()
 
-    def decide(_state: ClusterState, job: Job) -> tuple[Offer, str]:
+    def decide(state: ClusterState, job: Job) -> tuple[Offer, str]:
+        check_backlog(state, cluster, job)
         job_id = jobs.new_job_id(job.name, rng)
         return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=time.time())), job_id
 

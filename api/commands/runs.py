@@ -9,6 +9,7 @@ from dataclasses import asdict, replace
 
 import trio
 
+from api.auth.policy.charging import check_backlog
 from api.commands.job_lookup import current, visible_job
 from api.commands.session import Json, Session
 from cluster import jobs, keys, offers, ops
@@ -31,7 +32,8 @@ async def queue_run(session: Session, cluster: str, run: QueuedRun, *, gang: boo
     """Submit a run that the caller may start, and go on as ``wait_run``."""
     job = job_of_run(run, run.task_definition.partition(":")[0], keep_s=KEEP_S, gang=gang)
 
-    def decide(_state: ClusterState) -> tuple[Offer, str]:
+    def decide(state: ClusterState) -> tuple[Offer, str]:
+        check_backlog(state, cluster, job)
         job_id = keys.job_id(job.name, random.SystemRandom().randbytes(ID_DIGITS // 2).hex())
         return offers.submit_job(cluster, job_id, replace(job, submitted_at=time.time())), job_id
 

@@ -150,7 +150,7 @@ def _schedules(call: Call, old: Rule | None, new: Rule | None) -> Iterator[Offer
         # A target that stays is not checked again: a rule can be disabled after its definition has gone.
         run = (
             was.run
-            if was and had.get(place) == target
+            if was and was.run and had.get(place) == target
             else run_of(call, target, started_by(new.name), new)[1]
         )
         schedule = Schedule(

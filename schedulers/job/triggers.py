@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from cluster.confinement import tenant_refusal
 from cluster.records import ClusterStatus, DefinitionStatus
 from cluster.records.jobs import Job
 from cluster.state import ClusterState
 
 
 class CannotStart(Exception):
-    """What a job needs has been deleted since it was stored; the text says what."""
+    """What a job needs has been deleted or changed since it was stored; the text says what."""
 
 
 def startable(state: ClusterState, cluster: str, job: Job) -> Job:
@@ -22,6 +23,8 @@ def startable(state: ClusterState, cluster: str, job: Job) -> Job:
             raise CannotStart(f"there is no task definition {step.run.task_definition}")
         if definition.record.status is not DefinitionStatus.ACTIVE:
             raise CannotStart(f"task definition {definition.record.name} is inactive")
+        if step.run.confined and (why := tenant_refusal(definition.record, job.team, state.shares(cluster))):
+            raise CannotStart(f"task definition {definition.record.name}: team {job.team} cannot use {why}")
         steps.append(replace(step, run=replace(step.run, task_definition=definition.record.name)))
     if (at := state.cluster(cluster)) and at.record.status is not ClusterStatus.ACTIVE:
         raise CannotStart(f"cluster {cluster} is deleted")

@@ -8,13 +8,13 @@ from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from cluster.submission import DURATION_S_MAX
 from synod.apply.shape import Unfit, as_map, integer, items, join, said, text, unknown
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)
 Reader = Callable[[Any, str], T]
 
-DURATION_S_MAX = 365 * 86_400
 AMOUNT_MAX = 2**31 - 1
 
 _NUMBER = r"([0-9]{1,12}(?:\.[0-9]{0,9})?|\.[0-9]{1,9})"

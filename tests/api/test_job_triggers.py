@@ -141,3 +141,31 @@ async def test_a_team_sees_and_removes_only_its_own_jobs_in_the_queue(tmp_path, 
         assert not (await it.command("zebra", "ListQueue"))["waiting"]
         assert not (await it.command("zebra", "DequeueRuns", runs=[own]))["taken"]
         assert list((await it.command("data", "DequeueRuns", runs=[own]))["taken"]) == [own]
+
+
+async def test_a_schedule_does_not_run_a_later_revision_with_the_volume_of_another_team(
+    tmp_path, autojump_clock
+):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.quota("data_2")
+        size = {"count": 1, "cpu": 1, "memory": 1, "environment": {}}
+        await it.command("data", "PutSchedule", **TIMES, **size, definition="data-f")
+        volume = {"name": "data_2_db", "dockerVolumeConfiguration": {"scope": "shared"}}
+        await it.define("data-f", "data", volumes=[volume])
+        view = it.state.schedule(CLUSTER, "data-f")
+        await it.here.journal.offer(decide(view, it.state, view.schedule.created_at + 61, zone_of).offer)
+        [run] = (await it.command("data", "ListRuns", name="data-f"))["runs"]
+        assert not run["job"] and "data_2_db" in run["why"]
+
+
+async def test_a_rule_takes_back_its_schedule_that_was_given_a_job(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        timed = {"Name": "r", "ScheduleExpression": "rate(1 hour)"}
+        cluster = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
+        target = {"Arn": cluster, "EcsParameters": {"TaskDefinitionArn": "data-f"}}
+        await it.aws("admin", "events:PutRule", **timed)
+        await it.aws("admin", "events:PutTargets", Rule="r", Targets=[{"Id": "t", **target}])
+        [name] = it.state.schedules(CLUSTER)
+        await it.command("admin", "PutJobSchedule", **TIMES, submission=job(), name=name)
+        await it.aws("admin", "events:DisableRule", Name="r")
+        assert it.state.schedule(CLUSTER, name).schedule.target == "data-f"

@@ -9,7 +9,9 @@ import pytest
 import trio
 from botocore.awsrequest import AWSRequest
 
+from api.auth.policy import charging
 from api.core.app import RESET
+from api.core.calls import Call
 from api.events.routing import deliveries
 from api.events.store import RULE_TABLE
 from api.stream.event import Event, Position, Type
@@ -104,6 +106,53 @@ async def test_members_are_in_from_the_moment_of_a_share_until_it_is_removed(tmp
             await it.aws("data", "StopTask", task=task.id)
         await it.quota("data", maximum={"tasks": 1})
         assert (await it.aws("data", "RunTask", taskDefinition="data-f"))["failures"], "its task still counts"
+
+
+@pytest.mark.parametrize("operation", ["RunTask", "CreateService"])
+async def test_a_call_during_which_its_share_is_removed_does_not_become_the_operators(
+    tmp_path, autojump_clock, monkeypatch, operation
+):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        change = Call.change
+
+        async def after_removal(call, decide):
+            await it.command("admin", "DeleteQuota", team="data")
+            return await change(call, decide)
+
+        monkeypatch.setattr(Call, "change", after_removal)
+        more = {"serviceName": "data-s", "desiredCount": 1} if operation == "CreateService" else {}
+        with pytest.raises(Refused, match="Team data has no share"):
+            await it.aws("data", operation, taskDefinition="data-f", **more)
+
+
+async def test_a_tenant_has_only_so_many_unfinished_jobs(tmp_path, autojump_clock, monkeypatch):
+    monkeypatch.setattr(charging, "UNFINISHED_JOBS_MAX", 1)
+    job = read_job(b"team: data\ntasks: {a: {command: x, cpu: 9999}}", "j", "/j").to_params()
+    async with shared_cluster(tmp_path) as it:
+        await it.command("zebra", "SubmitJob", submission={**job, "team": "zebra"})
+        await it.command("data", "SubmitJob", submission=job)
+        container = {"image": "x", "command": ["x"], "vcpus": 9, "memory": 4}
+        defined = {"jobDefinitionName": "data-b", "type": "container", "containerProperties": container}
+        await it.aws("data", "batch:RegisterJobDefinition", **defined)
+        with pytest.raises(Refused, match="1 unfinished jobs"):
+            await it.aws("data", "batch:SubmitJob", jobName="b", jobQueue="default", jobDefinition="data-b")
+        with pytest.raises(Refused, match="1 unfinished jobs"):
+            await it.command("data", "RunCommand", **RUN, queue=True)
+        with pytest.raises(Refused, match="1 unfinished jobs"):
+            await it.command("data", "SubmitJob", submission=job)
+        await it.command("data", "CancelJob", job="j", wait=True)
+        await it.command("data", "SubmitJob", submission=job)
+        await it.command("admin", "SubmitJob", submission=job)
+
+
+async def test_a_submission_has_the_limits_of_a_file_on_its_durations(tmp_path, autojump_clock):
+    job = read_job(b"tasks: {a: {command: x}}", "j", "/j").to_params()
+    [given] = job["steps"]
+    steps = ([{**given, "step": {**given["step"], name: 1e300}}] for name in ("retryDelayS", "timeoutS"))
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        for change in ({"keepS": 1e300}, *({"steps": each} for each in steps)):
+            with pytest.raises(Refused, match="at most 365 days"):
+                await it.command("data", "SubmitJob", submission=job | change)
 
 
 async def test_a_maximum_is_a_failure_with_its_reason_and_stopping_frees_it(tmp_path, autojump_clock):

@@ -21,12 +21,15 @@ from api.aws.errors import DENIED, ApiError, invalid
 from cluster.confinement import owner_of, tenant_refusal
 from cluster.iam.documents import Need
 from cluster.records import QueuedRun, Tag, TaskDefinition
+from cluster.records.jobs import Job
 from cluster.records.shares import TEAM_TAG as TEAM_TAG
 from cluster.records.tasks import FAMILY_GROUP, TAKEN_IN
 from cluster.state import ClusterState
 
 CHARGE_ANY = "synod:ChargeTeam"
 """The permission to charge work to a team that one is not a member of."""
+UNFINISHED_JOBS_MAX = 10_000
+"""Of a tenant in a cluster. Every scheduler and API process has them all in memory."""
 _DEPLOYMENT = "ecs-svc/"
 
 
@@ -89,6 +92,17 @@ def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "")
 def stored_payer(state: ClusterState, cluster: str, team: str, confined: bool) -> Payer:
     """Return the payer that a record names, whoever acts on it now."""
     return Payer(team, confined, (team, *state.shares(cluster)))
+
+
+def check_backlog(state: ClusterState, cluster: str, job: Job) -> None:
+    """Raise ``ApiError`` if a tenant submits a job while its team has too many unfinished ones."""
+    jobs = state.jobs(cluster)
+    if len(jobs) < UNFINISHED_JOBS_MAX or not job.steps[0].run.confined:
+        return
+    own = (state.job(cluster, name) for name, at in jobs.items() if at.record.team == job.team)
+    if sum(not view.state.has_ended for view in own if view) >= UNFINISHED_JOBS_MAX:
+        has = f"Team {job.team} has {UNFINISHED_JOBS_MAX} unfinished jobs in cluster {cluster}"
+        raise invalid(f"{has}: wait, cancel some, or submit arrays.")
 
 
 def on_work(arns: Arns, action: str, cluster: str, team: str, name: str = "*") -> Need:

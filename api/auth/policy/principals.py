@@ -105,6 +105,8 @@ class Principal(NamedTuple):
     """The clusters of its team policy."""
     live: HasState | None = None
     """Where its teams' shares of other clusters are looked up, each time."""
+    admitted: dict[str, tuple[str, ...]] | None = None
+    """By cluster, the teams whose shares this request has relied on."""
 
     @property
     def label(self) -> str:
@@ -113,7 +115,10 @@ class Principal(NamedTuple):
 
     def may(self, need: Need) -> bool:
         verdict = Verdict.ALLOWED if self is ROOT else judge(self.statements, need)
-        if verdict is Verdict.SILENT and self.live and (own := self.tenant_of(tenants.cluster_of(need))):
+        cluster = tenants.cluster_of(need)
+        if verdict is Verdict.SILENT and self.live and (own := self._with_share(cluster)):
+            if self.admitted is not None:
+                self.admitted[cluster] = own
             return tenants.allows(self.live.state, own, need)
         return verdict is Verdict.ALLOWED
 
@@ -121,7 +126,14 @@ class Principal(NamedTuple):
         return any(fnmatchcase(team, pattern) for pattern in self.teams)
 
     def tenant_of(self, cluster: str) -> tuple[str, ...]:
-        """Return its teams that have a share of a cluster; none if it owns or administers the cluster."""
+        """Return its teams that have a share of a cluster; none if it owns or administers the cluster.
+
+        If its last share is removed after it let this request in, it stays a tenant, or it would go on
+        uncharged, unconfined and unfiltered.
+        """
+        return self._with_share(cluster) or (self.admitted or {}).get(cluster, ())
+
+    def _with_share(self, cluster: str) -> tuple[str, ...]:
         if self.live is None or self.is_member(cluster):
             return ()
         own = tuple(filter(self.is_member, self.live.state.shares(cluster)))
@@ -140,7 +152,7 @@ class Principal(NamedTuple):
             why = f"because no identity-based policy allows the {need.action} action"
             if self.is_denied(need):
                 why = "with an explicit deny in an identity-based policy"
-            elif own := self.tenant_of(tenants.cluster_of(need)):
+            elif own := self._with_share(tenants.cluster_of(need)):
                 why += f". In this shared cluster, team {own[0]} may use only its own work"
                 why += f", and families, services and schedules named {own[0]} or {own[0]}-*"
             elif self.teams and need.resource != "*":
