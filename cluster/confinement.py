@@ -109,7 +109,7 @@ def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[s
     containers = definition.container_definitions
     return Hazards(
         everywhere=(
-            *(f"{what} (container {c.name})" for c in containers for what in _privileges(c)),
+            *(f"{what} (container {c.name})" for c in containers for what in _privileges(c, definition)),
             *(f"{what} (volume {_quoted(v.name)})" for v in definition.volumes for what in _host_paths(v)),
             *_namespaces(definition),
             *(_foreign(definition, tenant, (tenant, *tenants)) if tenant else ()),
@@ -149,11 +149,12 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
             yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"
 
 
-def _privileges(container: ContainerDefinition) -> Iterator[str]:
+def _privileges(container: ContainerDefinition, definition: TaskDefinition) -> Iterator[str]:
     if container.privileged:
         yield "privileged"
     for option in container.docker_security_options:
-        if option not in SECURITY_OPTIONS and option != MARK:
+        # A copy of a sandboxed definition has only the mark, which confinement would drop: it must not start.
+        if option not in SECURITY_OPTIONS and (option != MARK or definition.sandbox is None):
             yield f"security option {_quoted(option)}"
     for limit in container.ulimits:
         if limit.name in SCHEDULING_LIMITS:

@@ -6,23 +6,24 @@ All of this blocks. ``tick`` is called for each entry, and may raise to end the 
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
 import tarfile
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
 from typing import IO
 
+from agent.host.trees import remove
 from agent.volumes.archive import TOP, extract, write_tar
 from agent.volumes.store import VolumeError
 from journal.files import sync_path
 
 ENTRIES_MAX = 100_000
 """Files, directories and links of one directory."""
+PATH_BYTES_MAX = 1024
+"""Of an entry. Unpacking goes by path, and all paths of a directory are kept in memory."""
 MIB = 1 << 20
 CHECKSUM_BYTES = 4
 
@@ -56,6 +57,8 @@ class _Rules:
                 raise Invalid("is not a directory")
         elif last in ("", ".", "..") or self._kinds.get(parent) != tarfile.DIRTYPE:
             raise Invalid(f"has an entry outside of its directories: {shown}")
+        if len(os.fsencode(name)) - len(f"{TOP}/") > PATH_BYTES_MAX:
+            raise Invalid(f"has a path of more than {PATH_BYTES_MAX} bytes: {shown}")
         if member is None or member.sparse is not None or member.type not in _ALLOWED:
             raise Invalid(f"has a special file, {shown}: only files, directories and links are kept")
         if member.issym() and not _stays_inside(member.linkname, depth=name.count("/") - 1):
@@ -138,19 +141,6 @@ def unpack(archive: Path, target: Path, use: Use, tick: Callable[[], None] = lam
         (staging / TOP).rename(target)
     finally:
         remove(staging)
-
-
-def remove(directory: Path) -> None:
-    """Delete a directory, whatever a task has made of it, as far as that is allowed."""
-    try:
-        shutil.rmtree(directory)
-    except (PermissionError, RecursionError):
-        with suppress(OSError):
-            if not directory.is_symlink():
-                for command in (("chmod", "-R", "u+rwX"), ("rm", "-rf")):
-                    subprocess.run([*command, "--", directory], capture_output=True, check=False)
-    except OSError:
-        pass
 
 
 @contextmanager

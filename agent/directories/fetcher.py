@@ -13,10 +13,11 @@ from weakref import WeakValueDictionary
 import trio
 
 from agent.client.reach import AgentAway
-from agent.directories.archives import Invalid, Use, remove, unpack
+from agent.directories.archives import Invalid, Use, unpack
 from agent.directories.client import download
 from agent.directories.model import Source, batches
 from agent.directories.store import Store
+from agent.host.trees import remove
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerInstance, InstanceStatus

@@ -21,7 +21,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.directories import NOTHING_SAVED, RESTARTED, Saved, has_run, may_have_succeeded, with_saved
 from agent.decide.model import LocalTask
-from agent.directories.archives import MIB, Invalid, pack, remove
+from agent.directories.archives import MIB, Invalid, pack
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.model import Archive, Content, Source
 from agent.directories.sources import JobGone, Sources
@@ -36,6 +36,7 @@ from agent.host.job_directories import (
     home_of,
     is_of_this_boot,
 )
+from agent.host.trees import remove
 from agent.supervisor import write_json
 from cluster import index_sets
 from cluster.codec import RecordInvalid
@@ -142,13 +143,18 @@ class DirectoryKeeper:
             # All have been computed again meanwhile.
 
     def _assemble(self, places: Mapping[Source, str], home: Path) -> None:
+        copies: dict[int, str] = {}  # by inode: a file with many names has counted once against the limits
+
         def copy(source: str, target: str) -> None:
             trio.from_thread.check_cancelled()
-            if self.links_inputs:
+            facts = os.stat(source)  # noqa: PTH116
+            if same := copies.get(facts.st_ino, source if self.links_inputs else None):
                 with suppress(OSError):  # too many links, or another file system
-                    os.link(source, target)
+                    os.link(same, target)
                     return
             shutil.copy2(source, target)
+            if facts.st_nlink > 1:
+                copies[facts.st_ino] = target
 
         staging = home / f"{INPUTS}.partial"
         remove(staging)

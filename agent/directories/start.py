@@ -10,7 +10,6 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.control.loop import Agent
 from agent.decide.model import LocalTask
-from agent.directories.archives import remove
 from agent.directories.collector import COLLECT_S, Collector
 from agent.directories.fetcher import Fetcher
 from agent.directories.keeper import DirectoryKeeper
@@ -19,6 +18,7 @@ from agent.directories.sources import Sources
 from agent.directories.store import LocalStore, Store
 from agent.host.folder import AgentFolder, FolderError, container_folder
 from agent.host.job_directories import NOTICE, home_of
+from agent.host.trees import remove
 from agent.logs.lines import notice
 from agent.options import AgentOptions, RuntimeKind
 from agent.repeat import repeat

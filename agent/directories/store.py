@@ -11,8 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from agent.directories.archives import MIB, remove
+from agent.directories.archives import MIB
 from agent.directories.model import Archive, Content
+from agent.host.trees import remove
 from cluster.kinds import NAME
 from journal.files import sync_path
 

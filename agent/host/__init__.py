@@ -1,5 +1,5 @@
 """This machine.
 
 Its ``size`` and ``attributes``, its ``cgroups``, the agent's directory (``folder``) and what ``confine`` does
-to it. ``task_inputs`` fetches a task's secrets and environment files.
+to it. ``task_inputs`` fetches a task's secrets and environment files. ``trees`` deletes what tasks wrote.
 """

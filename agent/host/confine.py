@@ -10,6 +10,7 @@ from pathlib import Path
 from structlog.typing import FilteringBoundLogger
 
 from agent.host.folder import AgentFolder, FolderError
+from agent.host.job_directories import home_of
 from agent.supervisor import write_json
 from cluster.confinement import CONFINES, DOCKER, Confinement
 
@@ -77,7 +78,7 @@ def _close(folder: Path, log: FilteringBoundLogger) -> None:
     for task in (folder / "tasks").iterdir():
         # Tasks that run as other users, confined or from before, need to get to their own directories.
         with suppress(FileNotFoundError):  # it is being removed
-            if task.stat().st_gid == 0 and not any(each.lstat().st_uid for each in _own_directories(task)):
+            if task.stat().st_gid == 0 and not _is_used_by_others(task):
                 task.chmod(0o700)
     if closed := next((above for above in folder.parents if not above.stat().st_mode & stat.S_IXOTH), None):
         log.warning(
@@ -87,5 +88,8 @@ def _close(folder: Path, log: FilteringBoundLogger) -> None:
         )
 
 
-def _own_directories(task: Path) -> list[Path]:
-    return [*task.glob("*/work"), *task.glob(".volumes/*")]
+def _is_used_by_others(task: Path) -> bool:
+    home = home_of(task)
+    if home.exists() and home.stat().st_mode & stat.S_IXGRP:
+        return True
+    return any(each.lstat().st_uid for each in (*task.glob("*/work"), *task.glob(".volumes/*")))

@@ -20,7 +20,6 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -29,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.decide.model import LocalTask
+from agent.host import trees
 from agent.supervision import redo
 from agent.supervision.state import read_json, stage_text
 from agent.supervisor import SPOOL, write_json
@@ -133,7 +133,7 @@ class AgentFolder:
                 )
             for folder in (path / "tasks").iterdir():
                 if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
-                    shutil.rmtree(folder, ignore_errors=True)
+                    trees.remove(folder)
             return cls(path, identity, lock)
         except OSError as error:
             os.close(lock)
@@ -222,7 +222,7 @@ class AgentFolder:
             except OSError:  # the disk is full, perhaps with this task's files
                 self.checkpoint()()
         (folder / "task.json").unlink(missing_ok=True)
-        shutil.rmtree(folder, ignore_errors=True)
+        trees.remove(folder)
 
     def task_folder(self, task: str) -> Path:
         return self.path / "tasks" / check_name(task, "task")

@@ -129,7 +129,10 @@ def _become_sandbox(config: dict[str, Any], command: list[str], output: int, sta
         os.dup2(output, 2)
         _call("unshare", _CLONE_NEWNS)
         _mount("proc", "/proc", "proc", _MS_NOSUID | _MS_NODEV | _MS_NOEXEC)  # bwrap looks its child up there
-        words = "".join(f"{word}\0" for word in _options(config, status))
+        options = _options(config, status)
+        if any("\0" in word for word in options):  # it would begin another option
+            raise ValueError("workingDirectory or a containerPath has a NUL byte")
+        words = "".join(f"{word}\0" for word in options)
         arguments = ["bwrap", "--args", _in_memory(os.fsencode(words)), "--", *command]
         _limit_resources(config["limits"]["scratch"] << 20)
         for procs in config["cgroups"]:

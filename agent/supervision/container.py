@@ -55,13 +55,21 @@ class Shared:
     inherited: Inherited
 
 
-def start(shared: Shared, folder: str, held: dict[str, int], answer: Callable[[], None]) -> None:
+def start(
+    shared: Shared,
+    folder: str,
+    held: dict[str, int],
+    is_awaited: Callable[[], bool],
+    answer: Callable[[], None],
+) -> None:
     """Start the container of a folder unless somebody has, and stay until its end is recorded.
 
     ``held``: its ``network`` and its ``variables``, as open files. ``answer`` is called once it runs.
     """
     with ExitStack() as stack:
         if not _lock(folder, stack) or any(os.path.isfile(f"{folder}/{name}") for name in BEGUN):
+            return
+        if not is_awaited():  # its agent has given up, seen no lock, and may have reported it as stopped
             return
         text = read_bytes(f"{folder}/spec.json").decode()
         spec = json.loads(text)

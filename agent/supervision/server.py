@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import resource
+import select
 import signal
 import socket
 import sys
@@ -88,9 +89,8 @@ class Server:
             if request["adopts"]:
                 container.adopt(self._shared, folder, answer)
             else:
-                container.start(
-                    self._shared, folder, dict(zip(request["held"], files[1:], strict=True)), answer
-                )
+                held = dict(zip(request["held"], files[1:], strict=True))
+                container.start(self._shared, folder, held, lambda: _has_reader(files[0]), answer)
         except Exception:  # its lock is free again, so the agent sees it as after a supervisor's death
             complain(folder, traceback.format_exc())
         finally:
@@ -105,6 +105,12 @@ class Server:
             time.sleep(CHECKPOINT_S)
             with suppress(OSError):  # the log stays until the next one
                 self._shared.redo.retire(self._shared.redo.seal())
+
+
+def _has_reader(pipe: int) -> bool:
+    poll = select.poll()
+    poll.register(pipe, select.POLLERR)
+    return not poll.poll(0)
 
 
 def _respond(pipe: int, response: bytes) -> None:

@@ -10,15 +10,20 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+import structlog
 import trio
 
 from agent.decide.model import Phase
+from agent.host import job_directories
 from agent.host import task_inputs as given
+from agent.host.confine import prepare_for_tenants
+from agent.host.folder import AgentFolder
 from agent.main import AgentOptions
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside
@@ -37,6 +42,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.records.definitions import PINNED
+from cluster.records.tasks import JobTask
 from cluster.state import TaskView
 from journal.client import connect
 from synod.admin.exposure import nodes_beside
@@ -301,6 +307,18 @@ def test_no_two_families_of_a_machine_share_a_user(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr("agent.process.accounts.COUNT", 4)
     users = [family_id(tmp_path, family) for family in "abcdabcd"]
     assert users[:4] == users[4:] and sorted(users[:4]) == list(range(FIRST, FIRST + 4))
+
+
+def test_closing_the_directory_leaves_a_running_job_its_output(tmp_path: Path) -> None:
+    job = JobTask(job="j", step="s", index=0, attempt=1, directories=True)
+    with closing(AgentFolder.open(tmp_path, "default", "i-1")) as folder:
+        prepare_for_tenants(folder, structlog.get_logger())
+        for name, user in (("of-root", None), ("of-user", (1234, 99, []))):
+            local = local_task("true", task=name)
+            folder.write(local := replace(local, task=replace(local.task, job=job)))
+            job_directories.for_process(local, folder.task_folder(name), user)
+        folder.before_confined()
+    assert [task.name for task in (tmp_path / "tasks").iterdir() if task.stat().st_mode & 1] == ["of-user"]
 
 
 async def test_health_checks_are_confined_even_below_a_closed_directory(machine: Machine) -> None:

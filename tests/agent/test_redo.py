@@ -165,3 +165,14 @@ def test_commits_share_a_sync_and_none_returns_without_one(
     log.close()
     assert len(syncs) == 2 + failures
     assert sorted(results.values(), key=str) == [True] * (9 - failures) + ["failed"] * failures
+
+
+def test_a_task_is_removed_however_deep_its_directories_are(tmp_path: Path) -> None:
+    with closing(AgentFolder.open(tmp_path, "default", "i-1")) as folder:
+        for task in ("removed", "interrupted"):
+            folder.write(local_task("true", task=task))
+            subprocess.run(["mkdir", "-p", "d/" * 1500], cwd=folder.task_folder(task), check=True)
+        folder.remove("removed")
+        (folder.task_folder("interrupted") / "task.json").unlink()
+    AgentFolder.open(tmp_path, "default", "i-1").close()
+    assert not list((tmp_path / "tasks").iterdir())

@@ -145,8 +145,9 @@ async def test_a_fault_with_one_container_ends_no_other(machine: Machine) -> Non
     assert start_time(supervisor_of(machine)) is not None
 
 
-async def test_a_supervisor_that_does_not_respond_is_replaced_and_nothing_runs_twice(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_asked_again", [True, False])
+async def test_a_supervisor_that_does_not_respond_is_replaced_and_starts_nothing_late(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, is_asked_again: bool
 ) -> None:
     runtime, local = machine.agent(), local_task("echo", "ran")
     await started(runtime, local_task("true", task="t2"))
@@ -157,12 +158,13 @@ async def test_a_supervisor_that_does_not_respond_is_replaced_and_nothing_runs_t
         with monkeypatch.context() as patch:
             patch.setattr("agent.process.supervisors.RESPONSE_S_MAX", 0.01)
             assert (await started(runtime, local)).phase is Phase.CREATED
-        await started(runtime, local)
-        assert (await ended(runtime)).exit_code == 0
+        if is_asked_again:
+            await started(runtime, local)
+            assert (await ended(runtime)).exit_code == 0
     finally:
         os.kill(stuck, signal.SIGCONT)
     await eventually(lambda: start_time(stuck) is None)
-    assert machine.log() == "ran\n"
+    assert machine.log() == "ran\n" * is_asked_again, "otherwise it may have been reported as stopped"
 
 
 CROWD = """

@@ -33,6 +33,7 @@ def test_it_is_idempotent_and_survives_the_journal():
     assert sandboxed(made) == made == TaskDefinition.unpack(made.pack())
     assert made.sandbox == Sandbox(timeout=5) and refusal(made) is None
     assert not hazards_of(made), "a confined agent takes it"
+    assert hazards_of(replace(made, sandbox=None)), "but not a copy that has lost its limits"
 
 
 @pytest.mark.parametrize(

@@ -151,7 +151,7 @@ def test_outputs_reach_their_dependents_on_every_kind_of_machine(job):
     )
     for index, agent in enumerate((PLAIN, CONFINED, DOCKER)):
         script = f'echo $(($(sh "$SYNOD_INPUTS/one/link") + {index})) > "$SYNOD_OUTPUT/n"'
-        script += '; test -x "$SYNOD_INPUTS/one/same"'
+        script += '; cd "$SYNOD_INPUTS/one"; test -x same; test same -ef d/tool'
         driven.must(agent, "many", script, index, user="" if agent == CONFINED else "1234:99")
     driven.must(PLAIN, "pair", 'cd "$SYNOD_INPUTS"; test "$(echo */*) $(cat many/2/n)" = "many/2 9"', 2)
     for index, agent in enumerate((PLAIN, CONFINED, DOCKER)):

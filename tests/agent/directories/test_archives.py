@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 from agent.directories import archives
-from agent.directories.archives import Invalid, Use, pack, remove, unpack
+from agent.directories.archives import Invalid, Use, pack, unpack
 from agent.directories.model import Archive, Content
 from agent.directories.store import Full, LocalStore
+from agent.host.trees import remove
 
 
 def packed(directory, bytes_max=1 << 20):
@@ -149,3 +150,12 @@ def test_an_archive_is_synced_before_it_has_its_name_and_counts_against_the_limi
     assert [path.name for path in tmp_path.glob("*/*/*")] == ["0.1.output.tar"]
     store.delete_job("job")
     assert (store.used, store.jobs()) == (0, [])
+
+
+def test_a_path_that_might_not_be_unpacked_is_refused(tmp_path, source):
+    longest = ("d" * 203 + "/") * 5 + "four"
+    (source / longest).mkdir(parents=True)
+    assert (unpacked(tmp_path, packed(source)) / longest).is_dir()
+    (source / f"{longest}!").touch()
+    with pytest.raises(Invalid, match="a path of more than 1024 bytes"):
+        packed(source)

@@ -74,6 +74,11 @@ async def test_a_command_that_is_not_there_fails_to_start(processes):
     assert (state.failed_to_start, state.exit_code, state.reason) == (False, 1, None)
 
 
+async def test_a_working_directory_cannot_add_options(processes):
+    state, _ = await processes.run("true", container={"working_directory": "/tmp\0--setenv\0A\0b"})
+    assert state.failed_to_start and "workingDirectory or a containerPath has a NUL byte" in state.reason
+
+
 async def test_time_ends_while_the_supervisor_reads_nothing(processes):
     local = await processes.start("yes", timeout=2, output=1 << 30)
     await eventually(lambda: processes.inside() or not processes.guards())
