@@ -9,8 +9,8 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 import psutil
 import trio
@@ -21,7 +21,8 @@ PAUSE_S = 0.2
 """Between single tasks, and before memory is read: the last one's work is to be over."""
 
 
-class Work(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Work:
     script: str
     count: int = 1
     is_chain: bool = False

@@ -73,7 +73,8 @@ def hyperqueue(folder: Path, slots: int, peers: Path, measure: Measure) -> Figur
     package, local = import_module("hyperqueue"), import_module("hyperqueue.cluster")
 
     async def run(client: Any, work: Work) -> None:
-        job, before = package.Job(default_workdir=folder), []
+        job = package.Job(default_workdir=folder)
+        before: list[Any] = []
         for _ in range(work.count):
             task = job.program(["sh", "-c", work.script], stdout=None, stderr=None, deps=before)
             before = [task] * work.is_chain
