@@ -1,7 +1,7 @@
 """The command line that starts a task's command or script. PURE.
 
-A process starts in the directory of its job's file. A machine may not have that directory, and many commands
-do not need it: there it stays in its own empty one, and its log says so, as in Slurm.
+A process starts in the directory of its job's file. That may be missing or closed to it, and many commands
+do not need it: then it stays in its own empty one, and its log says why, as in Slurm.
 """
 
 from __future__ import annotations
@@ -27,10 +27,15 @@ class Script:
 
 def enter(directory: str, *, is_required: bool) -> str:
     """Return shell commands that change the directory, on one line so that the user's keep their numbers."""
-    if is_required:
-        return f"cd {shlex.quote(directory)} || exit; "
-    note = shlex.quote(f"synod: this machine has no {directory}: running in an empty directory")
-    return f"cd {shlex.quote(directory)} 2>/dev/null || printf '%s\\n' {note} >&2; "
+    quoted, then = shlex.quote(directory), "" if is_required else ": running in an empty directory"
+    # Not every shell's cd says why it failed, and test -e cannot see below a closed directory.
+    cause = (
+        'case $(LC_ALL=C command -p ls -d "$1/." 2>&1) in '
+        '*denied) why="the user of this task may not enter";; *) why="this machine has no";; esac'
+    )
+    note = f"""(set -- {quoted}; {cause}; printf '%s\\n' "synod: $why $1{then}" >&2)"""
+    failed = f"{{ {note}; exit 1; }}" if is_required else note
+    return f"cd {quoted} 2>/dev/null || {failed}; "
 
 
 def of_command(command: str | list[str], prelude: str) -> tuple[list[str], list[str]]:

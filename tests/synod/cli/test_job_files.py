@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import re
 import subprocess
@@ -73,12 +74,13 @@ def meaning(submission):
     return submission.job(), [(it.definition, it.run, it.sandbox) for it in submission.steps]
 
 
-def run(step, cwd):
+def run(step, cwd, **options):
     container = step.definition["containerDefinitions"][0]
     variables = {it["name"]: it["value"] for it in container.get("environment", ())}
     argv = container.get("entryPoint", []) + container["command"]
+    environment = {"PATH": "/usr/bin:/bin", **variables}
     return subprocess.run(
-        argv, cwd=cwd, env={"PATH": "/usr/bin:/bin", **variables}, capture_output=True, text=True, check=False
+        argv, cwd=cwd, env=environment, capture_output=True, text=True, check=False, **options
     )
 
 
@@ -244,6 +246,20 @@ def test_a_process_starts_in_the_files_directory_or_says_that_it_does_not(comman
     usual, explicit = (run(step, tmp_path) for step in read(text, directory=odd / "gone").steps)
     assert usual.stdout == f"{tmp_path}\n" and f"this machine has no {odd}/gone" in usual.stderr
     assert explicit.returncode and not explicit.stdout
+    assert explicit.stderr == f"synod: this machine has no {odd}/gone\n"
+
+
+@pytest.mark.parametrize("below", ["", "etl"])
+def test_a_directory_that_is_closed_to_the_task_is_not_called_missing(below, tmp_path):
+    (directory := tmp_path / "home" / below).mkdir(parents=True)
+    text = "tasks: {a: {command: pwd}, b: {command: pwd, working_directory: .}}"
+    steps, user = read(text, directory=directory).steps, None if os.geteuid() else 65_534
+    (tmp_path / "home").chmod(0)
+    usual, explicit = (run(step, "/", user=user) for step in steps)
+    (tmp_path / "home").chmod(0o700)
+    said = f"synod: the user of this task may not enter {directory}"
+    assert (usual.stdout, usual.stderr) == ("/\n", f"{said}: running in an empty directory\n")
+    assert (explicit.returncode, explicit.stdout, explicit.stderr) == (1, "", f"{said}\n")
 
 
 @pytest.mark.parametrize("saved", [SCRIPT.encode(), SCRIPT.replace("\n", "\r\n").encode("utf-8-sig")])
