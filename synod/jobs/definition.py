@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 import posixpath
+from dataclasses import replace
 from typing import Any
 
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
+from cluster.records.sandboxes import RANGES
 from cluster.sandbox import MEMORY_MIB_DEFAULT
 from cluster.submission import MAIN
 from synod.apply.compose_values import pairs
@@ -27,6 +29,8 @@ KEYS = (*OVERRIDABLE, *_OF_CONTAINER, "volumes", "sandbox", "definition", "task_
 
 CPU_DEFAULT, MEMORY_MIB_RESERVED = 128, 64
 """Reserved for a task that does not say what it needs. They are no limits."""
+SANDBOX_BACKSTOP_S = 5
+"""How long after its step's timeout a sandbox kills a task. The scheduler comes first, if one runs."""
 ARGUMENT_BYTES_MAX = 64 * 1024
 """Of a script, a command or a variable. Linux passes a process at most twice as much in one string."""
 
@@ -45,7 +49,7 @@ def of_existing(task: Fields) -> Json:
 
 
 def sandbox_of(task: Fields) -> Sandbox | None:
-    """Return the limits of ``sandbox: true``, or of a mapping of them. A task's ``timeout`` is one too."""
+    """Return the limits of ``sandbox: true``, or of a mapping of them. Its time limit is the backstop."""
 
     def read(value: Any, where: str) -> Sandbox | None:
         if not isinstance(value, dict) and not flag(value, where):
@@ -57,7 +61,7 @@ def sandbox_of(task: Fields) -> Sandbox | None:
         sandbox = Sandbox(**limits)
         if problem := sandbox.problem():
             raise Unfit(f"{where}: {problem}")
-        return sandbox
+        return replace(sandbox, timeout=min(sandbox.timeout + SANDBOX_BACKSTOP_S, RANGES["timeout"][1]))
 
     return task.get("sandbox", read, None)
 

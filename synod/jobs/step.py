@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any
 
 from cluster.index_sets import COUNT_MAX
 from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
-from cluster.records import QueuedRun
+from cluster.records import QueuedRun, Sandbox
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
 from cluster.submission import SubmittedStep
 from synod.apply.shape import Unfit, flag, said, text
@@ -76,6 +77,8 @@ def read_step(
             raise Unfit(f"{task.place('task_definition')}: a script cannot run in an existing definition")
         return SubmittedStep(step=step, run=run | definition.of_existing(task))
     sandbox = definition.sandbox_of(task)
+    if sandbox is not None and step.timeout_s is None:
+        step = replace(step, timeout_s=float(Sandbox().timeout))
     params = definition.of_new(task, directory, script, is_sandboxed=sandbox is not None)
     return SubmittedStep(step=step, run=run, definition=params, sandbox=sandbox)
 

@@ -142,7 +142,7 @@ def test_every_key_takes_effect():
         RetryRule(retry=False),
     )
     assert (c.step.retry_delay_s, c.step.run.priority) == (0.5, 7)
-    assert (d.sandbox, d.step.when) == (Sandbox(output=65_536, timeout=2), When.FAILURE)
+    assert (d.sandbox, d.step.when) == (Sandbox(output=65_536, timeout=7), When.FAILURE)
     assert Submission.from_map(json.loads(json.dumps(submission.to_params()))) == submission
 
 
@@ -247,6 +247,12 @@ def test_a_process_starts_in_the_files_directory_or_says_that_it_does_not(comman
     assert usual.stdout == f"{tmp_path}\n" and f"this machine has no {odd}/gone" in usual.stderr
     assert explicit.returncode and not explicit.stdout
     assert explicit.stderr == f"synod: this machine has no {odd}/gone\n"
+
+
+@pytest.mark.parametrize(("more", "timeout_s", "limit_s"), [(", timeout: 2", 2, 7), ("", 60, 65)])
+def test_the_scheduler_times_a_sandbox_out_before_its_own_limit_does(more, timeout_s, limit_s):
+    (only,) = read(f"tasks: {{a: {{command: x, sandbox: true{more}}}}}").steps
+    assert (only.step.timeout_s, only.sandbox.timeout) == (timeout_s, limit_s)
 
 
 @pytest.mark.parametrize("below", ["", "etl"])
