@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
@@ -21,6 +21,7 @@ from api.auth.policy.needs import Need
 from api.aws import model, shapes
 from api.aws.errors import DENIED, ApiError
 from api.aws.parameters import check_declared
+from api.commands.job_fit import never_fits
 from api.commands.session import Misused, Rejected, Session, validating
 from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
@@ -32,6 +33,7 @@ from cluster.keys import DEFAULT_CLUSTER, check_name
 from cluster.offers.common import put_if
 from cluster.offers.shares import set_share
 from cluster.ops import ClusterNotFound, find_cluster
+from cluster.query import QueryInvalid
 from cluster.records import (
     ClusterStatus,
     ConstraintType,
@@ -49,6 +51,7 @@ from cluster.volumes import DOCKER, PROCESS, RUNTIME
 from journal.limits import Limits
 from journal.offers import Offer
 from journal.types import Revision
+from schedulers.job.demand import need_of_run
 from schedulers.placement.place import registered
 
 T = TypeVar("T")
@@ -60,6 +63,7 @@ BATCH_DEFINITIONS, BATCH_BYTES = 200, 256 * 1024
 """Definitions that one offer writes. The last one may exceed the bytes."""
 CPU_UNITS_SUSPECT = 16
 """A limit of up to this many was probably meant in cores."""
+SIZE_WARNINGS_MAX = 5
 _CONDITIONS_MAX = Limits().offer_operations_max - 20
 _NO_IMAGE = "-"
 """ECS requires an image, so a process has this one while it is checked."""
@@ -111,7 +115,9 @@ async def prepare(session: Session, cluster: str, submission: Submission, owner:
     job = replace(
         submission.job(), steps=tuple(steps), team=payer.team, owner=permissions.who.name or owner[:255]
     )
-    return Prepared(cluster, job, used, needs_share, payer)
+    prepared = Prepared(cluster, job, used, needs_share, payer)
+    await _warn_of_size(session, prepared, submission)
+    return prepared
 
 
 async def store(
@@ -306,6 +312,20 @@ def _warn(
             notes.setdefault(each, given.place[:400])
     for each, place in notes.items():
         session.note(f"synod: {place}: {each}")
+
+
+async def _warn_of_size(session: Session, prepared: Prepared, submission: Submission) -> None:
+    """Name the first steps that could never start. Steps that need the same are named once."""
+    state, seen, said = (await session.feed()).state, set(), 0
+    for given, step in zip(submission.steps, prepared.job.steps, strict=True):
+        need = need_of_run(step.run, prepared.definitions[step.name], prepared.job.team)
+        if (shape := (need, step.count if step.gang else 1)) not in seen and said < SIZE_WARNINGS_MAX:
+            seen.add(shape)
+            with suppress(QueryInvalid):  # of a stored definition: `synod job show` says so
+                for why in never_fits(state, prepared.cluster, *shape):
+                    session.note(f"synod: {given.place[:400]}: {why}")
+                    said += 1
+            await trio.lowlevel.checkpoint()
 
 
 # -- storing --------------------------------------------------------------------------

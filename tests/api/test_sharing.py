@@ -466,3 +466,20 @@ async def test_shares_go_with_their_cluster_and_with_a_reset(tmp_path, autojump_
             for key, _ in left.items
             if key.split(b"/")[2:3] in ([b"share"], [b"quota"], [b"charge"], [b"job"])
         ]
+
+
+async def test_a_job_that_can_never_start_is_accepted_with_a_warning(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.quota("data", maximum={"tasks": 2})
+
+        async def warnings(keys):
+            job = read_job(f"tasks: {{a: {{command: x, {keys}}}}}".encode(), "j.yaml", "/j.yaml")
+            await it.command("data", "SubmitJob", submission=job.to_params())
+            return " ".join(note for note in it.notes if "so it waits until" in note)
+
+        assert not await warnings("count: 1000")
+        assert not await warnings("count: 2, gang: true")
+        assert "j.yaml:1: tasks.a: a task needs memory=9999999," in await warnings("memory: 9999999")
+        assert "gang of 3 needs more than team data's maximum of tasks=2" in await warnings(
+            "count: 3, gang: true"
+        )
