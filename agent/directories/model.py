@@ -108,7 +108,10 @@ def _source(job: str, attempt: Attempt, content: Content) -> Source:
 
 
 def without_failed(sources: Iterable[Source], progress: StepProgress) -> list[Source]:
-    """Leave out the tasks that succeeded once, but not when they were run again."""
+    """Leave out the tasks that succeeded once, but failed or were skipped when they were decided again.
+
+    One that is being computed again stays: a task that needs it must not start with a part of its inputs.
+    """
     failed = unpacked(progress.failed) | unpacked(progress.skipped) | unpacked(progress.cancelled)
     return [each for each in sources if not failed >> each.archive.task_index & 1]
 

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Annotated
 
 from agent.client.reach import AgentAway
 from agent.directories.client import download
-from agent.directories.model import SHARED, Source, batches, place_of, without_failed
+from agent.directories.model import SHARED, Source, batches, place_of
 from agent.directories.sources import step_outputs
 from api.commands.job_lookup import selected, visible_job
-from api.commands.session import Json, Session
+from api.commands.session import Json, Misused, Session
 from cluster import index_sets
 from cluster.demands import JOB_DIRECTORIES
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
 
 PART_BYTES = 192 * 1024
+LISTED_AT_ONCE = 500
 STAND_INS_MAX = 2
 """Agents with the shared file system that are asked for what another one has saved."""
 
@@ -30,20 +32,36 @@ async def get_job_outputs(
     job: str,
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
+    only_list: bool = False,
+    skip: Mapping[str, str] | None = None,
 ) -> Json:
-    """Send the ``steps`` that have outputs; then each archive, as ``data`` in Base64, or the ``trouble``."""
+    """Send each output's archive, as ``data`` in Base64, or the ``trouble`` with it.
+
+    With ``only_list``, send pages of ``outputs`` instead: the attempt that made each, by its place.
+    ``skip``: by step, the tasks whose outputs the caller has, as ``cluster.index_sets``.
+    """
     view, state = await visible_job(session, cluster, job), (await session.feed()).state
-    chosen = []
+    result, chosen = {"job": view.id, "state": str(view.state)}, []
     for each, indexes in selected(view, step, index):
+        # Read first: then the newest success of each of these tasks is the one that counts.
+        wanted = index_sets.unpacked(view.progress(each.name).succeeded)
+        if problem := index_sets.problem(skip=(skipped := (skip or {}).get(each.name, ""))):
+            raise Misused(problem)
+        wanted &= ~index_sets.unpacked(skipped)
         sources = await step_outputs(session.journal, cluster, view.id, each.name, indexes)
-        if sources := without_failed(sources, view.progress(each.name)):
-            chosen.append((each, sources))
-    await session.send({"job": view.id, "state": str(view.state), "steps": [it.name for it, _ in chosen]})
+        chosen.append((each, [it for it in sources if wanted >> it.archive.task_index & 1]))
+    if only_list:
+        places = (
+            (place_of(it.archive, each.count), it.archive.number) for each, some in chosen for it in some
+        )
+        while page := dict(islice(places, LISTED_AT_ONCE)):
+            await session.send({"outputs": page})
+        return result
     away: dict[str, str] = {}
     for each, sources in chosen:
         for batch in batches(sources):
             await _Transfer(session, state, cluster, each.count, away).send(batch)
-    return {}
+    return result
 
 
 @dataclass
@@ -83,6 +101,7 @@ class _Transfer:
 
     async def _pass_on(self, source: Source, offset: int, piece: bytes) -> None:
         about = {"place": place_of(source.archive, self.count), "size": source.size}
+        about["attempt"] = source.archive.number
         for start in range(0, len(piece), PART_BYTES):
             data = base64.b64encode(piece[start : start + PART_BYTES]).decode()
             await self.session.send({**about, "offset": offset + start, "data": data})

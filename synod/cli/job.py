@@ -266,25 +266,33 @@ def fetch_outputs(
     """Download what a job's tasks left in SYNOD_OUTPUT.
 
     Outputs go to DIR/STEP, those of an array to DIR/STEP/INDEX. Exit code 1 if there is none or one is lost,
-    3 if an agent does not answer.
+    3 if an agent does not answer. Run it again to get what is missing.
     """
-    from synod.cli.job_fetch import Download
+    from synod.cli.job_fetch import Download, checked
 
-    with closing(Download(directory)) as download:
-        given = {"cluster": cluster_name, "job": name, **params}
-        call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
-    fetched, missing, to = download.fetched, download.missing, str(download.directory)
+    given, outputs = {"cluster": cluster_name, "job": name, **params}, dict[str, int]()
+    listing = {**given, "only_list": True}
+    found = call(target, "synod", "GetJobOutputs", listing, on_part=lambda it: outputs.update(it["outputs"]))
+    job_id, state = checked(found["job"]), found["state"]
+    with closing(Download(directory or Path(job_id), job_id, **params)) as download:
+        given |= {"job": job_id, "skip": download.begin(outputs)}
+        if len(download.kept) < len(outputs):
+            call(target, "synod", "GetJobOutputs", given, on_part=download.take, prints=True)
+    if state == "SUCCEEDED":  # any other may still run, or be retried
+        download.finish()
+    fetched, kept, missing, to = download.fetched, len(download.kept), download.missing, download.directory
     if target.as_json:
-        emit_json({"job": download.job, "directory": to, "fetched": fetched, "missing": missing})
-    elif fetched:
-        click.echo(f"fetched {fetched} output{'s' * (fetched != 1)} of job {download.job} to {to}")
+        emit_json({"job": job_id, "directory": str(to), "fetched": fetched, "kept": kept, "missing": missing})
+    elif fetched or kept:
+        before = f", which had {kept} already" if kept else ""
+        click.echo(f"fetched {fetched} output{'s' * (fetched != 1)} of job {job_id} to {to}{before}")
     if missing:
-        code = FAILED if all(each["lost"] for each in missing) else UNAVAILABLE
-        raise CommandFailed(
-            f"{len(missing)} of {fetched + len(missing)} outputs could not be fetched", code=code
-        )
-    if not fetched:
+        said = f"{len(missing)} of {fetched + kept + len(missing)} outputs could not be fetched"
+        if all(each["lost"] for each in missing):
+            raise CommandFailed(said)
+        raise CommandFailed(said, code=UNAVAILABLE, hint="Run the command again to get the rest.")
+    if not fetched and not kept:
         hint = "A task has an output once it has succeeded, if it left something in $SYNOD_OUTPUT."
-        raise CommandFailed(f"job {download.job} is {download.state} and has no such output", hint=hint)
-    if download.state in ("WAITING", "RUNNING"):
-        warn(f"job {download.job} has not ended: more outputs may follow")
+        raise CommandFailed(f"job {job_id} is {state} and has no such output", hint=hint)
+    if state in ("WAITING", "RUNNING"):
+        warn(f"job {job_id} has not ended: more outputs may follow")

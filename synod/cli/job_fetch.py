@@ -1,14 +1,21 @@
-"""Writes what ``synod job fetch`` receives into a directory."""
+"""Writes what ``synod job fetch`` receives into a directory.
+
+Until all is there, a hidden file records which attempt each output came from. So a fetch can be repeated,
+without overwriting anything, and without mixing outputs that count with those that were replaced since.
+"""
 
 from __future__ import annotations
 
 import base64
 import os
 import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from agent.directories.archives import Invalid, Use, unpack
-from cluster.kinds import NAME
+from cluster import index_sets
+from cluster.kinds import NAME, digest
 from journal.text import printable
 from synod.cli.client import Json
 from synod.cli.failures import CommandFailed, misuse
@@ -16,17 +23,21 @@ from synod.cli.output import warn
 
 TROUBLES_SHOWN = 10
 _PLACE = re.compile(rf"{NAME.pattern}(/[0-9]{{1,6}})?")
+_ENTRY = re.compile(rf"^(?P<place>{_PLACE.pattern}) (?P<attempt>[0-9]{{1,4}})\n", re.MULTILINE)
+_MAKE_WAY = "Remove it, or name another directory with --to."
 
 
 class Download:
-    """Takes the parts of ``GetJobOutputs``. ``directory`` None: one that is named after the job."""
+    """Takes the parts of ``GetJobOutputs``, for the outputs of one job that ``step`` and ``index`` select."""
 
-    def __init__(self, directory: Path | None) -> None:
-        self.directory = directory or Path()
-        self.job = self.state = ""
+    def __init__(self, directory: Path, job: str, step: str, index: int | None) -> None:
+        self.directory, self._step, self._index = directory, step, index
         self.fetched = 0
+        self.kept: list[str] = []
+        """The places that an earlier run has filled."""
         self.missing: list[Json] = []
-        self._is_named = directory is not None
+        self._record = directory / f".synod-fetched-{digest(job)[:12]}"
+        self._earlier: dict[str, int] = {}
 
     @property
     def _archive(self) -> Path:
@@ -36,35 +47,63 @@ class Download:
         if os.path.lexists(self._archive):
             self._archive.unlink()
 
+    def begin(self, outputs: Mapping[str, int]) -> dict[str, str]:
+        """Check that nothing is in the way of these attempts' outputs. Return ``GetJobOutputs``' ``skip``."""
+        with self._writing():
+            lines = self._record.read_text(errors="replace") if self._record.exists() else ""
+            self._earlier = {found["place"]: int(found["attempt"]) for found in _ENTRY.finditer(lines)}
+            begun = {_task_of(place)[0] for place in self._earlier}
+            for place in map(checked, outputs):
+                step = _task_of(place)[0]
+                path = self.directory / (place if step in begun else step)
+                if place not in self._earlier and os.path.lexists(path):
+                    raise misuse(f"{path} exists", _MAKE_WAY)
+            skip: dict[str, int] = {}
+            for place in filter(self._is_selected, self._earlier):
+                if not os.path.lexists(path := self.directory / place):
+                    continue
+                if outputs.get(place) != (attempt := self._earlier[place]):
+                    raise misuse(
+                        f"{path} is the output of attempt {attempt}, which no longer counts", _MAKE_WAY
+                    )
+                step, index = _task_of(place)
+                skip[step] = skip.get(step, 0) | 1 << index
+                self.kept.append(place)
+            if outputs:
+                self.directory.mkdir(parents=True, exist_ok=True)
+        return {step: index_sets.packed(indexes) for step, indexes in skip.items()}
+
     def take(self, part: Json) -> None:
+        with self._writing():
+            (self._miss if "trouble" in part else self._write)(part)
+
+    def finish(self) -> None:
+        """Call when no further outputs can follow. The record stays if it is also that of other tasks."""
+        if not self.missing and all(map(self._is_selected, self._earlier)):
+            with self._writing():
+                self._record.unlink(missing_ok=True)
+
+    def _is_selected(self, place: str) -> bool:
+        step, index = _task_of(place)
+        return self._step in ("", step) and self._index in (None, index)
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
         try:
-            if "steps" in part:
-                self._begin(part)
-            elif "trouble" in part:
-                self._miss(part)
-            else:
-                self._write(part)
+            yield
         except OSError as error:
             raise CommandFailed(f"cannot write to {self.directory}: {error.strerror}") from None
-
-    def _begin(self, part: Json) -> None:
-        self.job, self.state = _checked(part["job"]), part["state"]
-        if not self._is_named:
-            self.directory = Path(self.job)
-        for step in map(_checked, part["steps"]):
-            if os.path.lexists(self.directory / step):
-                raise misuse(
-                    f"{self.directory / step} exists", "Remove it, or name another directory with --to."
-                )
-        if part["steps"]:
-            self.directory.mkdir(parents=True, exist_ok=True)
 
     def _write(self, part: Json) -> None:
         with self._archive.open("ab" if part["offset"] else "wb") as file:
             file.write(base64.b64decode(part["data"]))
             if file.tell() < part["size"]:
                 return
-        target = self.directory / _checked(part["place"])
+        target = self.directory / checked(part["place"])
+        if os.path.lexists(target):  # an output that was not listed yet
+            raise misuse(f"{target} exists", _MAKE_WAY)
+        with self._record.open("a") as record:  # first: the output appears whole, or not at all
+            record.write(f"{part['place']} {part['attempt']}\n")
         target.parent.mkdir(exist_ok=True)
         try:
             unpack(self._archive, target, Use.DOWNLOAD)
@@ -79,7 +118,12 @@ class Download:
             warn(printable(f"{part['place']}: {part['trouble']}"))
 
 
-def _checked(place: str) -> str:
+def _task_of(place: str) -> tuple[str, int]:
+    step, _, index = place.partition("/")
+    return step, int(index or 0)
+
+
+def checked(place: str) -> str:
     if not _PLACE.fullmatch(place):
         raise CommandFailed(f"protocol error: {place[:60]!r} does not name a job or a task")
     return place

@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from cluster.kinds import Kind
+from cluster.records.jobs import StepProgress
 from synod.cli.app import run
 from synod.local.api import wait_api
 from synod.local.state import free_ports
@@ -97,6 +101,37 @@ def test_a_checkpoint_outlives_a_failure_and_a_retry_of_the_job(submit, synod):
     assert synod("job", "retry", "train", "--wait").code == 0
     assert synod("job", "fetch", "train", "--to", ".").code == 0
     assert Path("train/n").read_text().split() == ["1", "2", "3"]
+
+
+def test_a_fetch_goes_on_where_it_was_and_gives_only_what_counts(submit, synod, cluster):
+    script = f'echo $SYNOD_ATTEMPT > "$SYNOD_OUTPUT/n"; [ $SYNOD_TASK_INDEX = 0 -o -e {Path.cwd()}/fixed ]'
+    submit("parts", a={"command": script, "count": 3})
+    job = synod("job", "wait", "parts", "--json").json["job"]
+
+    def fetch(*words):
+        return synod("job", "fetch", "parts", "--to", "out", "--json", *words)
+
+    assert [(it["fetched"], it["kept"]) for it in (fetch().json, fetch().json)] == [(1, 0), (0, 1)]
+    Path("fixed").touch()
+    assert synod("job", "retry", "parts", "--wait").code == 0
+    Path("out/a/0/n").write_text("mine")
+    Path("out/a/2").mkdir()
+    assert "out/a/2 exists" in fetch().err
+    Path("out/a/2").rmdir()
+    assert fetch("--index", "1").json["fetched"] == 1
+
+    # Task 1 is set back, as when its output was lost.
+    key = Kind.STEP.key("default", job, "a")
+    with journal_of(cluster) as journal:
+        journal.put(key, replace(StepProgress.unpack(journal.get(key).value), succeeded="0,2").pack())
+    assert "out/a/1 is the output of attempt 2, which no longer counts" in fetch().err
+    shutil.rmtree("out/a/1")
+    done = fetch().json
+    assert (done["fetched"], done["kept"], os.listdir("out")) == (1, 1, ["a"])
+    assert {str(it): it.read_text() for it in Path("out").glob("a/*/n")} == {
+        "out/a/0/n": "mine",
+        "out/a/2/n": "2\n",
+    }
 
 
 def test_a_sandbox_has_its_inputs_its_checkpoint_and_an_output(submit, synod):

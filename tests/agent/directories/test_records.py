@@ -57,6 +57,8 @@ async def test_inputs_are_those_of_the_newest_success(tmp_path, autojump_clock):
         await journal.put(Kind.STEP.key(CLUSTER, "j", "a"), StepProgress(failed="2").pack())
         assert await inputs("b") == {"a/0": 2, "a/2": 1}
         assert await inputs("c") == {"a/0": 2}
+        await journal.put(Kind.STEP.key(CLUSTER, "j", "a"), StepProgress(skipped="0-1", rerun="0-2").pack())
+        assert await inputs("c") == {"a/2": 1}, "what is being computed again is not left out"
 
 
 async def test_only_what_can_never_count_again_is_deleted(tmp_path, autojump_clock):
