@@ -205,14 +205,20 @@ def find_service(state: ClusterState, cluster: str, name: str) -> ServiceView:
     raise ServiceNotFound(f"cluster {cluster} has no service {name}{near(name, there)}")
 
 
-def find_definition(state: ClusterState, name: str) -> TaskDefinition:
-    """Return ``family:revision``, or the newest ACTIVE one of a family. Raises ``DefinitionNotFound``."""
+def find_definition(
+    state: ClusterState, name: str, is_shown: Callable[[str], bool] = lambda _family: True
+) -> TaskDefinition:
+    """Return ``family:revision``, or the newest ACTIVE one of a family. Raises ``DefinitionNotFound``.
+
+    Only families that are shown are suggested.
+    """
     try:
         found = state.definition(keys.check_definition(name))
     except keys.NameInvalid as error:
         raise DefinitionNotFound(str(error)) from None
     if found is None:
-        known = [at.record.name for family in state.family_names() for at in state.revisions(family)]
+        families = filter(is_shown, state.family_names())
+        known = [at.record.name for family in families for at in state.revisions(family)]
         raise DefinitionNotFound(f"there is no task definition {name}{near(name, known)}")
     return found.record
 

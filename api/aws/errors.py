@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from typing import Any
 
 DENIED = "AccessDeniedException"
+NO_SHARE = "has no share of cluster"
+"""With its name, the end of a denial that another cluster or a share would avoid."""
 EXPIRED = "ExpiredTokenException"
 INCOMPLETE = "IncompleteSignatureException"
 INVALID = "ValidationException"

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from cluster.health import service_health
 from cluster.ops import find_cluster, find_definition, find_service
@@ -73,7 +74,9 @@ async def roll_back_service(
         definition, digests = release.task_definition, release.image_digests
     else:
         with session.suggesting("ecs:ListTaskDefinitions"):
-            definition = find_definition(call.state, to).name
+            definition = find_definition(
+                call.state, to, shown_families(session.permissions.who, call.state)
+            ).name
         digests = await digests_of(session.journal, view, definition)
     if to is None or definition != present:
         await redeploy(call, view, definition, digests, session.permissions.require_all)

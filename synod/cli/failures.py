@@ -57,19 +57,15 @@ def unavailable(message: str, hint: str = SEE_STATUS) -> CommandFailed:
 
 def api_failure(code: str, message: str, status: int) -> CommandFailed:
     """Return an error of the API as a command's."""
-    from api.aws.errors import DENIED, REFUSALS, THROTTLED
+    from api.aws.errors import NO_SHARE, REFUSALS, THROTTLED
 
     if code in REFUSALS:
-        return CommandFailed(message, hint=_cluster_hint() if code == DENIED else "")
+        hint = (
+            "This was for the cluster `default`. Name your team's with --cluster-name, or get a share of it."
+        )
+        return CommandFailed(message, hint=hint if message.endswith(f"{NO_SHARE} default") else "")
     is_temporary = status >= 500 or code == THROTTLED
     return CommandFailed(message, code=UNAVAILABLE if is_temporary else REJECTED)
-
-
-def _cluster_hint() -> str:
-    context = click.get_current_context(silent=True)
-    is_default = context is not None and context.params.get("cluster_name") == "default"
-    hint = "This was for the cluster `default`. Name your team's with --cluster-name, or get a share of it."
-    return hint if is_default else ""
 
 
 class RemoteFailure(CommandFailed):

@@ -483,3 +483,18 @@ async def test_a_job_that_can_never_start_is_accepted_with_a_warning(tmp_path, a
         assert "gang of 3 needs more than team data's maximum of tasks=2" in await warnings(
             "count: 3, gang: true"
         )
+
+
+async def test_no_other_tenants_family_is_suggested(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        await it.define("zebra-payroll")
+        await it.aws("data", "CreateService", serviceName="data-s", taskDefinition="data-f", desiredCount=0)
+        timed = {"expression": "rate(1 hour)", "timezone": "UTC", "overlap": "skip", "deadline": 60}
+        run = {"count": 1, "cpu": 1, "memory": 1, "environment": {}, "definition": "data-payroll"}
+        for operation, params in {
+            "RollBackService": {"name": "data-s", "to": "zebra-payrol"},
+            "PutSchedule": {**timed, **run},
+        }.items():
+            with pytest.raises(Refused, match="there is no task definition.*data-f:1") as refused:
+                await it.command("data", operation, **params)
+            assert "zebra-payroll" not in str(refused.value)

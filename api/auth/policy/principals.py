@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, Protocol
 from api.auth.policy import tenants
 from api.auth.policy.builtin import READY, TEAM, Builtin
 from api.auth.policy.needs import Need
-from api.aws.errors import DENIED, ApiError, invalid
+from api.aws.errors import DENIED, NO_SHARE, ApiError, invalid
 from cluster.codec import Record, empty_map
 from cluster.iam import documents
 from cluster.iam.documents import DocumentInvalid, Statement, Verdict, judge
@@ -158,7 +158,16 @@ class Principal(NamedTuple):
             elif self.teams and need.resource != "*":
                 team = self.teams[0]
                 why += f". Team {team} owns its cluster and resources named {team}, {team}-* or {team}/*"
+            if cluster := self._lacks_share_for(need):
+                why += f". The caller's team {NO_SHARE} {cluster}"
             raise self.refusal(need, account, why)
+
+    def _lacks_share_for(self, need: Need) -> str:
+        """Return the cluster that a team's member tries to use as a stranger; "" if that is not the cause."""
+        cluster = tenants.cluster_of(need)
+        is_stranger = self.teams and not self.is_member(cluster) and not self.tenant_of(cluster)
+        is_of_tenants = need.action in tenants.ON_CLUSTER or need.action in tenants.ON_OWN
+        return cluster if is_stranger and is_of_tenants and not self.is_denied(need) else ""
 
     def refusal(self, need: Need, account: str, why: str) -> ApiError:
         what = f"is not authorized to perform: {need.action} on resource: {need.resource}"

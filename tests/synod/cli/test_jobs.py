@@ -231,7 +231,10 @@ def test_a_member_is_charged_to_the_team_and_sees_only_its_jobs(job, synod):
         done = job("run bad.yaml --profile bob", f"tasks:\n  a: {{command: x}}\n  b: {{command: x, {keys}}}")
         assert done.code == 1 and "bad.yaml:3: tasks.b: " in done.err and why in done.err, done
     for team in ("web", "new"):
-        assert "not a member" in job(f"run mine.yaml --team {team} --profile bob").err
+        said = job(f"run mine.yaml --team {team} --profile bob").err
+        assert "not a member" in said and "--cluster-name" not in said
+    said = synod("quota", "set", "db", "--weight", "9", "--profile", "bob").err
+    assert DENIED in said and "--cluster-name" not in said
     assert job("list --json").json["jobs"] == before
 
 
