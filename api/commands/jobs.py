@@ -67,7 +67,7 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
             view = current(state, cluster, job_id)
             summary, steps = (
                 job_rows.job_row(view),
-                job_rows.step_rows(view, job_rows.waiting_of(state, view, time.time())),
+                job_rows.step_rows(state, view, job_rows.waiting_of(state, view, time.time())),
             )
             pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
             if changed := [row for row in steps if sent.get(row["step"]) != row]:
@@ -104,12 +104,17 @@ async def list_attempts(
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
 ) -> Json:
-    """Send the attempts that were placed in pages, by step, index and number."""
+    """Send the names of the ``steps``; then the attempts that were placed in pages, by step, index and number."""
     view, feed = await visible_job(session, cluster, job), await session.feed()
-    await session.send({"job": view.id, "attempts": []})
-    for each, indexes in selected(view, step, index):
+    steps, rows = selected(view, step, index), list[Json]()
+    await session.send({"job": view.id, "attempts": [], "steps": [each.name for each, _ in steps]})
+    for each, indexes in steps:
         async for page in jobs.attempt_pages(session.journal, feed, cluster, view.id, each.name, indexes):
-            await session.send({"attempts": [job_rows.attempt_row(feed.state, cluster, it) for it in page]})
+            rows += [job_rows.attempt_row(feed.state, cluster, it) for it in page]
+            if len(rows) >= PAGE_ROWS:  # a table takes its widths from the first page
+                await session.send({"attempts": rows})
+                rows = []
+    await session.send({"attempts": rows})
     return {}
 
 
@@ -161,7 +166,7 @@ async def _description(session: Session, view: JobView) -> Json:
     state, cluster = (await session.feed()).state, view.cluster
     view = state.job(cluster, view.id) or view
     document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
-    document["steps"] = job_rows.step_rows(view, job_rows.waiting_of(state, view, time.time()))
+    document["steps"] = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, time.time()))
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, attempt) for attempt in failed]

@@ -59,12 +59,26 @@ def job_row(view: JobView) -> Json:
     }
 
 
-def step_rows(view: JobView, waiting: Sequence[Waiting]) -> list[Json]:
+def step_rows(state: ClusterState, view: JobView, waiting: Sequence[Waiting]) -> list[Json]:
     tallies = view.tallies()
     waits = {row.step: row.reason for row in reversed(waiting)}  # of the tasks that are next
+    away: dict[str, set[str]] = {}
+    for attempt in (at.record for at in view.open.values()):
+        if _is_unreachable(state, view.cluster, attempt):
+            away.setdefault(attempt.step, set()).add(attempt.instance)
     return [
-        _step_row(view, step, tallies[step.name], waits.get(step.name, "")) for step in in_order(view.job)
+        _step_row(view, step, tallies[step.name], waits.get(step.name, ""))
+        | {"unreachable": sorted(away.get(step.name, ()))}
+        for step in in_order(view.job)
     ]
+
+
+def _is_unreachable(state: ClusterState, cluster: str, attempt: Attempt) -> bool:
+    """Say whether an attempt is on an instance whose agent is away, so that its status may be out of date."""
+    if attempt.outcome is not None or not attempt.instance:
+        return False
+    instance = state.instance(cluster, attempt.instance)
+    return instance is None or not instance.connected
 
 
 def _step_row(view: JobView, step: Step, tally: Tally, waits: str) -> Json:
@@ -116,6 +130,8 @@ def attempt_row(state: ClusterState, cluster: str, attempt: Attempt) -> Json:
         shown = str(task.phase)
         started_at = task.status.started_at if task.status else None
         reasons = [each.reason or "" for each in task.status.containers] if task.status else []
+    if _is_unreachable(state, cluster, attempt):
+        reasons.append("its agent is unreachable")
     return {
         "step": attempt.step,
         "index": attempt.index,

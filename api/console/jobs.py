@@ -34,7 +34,7 @@ def detail(state: ClusterState, viewer: Viewer, name: str, now: float) -> Json |
     step = view.job.step(ready.step) if ready else None
     run = replace(step.run, team=view.job.team) if step else None
     explained = why.of_run(state, viewer.cluster, run, ready.reason) if run and ready else None
-    return {"why": explained, "steps": job_rows.step_rows(view, waits)}
+    return {"why": explained, "steps": job_rows.step_rows(state, view, waits)}
 
 
 async def attempts(past: Past, visit: Visit) -> Json:

@@ -177,15 +177,20 @@ def show_job(target: AnyTarget, name: str, cluster_name: str) -> None:
 @index_option
 def list_attempts(target: AnyTarget, name: str, step: str, index: int | None, cluster_name: str) -> None:
     """List a job's attempts, with their outcomes and exit codes."""
-    head = {"cluster": cluster_name}
+    head, step_width = {"cluster": cluster_name}, 0
 
     def on_page(page: Json) -> None:
-        attempts = page.pop("attempts")
+        nonlocal step_width
+        attempts, step_width = page.pop("attempts"), max([step_width, *map(len, page.pop("steps", ()))])
         head.update(page)
         add(attempts)
 
     listing = Listing[Json](
-        "attempts", dict, job_text.ATTEMPT_COLUMNS, job_text.attempt_cells, job_text.NUMBERS
+        "attempts",
+        dict,
+        job_text.ATTEMPT_COLUMNS,
+        lambda row: job_text.attempt_cells(row, step_width),
+        job_text.NUMBERS,
     )
     with listing.open(target.as_json, head) as add:
         params = {"cluster": cluster_name, "job": name, "step": step, "index": index}

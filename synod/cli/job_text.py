@@ -42,10 +42,10 @@ def job_cells(row: Json) -> tuple[object, ...]:
     return row["job"], _state(row), *about, counts(row), clock(row["submitted_at"]), _took(row)
 
 
-def attempt_cells(row: Json) -> tuple[object, ...]:
+def attempt_cells(row: Json, step_width: int = 0) -> tuple[object, ...]:
     exit_code = "-" if row["exit_code"] is None else row["exit_code"]
     started = "-" if row["started_at"] is None else clock(row["started_at"])
-    which = row["step"], row["index"], row["attempt"], row["state"], exit_code
+    which = row["step"].ljust(step_width), row["index"], row["attempt"], row["state"], exit_code
     return *which, row["task"][:12], row["instance"][:8], started, _took(row), row["reason"]
 
 
@@ -104,7 +104,13 @@ def _step_cells(step: Json) -> tuple[object, ...]:
 
 
 def _why(step: Json) -> str:
-    return "; ".join(filter(None, (step["waiting"], step["reason"])))
+    return "; ".join(filter(None, (_unreachable(step["unreachable"]), step["waiting"], step["reason"])))
+
+
+def _unreachable(instances: list[str]) -> str:
+    if len(instances) > 1:
+        return f"the agents of {len(instances)} instances are unreachable"
+    return f"the agent of instance {instances[0][:8]} is unreachable" if instances else ""
 
 
 def _show_failure(failure: Json) -> None:
@@ -157,13 +163,14 @@ class Progress(ExitStack):
         now = time.monotonic()
         for step in job["steps"]:
             state, said_at = self._said.get(step["step"], ("", 0.0))
+            current = step["state"] + _unreachable(step["unreachable"])
             is_blocked = step["state"] == "WAITING" and step["after"] and not state
-            if not is_blocked and (state != step["state"] or now - said_at > REPEAT_S):
+            if not is_blocked and (state != current or now - said_at > REPEAT_S):
                 said_at = now
                 with suppress(OSError):
                     line = "; ".join(filter(None, (counts(step), _why(step))))
                     click.echo(printable(f"{step['step']}: {line}"), err=True)
-            self._said[step["step"]] = step["state"], said_at
+            self._said[step["step"]] = current, said_at
 
     def _spin(self, job: Json) -> None:
         self._spinner = self._spinner or self.enter_context(progress(job["job"]))
@@ -171,4 +178,6 @@ class Progress(ExitStack):
         active = [step for step in self._steps.values() if step["state"] == "RUNNING"]
         waiting = (f"{it['step']}: {it['waiting']}" for it in self._steps.values() if it["waiting"])
         doing = ", ".join(step["step"] for step in active[:AFTER_SHOWN]) or next(waiting, "")
+        away = _unreachable(sorted({it for step in active for it in step["unreachable"]}))
+        doing = "; ".join(filter(None, (doing, away)))
         self._spinner(f"{counts(job)} ({doing})" if doing else counts(job))

@@ -125,6 +125,14 @@ def test_each_attempts_output_and_exit_code_can_be_read(job):
     assert "did you mean a?" in job("logs flaky aa").err
 
 
+@pytest.mark.parametrize("page_rows", [1, 200])
+def test_the_columns_of_attempts_fit_later_steps(job, monkeypatch, page_rows):
+    monkeypatch.setattr("api.commands.jobs.PAGE_ROWS", page_rows)
+    assert job("run wide.yaml --wait", "tasks: {a: {command: ':'}, a-longer-name: {command: ':'}}").code == 0
+    head, _, *rows = job("attempts wide").out.splitlines()
+    assert [row.index("SUCCEEDED") for row in rows] == [head.index("state")] * 2
+
+
 @pytest.fixture
 def own(job, tmp_path, monkeypatch):
     """Start a cluster for this test alone, with these options for its agents."""
