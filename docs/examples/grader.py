@@ -20,11 +20,13 @@ def synod(*words):
 def grade(path):
     for given, expected in CASES.items():
         # The expected output stays here: all that is in the sandbox is the program's to read.
-        command = ["sh", "-c", 'echo "$1" | python3 -c "$2"', "sh", given, Path(path).read_text()]
+        script = 'echo "$1" | python3 -c "$2" 2>/dev/null'  # a log has stderr too, which is no answer
+        command = ["sh", "-c", script, "sh", given, Path(path).read_text()]
         run = synod("run", "--sandbox", *LIMITS, "--wait-for-capacity", "--wait", "--json", "--", *command)
         [task] = json.loads(run)["tasks"]
-        if task.get("exit_code") != 0:
-            return f"{path}: failed on {given!r}: {task['reason']}"
+        if (code := task.get("exit_code")) != 0:
+            why = task["reason"] if code in (None, 137) else f"exit code {code}"  # 137: killed at a limit
+            return f"{path}: failed on {given!r}: {why}"
         if synod("logs", task["task"]).strip() != expected:
             return f"{path}: wrong answer for {given!r}"
     return f"{path}: passed"

@@ -257,8 +257,9 @@ def test_the_process_is_in_a_group_of_its_own(synod: Synod, here: LocalCluster) 
 
 def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
     programs = {
-        "right.py": "print(sum(map(int, input().split())))",
+        "right.py": "import sys; print(sum(map(int, input().split()))); print(1, file=sys.stderr)",
         "wrong.py": "print(3)",
+        "crash.py": "raise SystemExit(3)",
         "noisy.py": "while True: print(3)",
     }
     for name, text in programs.items():
@@ -272,5 +273,6 @@ def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
     assert said.splitlines() == [
         "right.py: passed",
         "wrong.py: wrong answer for '-5 5'",
+        "crash.py: failed on '1 2': exit code 3",
         "noisy.py: failed on '1 2': SandboxLimitError: the output limit of 4096 bytes was reached",
     ]
