@@ -165,7 +165,7 @@ def _work(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
 
 
 def _rows(state: ClusterState, cluster: str) -> Iterator[Json]:
-    """``waiting`` counts the tasks that only lack room or quota, not those that wait for others."""
+    """``waiting`` counts the tasks that are ready and find no place, not those that wait for others."""
     total, ready = total_of(state, cluster), Counter[str]()
     for each in waiting(state, cluster, time.time()):
         ready[each.team] += each.count * each.is_ready
