@@ -104,7 +104,7 @@ async def list_attempts(
     step: str = "",
     index: Annotated[int | None, range(index_sets.COUNT_MAX)] = None,
 ) -> Json:
-    """Send the names of the ``steps``; then the attempts that were placed in pages, by step, index and number."""
+    """Send the ``steps``' names; then pages of the placed attempts, by step, index and number."""
     view, feed = await visible_job(session, cluster, job), await session.feed()
     steps, rows = selected(view, step, index), list[Json]()
     await session.send({"job": view.id, "attempts": [], "steps": [each.name for each, _ in steps]})

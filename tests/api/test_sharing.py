@@ -495,6 +495,6 @@ async def test_no_other_tenants_family_is_suggested(tmp_path, autojump_clock):
             "RollBackService": {"name": "data-s", "to": "zebra-payrol"},
             "PutSchedule": {**timed, **run},
         }.items():
-            with pytest.raises(Refused, match="there is no task definition.*data-f:1") as refused:
+            with pytest.raises(Refused, match=r"there is no task definition.*data-f:1") as refused:
                 await it.command("data", operation, **params)
             assert "zebra-payroll" not in str(refused.value)

@@ -16,7 +16,7 @@ from cluster.records.jobs import StepProgress
 from synod.cli.app import run
 from synod.local.api import wait_api
 from synod.local.state import free_ports
-from tests.agent.directories.driven import machines
+from tests.agent.directories.driven import connected, machines
 from tests.support.waiting import DEADLINE_S, until
 from tests.synod.cli.conftest import synod
 
@@ -122,12 +122,12 @@ def test_a_fetch_goes_on_where_it_was_and_gives_only_what_counts(submit, synod, 
 
     # Task 1 is set back, as when its output was lost.
     key = Kind.STEP.key("default", job, "a")
-    with journal_of(cluster) as journal:
+    with connected(cluster) as journal:
         journal.put(key, replace(StepProgress.unpack(journal.get(key).value), succeeded="0,2").pack())
     assert "out/a/1 is the output of attempt 2, which no longer counts" in fetch().err
     shutil.rmtree("out/a/1")
     done = fetch().json
-    assert (done["fetched"], done["kept"], os.listdir("out")) == (1, 1, ["a"])
+    assert (done["fetched"], done["kept"], [*Path("out").iterdir()]) == (1, 1, [Path("out/a")])
     assert {str(it): it.read_text() for it in Path("out").glob("a/*/n")} == {
         "out/a/0/n": "mine",
         "out/a/2/n": "2\n",

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from api.console import job_rows
 from synod.cli import job_text
-from tests.support.schedulers.jobs import C, World, step
+from tests.support.schedulers.jobs import C, World
 
 
 def test_progress_and_show_name_an_agent_that_is_unreachable(capsys):
     world = World(1)
-    world.submit("j", step("a"))
-    world.settle()
+    world.submit("j", world.step("a"))
+    world.run()
 
     def described():
         view = world.state.job(C, "j")
