@@ -489,7 +489,7 @@ async def test_no_other_tenants_family_is_suggested(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path) as it:
         await it.define("zebra-payroll")
         await it.aws("data", "CreateService", serviceName="data-s", taskDefinition="data-f", desiredCount=0)
-        timed = {"expression": "rate(1 hour)", "timezone": "UTC", "overlap": "skip", "deadline": 60}
+        timed = {"expression": "rate(1 hour)", "timezone": "UTC", "overlap": "allow", "deadline": 60}
         run = {"count": 1, "cpu": 1, "memory": 1, "environment": {}, "definition": "data-payroll"}
         for operation, params in {
             "RollBackService": {"name": "data-s", "to": "zebra-payrol"},
