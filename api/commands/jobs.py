@@ -136,8 +136,7 @@ async def cancel_job(
 async def retry_job(session: Session, *, cluster: str, job: str, wait: bool = False) -> Json:
     """Run again what has not succeeded. The caller needs what it would to run those tasks itself."""
     view, feed = await visible_job(session, cluster, job, TOUCH), await session.feed()
-    tallies = view.tallies()
-    for step in (it for it in view.job.steps if tallies[it.name].succeeded.bit_count() < it.count):
+    for step in view.job.steps:  # one that has succeeded may run again too, after one that has not
         overrides = step.run.overrides.to_map() if step.run.overrides else None
         await session.permissions.require_run(cluster, step.run.task_definition, overrides)
 

@@ -5,6 +5,7 @@ It is a cache: a new one that is told of every source comes to the same demands.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
@@ -26,7 +27,7 @@ from schedulers.job.turns import Lane, LaneKey
 RECORDED_AGAIN_S = 60.0
 """How often an expired job is looked at while its schedule has not recorded its end."""
 ENDED_JOBS_MAX = 10_000
-"""In one cluster. Beyond that the oldest are deleted before their time."""
+"""Of one team. Beyond that the oldest are deleted before their time."""
 INHERITED_FROM_MAX = 200
 """Jobs that are looked at for the priority of one that they wait for."""
 OWNERS_REMEMBERED_MAX = 10_000
@@ -69,7 +70,9 @@ class Backlog:
         """Whether the last round left its turns to this one."""
         self._entries: dict[str, _Entry] = {}
         self._lanes: dict[LaneKey, SortedKeyList] = {}
-        self._timers, self._ended = SortedList(), SortedList()
+        self._timers = SortedList()
+        self._ended: defaultdict[str, SortedList] = defaultdict(SortedList)
+        """By team."""
         self._dependents: dict[str, set[str]] = {}
         self._paired: dict[str, set[str]] = {}
         self._told: dict[str, object] = {}
@@ -157,7 +160,8 @@ class Backlog:
 
     def _expiring(self, state: ClusterState, view: JobView, now: float) -> Source:
         source, ended_at, draft = JOB + view.id, view.status.ended_at or 0.0, Source()
-        is_surplus = self._ended.bisect_right((ended_at, source)) <= len(self._ended) - ENDED_JOBS_MAX
+        ended = self._ended[view.job.team]
+        is_surplus = ended.bisect_right((ended_at, source)) <= len(ended) - ENDED_JOBS_MAX
         if now < ended_at + view.job.keep_s and not is_surplus and not view.status.collected:
             draft.wake(ended_at + view.job.keep_s)
         elif _is_open_run(state, view):
@@ -242,12 +246,12 @@ class Backlog:
             self._entries[source] = new
         self.changed.discard(source)
         if new.ended_at is not None and old.ended_at is None:
-            self._expire_surplus(source)
+            self._expire_surplus(source, new.team)
 
-    def _expire_surplus(self, added: str) -> None:
+    def _expire_surplus(self, added: str, team: str) -> None:
         """One more ended job pushes one over the limit: itself, or the oldest that was within it."""
-        if len(self._ended) > ENDED_JOBS_MAX:
-            self.changed.update((added, self._ended[-ENDED_JOBS_MAX - 1][1]))
+        if len(ended := self._ended[team]) > ENDED_JOBS_MAX:
+            self.changed.update((added, ended[-ENDED_JOBS_MAX - 1][1]))
 
     def _count(self, source: str, entry: _Entry, by: int) -> None:
         change = SortedList.add if by > 0 else SortedList.remove
@@ -263,7 +267,7 @@ class Backlog:
         if entry.wake_at < inf:
             change(self._timers, (entry.wake_at, source))
         if entry.ended_at is not None:
-            change(self._ended, (entry.ended_at, source))
+            change(self._ended[entry.team], (entry.ended_at, source))
         for family in entry.families:
             _link(self._of_family, family, source, is_added=by > 0)
         if by > 0:

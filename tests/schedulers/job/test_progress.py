@@ -252,6 +252,9 @@ def test_ended_jobs_are_deleted_in_parts_and_beyond_a_limit(monkeypatch):
     monkeypatch.setattr(backlog, "ENDED_JOBS_MAX", 2)
     world = World(4)
     world.script = failing(("s", 3))
+    world.share("other")
+    world.submit("o", world.step(), team="other")
+    world.complete("o")
     for name in "abc":
         world.submit(name, world.step(count=20, attempts=2), world.step("t", after=["s"]))
         world.complete(name)
@@ -260,7 +263,9 @@ def test_ended_jobs_are_deleted_in_parts_and_beyond_a_limit(monkeypatch):
         offers.retry_job(world.job("a"))
     world.run(1)
     assert (
-        list(world.state.jobs(C)) == ["b", "c"] and not world.attempts("a") and len(world.attempts("b")) == 21
+        list(world.state.jobs(C)) == ["b", "c", "o"]
+        and not world.attempts("a")
+        and len(world.attempts("b")) == 21
     )
     assert max(len(each.changes) for each in world.commits if "expired" in each.label) <= 7 + 1
 
