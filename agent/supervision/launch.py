@@ -215,10 +215,10 @@ def _run_child(spec: dict[str, Any], waits: int, output: int, failed: int, netwo
         os.dup2(output, 1)
         os.dup2(output, 2)
         failed = failed if failed == 3 else os.dup2(failed, 3, inheritable=False)
-        for number in map(int, os.listdir("/proc/self/fd")):  # other containers' locks and gates
-            if number > failed:
+        for file in map(int, os.listdir("/proc/self/fd")):  # other containers' locks and gates
+            if file > failed:
                 with suppress(OSError):  # the listing's own
-                    os.close(number)
+                    os.close(file)
         if os.read(0, 1):
             os.dup2(os.open("/dev/null", os.O_RDONLY), 0)
             enter(spec)
