@@ -61,7 +61,7 @@ def synod(folder: Path, slots: int, _peers: Path, measure: Measure) -> Figures:
         cluster.wait_ready(READY_S)
         cluster.wait_agents(READY_S)
         target = Target(tuple(cluster.endpoints), None, READY_S, as_json=True)
-        return with_session(target, lambda session: measure(partial(run, session)))
+        return with_session(target, lambda session: measure(partial(run, session)), forever=True)
     finally:
         cluster.stop()
 
