@@ -82,6 +82,8 @@ def test_names_on_the_journal_are_those_of_ecs() -> None:
         "createdAt": 0.0,
         "enableExecuteCommand": False,
         "enableECSManagedTags": False,
+        "confined": False,
+        "abandoned": False,
         "stoppingAt": 2.0,
     }
     instance = ContainerInstance(
