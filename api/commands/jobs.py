@@ -10,7 +10,7 @@ from typing import Annotated
 
 import trio
 
-from api.auth.policy.charging import check_backlog
+from api.auth.policy.charging import check_backlog, check_restart
 from api.commands.job_lookup import SEE, TOUCH, current, may, selected, visible_job
 from api.commands.session import Json, Rejected, Session
 from api.console import job_rows
@@ -136,6 +136,7 @@ async def cancel_job(
 async def retry_job(session: Session, *, cluster: str, job: str, wait: bool = False) -> Json:
     """Run again what has not succeeded. The caller needs what it would to run those tasks itself."""
     view, feed = await visible_job(session, cluster, job, TOUCH), await session.feed()
+    check_restart(session.permissions.who, cluster, (it.run for it in view.job.steps), f"Job {view.id}")
     for step in view.job.steps:  # one that has succeeded may run again too, after one that has not
         overrides = step.run.overrides.to_map() if step.run.overrides else None
         await session.permissions.require_run(cluster, step.run.task_definition, overrides)

@@ -71,8 +71,8 @@ async def put_quota(
         if at is None or at.record.status is not ClusterStatus.ACTIVE:
             raise Failed(f"cluster {cluster} was deleted")
         before, known = state.shares(cluster).get(team), total_of(state, cluster)
-        if before is None and len(state.shares(cluster)) >= SHARES_MAX:
-            raise Rejected(f"a cluster has at most {SHARES_MAX} shares")
+        if before is None:
+            check_room_for_share(state, cluster)
         old = before.record if before else Share()
         new = replace(
             old,
@@ -97,14 +97,20 @@ async def put_quota(
     return {"cluster": cluster, **row, "changed": is_changed}
 
 
+def check_room_for_share(state: ClusterState, cluster: str) -> None:
+    if len(state.shares(cluster)) >= SHARES_MAX:
+        raise Rejected(f"a cluster has at most {SHARES_MAX} shares")
+
+
 async def delete_quota(session: Session, *, cluster: str, team: str, force: bool = False) -> Json:
     await session.permissions.require_all([Need("synod:DeleteQuota")])
+    rules = 0 if force else await _count_rules(session, cluster, team)
 
     def decide(state: ClusterState) -> tuple[Offer, None]:
         shares = state.shares(find_cluster(state, cluster))
         if team not in shares:
             raise Failed(f"cluster {cluster} has no share of team {team}{near(team, shares)}")
-        if not force and (work := ", ".join(_work(state, cluster, team))):
+        if not force and (work := ", ".join(_work(state, cluster, team, rules))):
             hint = "With --force its tasks keep running, none starts, and its members lose access."
             raise Rejected(f"team {team} has work in cluster {cluster}: {work}", hint)
         return offers.set_share(state, cluster, team, None), None
@@ -152,7 +158,22 @@ def _warnings(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
             yield f"team {team} uses {shown}={used}: its tasks keep running, and none starts for now"
 
 
-def _work(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
+async def _count_rules(session: Session, cluster: str, team: str) -> int:
+    """Count the rules that start work in a cluster at a team's expense."""
+    from api.events.arns import sink_of
+    from api.events.store import RULE_TABLE
+
+    return sum(
+        any(
+            sink_of(target["Arn"])[1].partition("/")[0] == cluster
+            for name, target in rule.targets.items()
+            if name in rule.payers and rule.payers[name].team == team
+        )
+        for rule in (await (await session.context()).api.list(RULE_TABLE, "")).values()
+    )
+
+
+def _work(state: ClusterState, cluster: str, team: str, rules: int) -> Iterator[str]:
     services = (it.service for it in state.services(cluster) if it.service.status is ServiceStatus.ACTIVE)
     jobs = (state.job(cluster, name) for name, at in state.jobs(cluster).items() if at.record.team == team)
     counts = {
@@ -160,6 +181,8 @@ def _work(state: ClusterState, cluster: str, team: str) -> Iterator[str]:
         "service": sum(service.team == team for service in services),
         "job": sum(view is not None and not view.state.has_ended for view in jobs),
         "schedule": sum(view.schedule.team == team for view in state.schedules(cluster).values()),
+        "job template": sum(at.record.team == team for at in state.templates(cluster).values()),
+        "rule": rules,
     }
     return (f"{count} {kind}{'s' * (count > 1)}" for kind, count in counts.items() if count)
 

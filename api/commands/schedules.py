@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
-from api.auth.policy.charging import on_work, shown_families
+from api.auth.policy.charging import check_restart, on_work, shown_families
 from api.auth.policy.tenants import team_of_schedule
 from api.commands.session import Failed, Json, Misused, Session, validating
 from api.commands.tasks import POSITIVE, permitted_family
@@ -209,6 +209,7 @@ async def enable_schedule(session: Session, *, cluster: str, name: str, enabled:
         if view.schedule.enabled is enabled or view.desired is None:
             return None, False
         if enabled:
+            check_restart(session.permissions.who, cluster, view.schedule.tasks, f"Schedule {name}")
             await _require_target(session, cluster, view.schedule)
         changed = replace(view.schedule, enabled=enabled, changed_at=time.time()).following(view.schedule)
         return offers.put_schedule(cluster, name, changed, view.desired.revision), True

@@ -22,6 +22,7 @@ from api.aws import model, shapes
 from api.aws.errors import DENIED, ApiError
 from api.aws.parameters import check_declared
 from api.commands.job_fit import never_fits
+from api.commands.quotas import check_room_for_share
 from api.commands.session import Misused, Rejected, Session, validating
 from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
@@ -143,6 +144,7 @@ async def store(
             return offers.together(*batch, label=f"register the definitions of job {job.name}"), []
         offer, value = decide(state, job)
         if prepared.needs_share and team not in state.shares(cluster):
+            check_room_for_share(state, cluster)
             batch.append(set_share(state, cluster, team, Share()))
         return offers.together(offer, *batch, Offer((), expect=tuple(unchanged))), [value]
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncGenerator, Iterator
-from itertools import islice
+from contextlib import suppress
+from itertools import chain, islice
+from typing import NamedTuple
 
 import trio
 
@@ -18,13 +20,26 @@ from api.console.rows import Json
 from api.console.timeline import Timeline
 from api.console.viewer import Viewer
 from api.core.routes import Visit
+from cluster.codec import RecordInvalid
+from cluster.kinds import Kind
+from cluster.records import QueuedRun
+from cluster.records.jobs import Job
 from cluster.state import ClusterState
+from journal.client import Journal
 from journal.errors import RevisionCompacted
 from journal.http import Reply
 from journal.types import Revision
 
 WAIT_S = 20.0
 PART_ROWS = 500
+JOBS_READ_AT_ONCE = 8
+"""A record may have half a MiB."""
+
+
+class _Found(NamedTuple):
+    parts: Iterator[Json]
+    gone_jobs: list[str]
+    """For a tenant. The state does not say whose they were, so they are not among the parts."""
 
 
 async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
@@ -42,11 +57,19 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     if visit.request.query.get("epoch") != epoch:
         have = None
 
-    async def parts() -> AsyncGenerator[Json, None]:
+    async def since(have: int | None) -> tuple[Json, Iterator[Json]]:
         if at is None and time_ms is None:
             head, found = await _present(past, viewer, have, waits=bool(wire.number(visit, "wait")))
         else:
             head, found = await _earlier(past, timeline, viewer, have, at, time_ms or 0)
+        try:
+            gone = await _seen_at(visit.api.journal, viewer, found.gone_jobs, have) if have else []
+        except RevisionCompacted:
+            return await since(None)
+        return head, chain(found.parts, [{"kind": "jobs", "rows": gone}] if gone else [])
+
+    async def parts() -> AsyncGenerator[Json, None]:
+        head, found = await since(have)
         yield {**head, "epoch": epoch}
         for part in found:
             yield part
@@ -56,9 +79,7 @@ async def changes(past: Past, timeline: Timeline, visit: Visit) -> Reply:
     return wire.streamed(visit, parts())
 
 
-async def _present(
-    past: Past, viewer: Viewer, have: int | None, *, waits: bool
-) -> tuple[Json, Iterator[Json]]:
+async def _present(past: Past, viewer: Viewer, have: int | None, *, waits: bool) -> tuple[Json, _Found]:
     feed, written = past.feed, None
     if have is not None:
         with trio.move_on_after(WAIT_S if waits else 0):
@@ -72,7 +93,7 @@ async def _present(
 
 async def _earlier(
     past: Past, timeline: Timeline, viewer: Viewer, have: int | None, at: int | None, time_ms: int
-) -> tuple[Json, Iterator[Json]]:
+) -> tuple[Json, _Found]:
     within = await timeline.revisions()
     at = await timeline.revision_at(time_ms, within) if at is None else max(at, 1)
     if at < within.start:
@@ -89,7 +110,22 @@ async def _earlier(
     return head, found
 
 
-def _parts(state: ClusterState, viewer: Viewer, written: set[bytes] | None) -> Iterator[Json]:
+async def _seen_at(journal: Journal, viewer: Viewer, jobs: list[str], revision: int) -> list[str]:
+    """Return those of some jobs and queued runs that the viewer saw at a revision."""
+    seen = []
+    for start in range(0, len(jobs), JOBS_READ_AT_ONCE):
+        some = jobs[start : start + JOBS_READ_AT_ONCE]
+        wanted = [kind.key(viewer.cluster, name) for name in some for kind in (Kind.JOB, Kind.QUEUE)]
+        records = (await journal.get_many(wanted, at=Revision(revision))).records
+        for name, job, run in zip(some, records[::2], records[1::2], strict=True):
+            with suppress(RecordInvalid):
+                was = Job.unpack(job.value) if job else QueuedRun.unpack(run.value) if run else None
+                if was and viewer.sees_job(name, was.team):
+                    seen.append(name)
+    return seen
+
+
+def _parts(state: ClusterState, viewer: Viewer, written: set[bytes] | None) -> _Found:
     """Return the parts of an answer, all of the revision at which the state stands now."""
     cluster = viewer.cluster
     named = rows.everything(state, cluster) if written is None else rows.touched(state, cluster, written)
@@ -103,4 +139,6 @@ def _parts(state: ClusterState, viewer: Viewer, written: set[bytes] | None) -> I
                 if seen := [row or name for name, row in some if sees(name)]:
                     yield {"kind": kind, "rows": seen}  # a bare id: that row is gone
 
-    return parts()
+    jobs, runs = state.jobs(cluster), state.queue(cluster)
+    gone = [name for name in named["jobs"] if name not in jobs and name not in runs]
+    return _Found(parts(), gone if viewer.who.tenant_of(cluster) else [])

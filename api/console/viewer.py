@@ -67,7 +67,10 @@ class Viewer(NamedTuple):
         )
 
     def seen_among(self, state: ClusterState, kind: str, names: Iterable[str]) -> Callable[[str], bool]:
-        """As ``sees``, for rows of ``state`` as it is now. Of a task that is gone, the id is no secret."""
+        """As ``sees``, for rows of ``state`` as it is now. Of a task that is gone, the id is no secret.
+
+        That of a job has its name, so a tenant sees none that is gone: ask ``sees_job`` of its last record.
+        """
         own = self.who.tenant_of(self.cluster)
         if not own or kind == "machines":
             return self.sees(kind)
@@ -76,7 +79,12 @@ class Viewer(NamedTuple):
             is_gone = self._team(state, kind, name) is None
             return self.to_look_for(kind, name) if is_gone else self.in_state(state, kind, name)
 
+        if kind == "jobs":
+            names = (name for name in names if self._team(state, kind, name) is not None)
         return {name for name in names if self.who.may(need(name))}.__contains__
+
+    def sees_job(self, name: str, team: str) -> bool:
+        return self.who.may(self._of_team(self.on("jobs", name), team))
 
     def _team(self, state: ClusterState, kind: str, name: str) -> str | None:
         """Return whose a row is; None for a task or a run that does not exist."""

@@ -157,4 +157,6 @@ def named_definitions(state: ClusterState) -> Iterator[str]:
                 yield from (deployment.task_definition for deployment in view.service.deployments)
         yield from (at.record.task_definition for at in state.queue(cluster).values())
         for schedule in state.schedules(cluster).values():
-            yield from (run.task_definition for run in schedule.schedule.tasks)
+            for name in (run.task_definition for run in schedule.schedule.tasks):
+                found = state.definition(name)  # a bare family stands for its newest revision
+                yield found.record.name if found else name

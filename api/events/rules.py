@@ -8,14 +8,15 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
+from api.auth.policy.charging import check_restart
 from api.aws import tags
 from api.aws.errors import ApiError, invalid, translate
 from api.aws.parameters import acts_on
 from api.ecs.as_target import NO_ROLE
 from api.ecs.calls import Call
 from api.events import patterns, store
-from api.events.arns import rule_arn
-from cluster.records.events import Rule
+from api.events.arns import Sink, rule_arn, sink_of
+from cluster.records.events import Rule, TargetPayer
 from cluster.update import SetAside
 from schedulers.schedule.expression import times
 from schedulers.schedule.fields import ExpressionInvalid
@@ -53,7 +54,7 @@ async def put_rule(call: Call) -> Mapping[str, Any]:
             role_arn=call.get("RoleArn", ""),
             clusters=None,
         )
-        return store.confined(call, new)
+        return store.confined(call, _may_fire(call, new))
 
     await store.change(call, put)
     return {"RuleArn": rule_arn(call.arns, name)}
@@ -78,8 +79,23 @@ async def delete_rule(call: Call) -> Mapping[str, Any]:
 @acts_on("Name EventBusName", serves="DisableRule EnableRule")
 async def switch_rule(call: Call) -> Mapping[str, Any]:
     enabled = call.operation == "EnableRule"
-    await store.change(call, lambda old: replace(store.existing(call, old), enabled=enabled))
+
+    def switch(old: Rule | None) -> Rule:
+        new = replace(store.existing(call, old), enabled=enabled)
+        return _may_fire(call, new) if enabled else new
+
+    await store.change(call, switch)
     return {}
+
+
+def _may_fire(call: Call, rule: Rule) -> Rule:
+    """Return a rule, unless a tenant would decide when unconfined work starts. Raises ``ApiError``."""
+    for name, target in rule.targets.items():
+        sink, where = sink_of(target["Arn"])
+        if sink in (Sink.TASK, Sink.TEMPLATE):
+            payer, what = rule.payers.get(name, TargetPayer()), f"Target {name} of rule {rule.name}"
+            check_restart(call.who, where.partition("/")[0], [payer], what)
+    return rule
 
 
 @acts_on("Name EventBusName")

@@ -93,6 +93,11 @@ def _check(call: Call, target: Mapping[str, Any]) -> TargetPayer:
     inputs.check(target)
     if sink is Sink.TASK:
         _, run = run_of(call, target, "")
+        if (at := call.state.definition(run.task_definition)) and at.record.job_digest:
+            raise ValueError(
+                f"Task definition {at.record.name} is a job's, and is deleted when no job needs it:"
+                " target a job template (`synod job template`), or register a copy."
+            )
         return TargetPayer(team=run.team, confined=run.confined)
     return payer_of_template(call, name) if sink is Sink.TEMPLATE else TargetPayer()
 

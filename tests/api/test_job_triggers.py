@@ -4,16 +4,21 @@ import json
 
 import pytest
 import trio
+from botocore.awsrequest import AWSRequest
 
-from api.commands import templates
+from api.commands import quotas, templates
 from api.ecs.deleted import job_definitions
+from cluster import keys
 from cluster.records.events import DEAD, Delivery
+from journal.errors import RevisionCompacted
 from journal.offers import prefix_range
 from schedulers.schedule.decide import decide
 from schedulers.schedule.zones import zone_of
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER
-from tests.support.api.tenants import Refused, shared_cluster
+from tests.support.api.callers import arn as arn_of
+from tests.support.api.callers import signed_by
+from tests.support.api.tenants import Refused, read, shared_cluster
 
 TIMES = {"expression": "rate(1 minute)", "timezone": "UTC", "overlap": "allow", "deadline": 60}
 CANCELLED = {"detail-type": ["Job State Change"], "detail": {"jobName": ["flaky"], "state": ["CANCELLED"]}}
@@ -169,3 +174,88 @@ async def test_a_rule_takes_back_its_schedule_that_was_given_a_job(tmp_path, aut
         await it.command("admin", "PutJobSchedule", **TIMES, submission=job(), name=name)
         await it.aws("admin", "events:DisableRule", Name="r")
         assert it.state.schedule(CLUSTER, name).schedule.target == "data-f"
+
+
+async def test_a_console_hears_only_of_its_own_teams_jobs_that_are_gone(
+    tmp_path, autojump_clock, monkeypatch
+):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+
+        async def changes(query=""):
+            asked = AWSRequest("GET", f"http://api.example/_synod/console/changes?cluster={CLUSTER}{query}")
+            said = await read(await it.app.respond(signed_by("data", "synod", asked)))
+            return [json.loads(line) for line in said.splitlines()]
+
+        ids = [(await it.command(team, "SubmitJob", submission=job()))["job"] for team in ("data", "zebra")]
+        head = (await changes())[0]
+        since = f"&have={head['revision']}&epoch={head['epoch']}"
+        for each in ids:
+            await it.here.journal.delete(keys.job(CLUSTER, each))
+        await it.app.api.live.latest()
+        assert (await changes(since))[1:] == [{"kind": "jobs", "rows": ids[:1]}, {"end": True}]
+
+        async def compacted(_keys, at):
+            raise RevisionCompacted(at, at + 1)
+
+        monkeypatch.setattr(it.here.journal, "get_many", compacted)
+        assert (await changes(since))[0]["whole"]
+
+
+async def test_a_member_cannot_start_an_operators_unconfined_work_again(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path) as it:
+        for author in ("data", "admin"):
+            work, name = job(head="team: data"), f"data-{author}"
+            submitted = (await it.command(author, "SubmitJob", submission=work))["job"]
+            await it.command("data", "CancelJob", job=submitted, wait=True)
+            await it.command(author, "PutJobSchedule", **TIMES, submission=work, name=name)
+            await it.command("data", "EnableSchedule", name=name, enabled=False)
+            for operation, params in (
+                ("RetryJob", {"job": submitted}),
+                ("EnableSchedule", {"name": name, "enabled": True}),
+            ):
+                if author == "admin":
+                    with pytest.raises(Refused, match="only an operator can start it again"):
+                        await it.command("data", operation, **params)
+                await it.command(author, operation, **params)
+            stored = await it.command(author, "PutTemplate", submission=work, name=name)
+            await rule(it, author, name, stored["arn"])
+            await it.aws("data", "events:DisableRule", Name=name)
+            for operation, params in (("EnableRule", {}), ("PutRule", {"EventPattern": '{"source": ["x"]}'})):
+                if author == "admin":
+                    with pytest.raises(Refused, match="only an operator can start it again"):
+                        await it.aws("data", f"events:{operation}", Name=name, **params)
+                await it.aws(author, f"events:{operation}", Name=name, **params)
+
+
+async def test_a_jobs_definition_is_kept_for_a_schedule_and_refused_to_a_rule(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await it.command("data", "PutTemplate", submission=job())
+        sizes = {"count": 1, "cpu": 1, "memory": 1, "environment": {}}
+        await it.command("data", "PutSchedule", **TIMES, **sizes, definition="data-job-report")
+        await it.command("data", "DeleteTemplate", name="data-report")
+        assert [offer.label for offer in job_definitions(it.state, 0.0)] == [
+            "collect definition data-job-report:1"
+        ], "the second is the newest"
+        for name in ("data-job-report", "data-job-report:1"):
+            target = {"EcsParameters": {"TaskDefinitionArn": name}}
+            with pytest.raises(Refused, match="target a job template"):
+                await rule(it, "data", "data-r", arn_of("ecs", "cluster/default"), **target)
+
+
+async def test_templates_and_rules_are_work_that_keeps_a_share(tmp_path, autojump_clock):
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        await rule(it, "data", "data-r", (await it.command("data", "PutTemplate", submission=job()))["arn"])
+        target = {"EcsParameters": {"TaskDefinitionArn": "data-f"}}
+        await rule(it, "data", "data-s", arn_of("ecs", "cluster/default"), **target)
+        with pytest.raises(Refused, match="default: 1 job template, 2 rules"):
+            await it.command("admin", "DeleteQuota", team="data")
+        await it.command("admin", "DeleteQuota", team="zebra")
+
+
+async def test_a_share_that_a_submission_creates_counts_against_the_limit(
+    tmp_path, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(quotas, "SHARES_MAX", 2)
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        with pytest.raises(Refused, match="at most 2 shares"):
+            await it.command("admin", "SubmitJob", submission=job(head="team: third"))

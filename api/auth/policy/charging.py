@@ -21,6 +21,7 @@ from api.aws.errors import DENIED, ApiError, invalid
 from cluster.confinement import owner_of, tenant_refusal
 from cluster.iam.documents import Need
 from cluster.records import QueuedRun, Tag, TaskDefinition
+from cluster.records.events import TargetPayer
 from cluster.records.jobs import Job
 from cluster.records.shares import TEAM_TAG as TEAM_TAG
 from cluster.records.tasks import FAMILY_GROUP, TAKEN_IN
@@ -92,6 +93,12 @@ def payer_of(who: Principal, state: ClusterState, cluster: str, asked: str = "")
 def stored_payer(state: ClusterState, cluster: str, team: str, confined: bool) -> Payer:
     """Return the payer that a record names, whoever acts on it now."""
     return Payer(team, confined, (team, *state.shares(cluster)))
+
+
+def check_restart(who: Principal, cluster: str, runs: Iterable[QueuedRun | TargetPayer], what: str) -> None:
+    """Raise ``ApiError`` if a tenant would start stored work that is not confined."""
+    if who.tenant_of(cluster) and not all(run.confined for run in runs):
+        raise denied(f"{what} is an operator's and is not confined, so only an operator can start it again.")
 
 
 def check_backlog(state: ClusterState, cluster: str, job: Job) -> None:
