@@ -210,6 +210,7 @@ class Agent:
             nursery.start_soon(self._stay)
             nursery.start_soon(self._records.follow)
             nursery.start_soon(self._act)
+            self._empty_trash()
 
     async def _stay(self) -> None:
         """Stay registered and alive. An instance that was deregistered is left once it is empty."""
@@ -447,6 +448,18 @@ class Agent:
         self.machine.forget(local)
         self._confirmed_at.pop(task, None)
         self._records.gone.discard(task)
+        self._empty_trash()
+
+    def _empty_trash(self) -> None:
+        """Delete large folders in a thread: the lease must be renewed meanwhile."""
+
+        async def empty() -> None:
+            while self._folder.has_trash:
+                self._folder.has_trash = False
+                await trio.to_thread.run_sync(self._folder.empty_trash, abandon_on_cancel=True)
+
+        if self._folder.has_trash:
+            self._under_way("empty", "trash", empty)
 
     # -- towards the journal --------------------------------------------------------------
 

@@ -6,10 +6,11 @@ data never passes through it. An archive is one file: it is durable after one sy
 
 * ``model``: which archives a task needs, may read, and which are superseded (pure);
 * ``archives``: what a directory may contain; packs and unpacks it;
-* ``store``: the archives on this machine, and on the shared file system;
+* ``store``: the archives on this machine, and on the shared file system; ``shared``: if that hangs;
 * ``serve`` and ``client``: their transfer from an agent, to another or to ``synod job fetch``;
 * ``fetcher``: gets archives from wherever they are, once for all tasks;
 * ``keeper``: fills a task's directories before its start, and saves them after its end;
+* ``eviction``: whose data makes room in a full store (pure);
 * ``collector``: deletes what nothing refers to; ``start``: connects all this to an agent.
 
 ``agent.host.job_directories`` creates the directories themselves. A task that uses none of them pays for

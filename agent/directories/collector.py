@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.directories.eviction import Holding, evictions
 from agent.directories.model import Archive, Content, is_obsolete
 from agent.directories.sources import PAGE_TASKS
 from agent.directories.store import LocalStore, Store
@@ -19,13 +21,15 @@ from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.jobs import ended_attempts
 from cluster.kinds import Kind
-from cluster.records.jobs import Attempt, JobState, JobStatus, StepProgress
+from cluster.records.jobs import Attempt, Job, JobState, JobStatus, StepProgress
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.versions import Record
 
 COLLECT_S = 30.0
 READ_KEYS_MAX = 500
+READ_JOBS_MAX = 8
+"""A job's record may have half a MiB."""
 
 
 class Collector:
@@ -35,6 +39,7 @@ class Collector:
         self._journal, self._cluster, self._store, self._log = journal, cluster, store, log
         self._collected: dict[str, int] = {}
         """By job: the revision of its status, which changes with every outcome, at the last pass."""
+        self._teams: dict[str, str] = {}
         self._turn = trio.Lock()
 
     async def collect(self) -> dict[str, JobStatus]:
@@ -55,21 +60,36 @@ class Collector:
             self._collected = {job: self._collected[job] for job in left if job in self._collected}
             return left
 
-    async def make_room(self, size: int) -> None:
-        """Delete what is obsolete, then the data of the jobs that ended first, until ``size`` bytes fit."""
+    async def make_room(self, size: int, team: str) -> None:
+        """Delete what is obsolete, then what ``evictions`` picks, so that ``size`` bytes of a team fit."""
         store = self._store
         assert isinstance(store, LocalStore)
         if size > store.bytes_max:
             return
         try:
             left = await self.collect()
-            ended = sorted((it.ended_at or 0.0, job) for job, it in left.items() if it.state.has_ended)
-            for _, job in ended:
-                if store.used + size > store.bytes_max:
-                    self._log.warning("job.data_evicted", job=job, why="--keep-job-mib is used up")
-                    await trio.to_thread.run_sync(store.delete_job, job)
+            async with self._turn:
+                sizes = await trio.to_thread.run_sync(store.sizes)
+                teams = await self._teams_of(list(sizes))
+                ended = {job: it.ended_at or 0.0 for job, it in left.items() if it.state.has_ended}
+                holdings = [Holding(job, teams[job], sizes[job], ended.get(job, inf)) for job in sizes]
+                for each in evictions(holdings, team, size, store.used + size - store.bytes_max):
+                    self._log.warning("job.data_evicted", job=each.job, why="--keep-job-mib is used up")
+                    if each.has_ended:
+                        await trio.to_thread.run_sync(store.delete_job, each.job)
+                    else:
+                        await trio.to_thread.run_sync(store.shrink, each.job, each.size)
         except (JournalError, OSError) as error:
             self._log.warning("job.data_not_collected", reason=str(error))
+
+    async def _teams_of(self, jobs: Sequence[str]) -> dict[str, str]:
+        unknown = [job for job in jobs if job not in self._teams]
+        records = await self._read([keys.job(self._cluster, job) for job in unknown], READ_JOBS_MAX)
+        for job, record in zip(unknown, records, strict=True):
+            with suppress(RecordInvalid):
+                self._teams[job] = Job.unpack(record.value).team if record else ""
+        self._teams = {job: self._teams.get(job, "") for job in jobs}
+        return self._teams
 
     async def _collect_in(self, job: str, status: JobStatus) -> None:
         archives = await trio.to_thread.run_sync(lambda: list(self._store.archives(job)))
@@ -106,8 +126,8 @@ class Collector:
         for archive in archives:
             self._store.delete(archive)
 
-    async def _read(self, wanted: Sequence[bytes]) -> list[Record | None]:
+    async def _read(self, wanted: Sequence[bytes], at_once: int = READ_KEYS_MAX) -> list[Record | None]:
         records: list[Record | None] = []
-        for start in range(0, len(wanted), READ_KEYS_MAX):
-            records += (await self._journal.get_many(wanted[start : start + READ_KEYS_MAX])).records
+        for start in range(0, len(wanted), at_once):
+            records += (await self._journal.get_many(wanted[start : start + at_once])).records
         return records

@@ -24,8 +24,9 @@ from agent.decide.model import LocalTask
 from agent.directories.archives import MIB, Invalid, pack
 from agent.directories.fetcher import Fetcher, Lost
 from agent.directories.model import Archive, Content, Source
+from agent.directories.shared import SharedSaves
 from agent.directories.sources import JobGone, Sources
-from agent.directories.store import Full, LocalStore, Store
+from agent.directories.store import Full, LocalStore
 from agent.host.job_directories import (
     BOOT,
     CHECKPOINT,
@@ -65,13 +66,14 @@ class DirectoryKeeper:
     sources: Sources
     fetcher: Fetcher
     store: LocalStore
-    shared: Store | None
+    shared: SharedSaves | None
     bytes_max: int
     """Of one directory."""
     links_inputs: bool
     """Whether tasks cannot write to the agent's files, so that hard links can stand in for copies."""
     is_stopping: Callable[[str], bool]
-    make_room: Callable[[int], Awaitable[None]]
+    make_room: Callable[[int, str], Awaitable[None]]
+    """For so many bytes of a team."""
     tell: Callable[[LocalTask, str], None]
     """Puts a line at the start of a task's log."""
     finished: Callable[[str], None]
@@ -229,13 +231,8 @@ class DirectoryKeeper:
         if content is Content.OUTPUT and saved.failure:
             return saved
         archive = Archive(task.job, task.step, task.index, task.attempt, content)
-        save = partial(self._store, archive, home / content)
         try:
-            try:
-                size = await self._in_thread(save)
-            except Full as full:
-                await self.make_room(full.size)
-                size = await self._in_thread(save)
+            size = await self._store(archive, home / content, local.task.team)
         except Invalid as error:
             why = str(error)
         except (Full, OSError) as error:
@@ -245,14 +242,19 @@ class DirectoryKeeper:
             return replace(saved, output_bytes=size) if is_output else replace(saved, checkpoint_bytes=size)
         return replace(saved, failure=saved.failure or f"JobDirectoryError: {VARIABLES[content]} {why}")
 
-    def _store(self, archive: Archive, directory: Path) -> int:
+    async def _store(self, archive: Archive, directory: Path, team: str) -> int:
         write = partial(pack, directory, bytes_max=self.bytes_max, tick=trio.from_thread.check_cancelled)
         if self.shared is not None:
             try:
-                return self.shared.save(archive, write)
+                return await self.shared.save(archive, write)
             except OSError as error:
                 self.log.warning("archive.not_shared", job=archive.job, reason=str(error))
-        return self.store.save(archive, write)
+        save = partial(self.store.save, archive, write)
+        try:
+            return await self._in_thread(save)
+        except Full as full:
+            await self.make_room(full.size, team)
+            return await self._in_thread(save)
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads)

@@ -14,6 +14,7 @@ from agent.directories.collector import COLLECT_S, Collector
 from agent.directories.fetcher import Fetcher
 from agent.directories.keeper import DirectoryKeeper
 from agent.directories.serve import PATH, ArchiveServer
+from agent.directories.shared import SharedSaves, wait_s_for
 from agent.directories.sources import Sources
 from agent.directories.store import LocalStore, Store
 from agent.host.folder import AgentFolder, FolderError, container_folder
@@ -67,7 +68,7 @@ async def keep_directories(
         sources=Sources(journal, cluster),
         fetcher=fetcher,
         store=local,
-        shared=shared,
+        shared=SharedSaves(shared, wait_s_for(options.job_directory_bytes_max)) if shared else None,
         bytes_max=options.job_directory_bytes_max,
         links_inputs=is_docker or options.confine,
         is_stopping=partial(_is_stopping, agent),

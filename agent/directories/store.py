@@ -6,6 +6,7 @@ import os
 import re
 import tempfile
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -55,15 +56,15 @@ class Store:
                 size = write(file)
                 file.flush()
                 os.fsync(handle)
-            self._install(Path(name), path, size)
+            self._install(Path(name), archive, size)
         finally:
             Path(name).unlink(missing_ok=True)
         for directory in path.parents[:4]:  # whoever created one may not have synced it yet
             sync_path(directory)
         return size
 
-    def _install(self, written: Path, path: Path, size: int) -> None:
-        written.replace(path)
+    def _install(self, written: Path, archive: Archive, size: int) -> None:
+        written.replace(self._path(archive))
 
     def jobs(self) -> list[str]:
         return _names(self._root())
@@ -92,26 +93,48 @@ class LocalStore(Store):
         super().__init__(lambda: root)
         self.bytes_max = bytes_max
         self.used = 0
+        self._by_job: Counter[str] = Counter()
         self._counting = threading.Lock()
         for path in root.glob("*/*/*"):
             if path.name.startswith(_PARTIAL):  # its agent was killed
                 path.unlink()
             else:
-                self.used += _size(path)
+                self._count(path.parent.parent.name, _size(path))
 
-    def _install(self, written: Path, path: Path, size: int) -> None:
+    def sizes(self) -> dict[str, int]:
+        """Return the bytes of each job."""
         with self._counting:
-            used = self.used + size - _size(path)
-            if used > self.bytes_max:
+            return dict(self._by_job)
+
+    def _count(self, job: str, more: int) -> None:
+        self.used += more
+        self._by_job[job] += more
+        if not self._by_job[job]:
+            del self._by_job[job]
+
+    def _install(self, written: Path, archive: Archive, size: int) -> None:
+        path = self._path(archive)
+        with self._counting:
+            more = size - _size(path)
+            if self.used + more > self.bytes_max:
                 raise Full(size, self.bytes_max)
             written.replace(path)
-            self.used = used
+            self._count(archive.job, more)
 
     def delete(self, archive: Archive) -> None:
         with self._counting:
             size = _size(self._path(archive))
             super().delete(archive)
-            self.used -= size
+            self._count(archive.job, -size)
+
+    def shrink(self, job: str, size: int) -> None:
+        """Delete a job's largest archives, until ``size`` bytes are freed."""
+        for freed, archive in sorted(
+            ((_size(self._path(it)), it) for it in self.archives(job)), reverse=True
+        ):
+            self.delete(archive)
+            if (size := size - freed) <= 0:
+                return
 
     def delete_job(self, job: str) -> None:
         for archive in list(self.archives(job)):

@@ -10,9 +10,8 @@ from typing import Any
 
 from agent.decide.model import ContainerState, Phase
 from agent.docker.spec import RANGES, Image
+from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import HealthStatus, NetworkBinding, NetworkInterface, Protocol
-
-OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
 
 _NO_TIME = "0001-01-01T00:00:00Z"
 UNNAMED_VOLUME = re.compile(r"[0-9a-f]{64}")

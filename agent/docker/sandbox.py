@@ -26,13 +26,13 @@ from agent.sandbox import container as guard
 from agent.sandbox.limits import (
     KILLED,
     OPEN_FILES_MAX,
-    OUT_OF_MEMORY,
     SCRATCH,
     SHARED_MEMORY_BYTES,
     read_verdict,
     write_verdict,
 )
 from agent.sandbox.task import checked_limits, user_of
+from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import Sandbox
 from cluster.sandbox import ATTRIBUTE, MEMORY_MIB_DEFAULT, UNAVAILABLE, memory_mib
 

@@ -22,6 +22,11 @@ PRIVATE = ("streams", "logs")
 """Directories that are created on demand, and hold what other tasks wrote."""
 SEARCHABLE = ("tasks", "volumes")
 """Directories that processes pass through on the way to their own."""
+PROTECTED_HARDLINKS = Path("/proc/sys/fs/protected_hardlinks")
+_LINKS_UNPROTECTED = (
+    "a process could link a file that it cannot read into its output, which the agent packs as root:"
+    " run `sysctl fs.protected_hardlinks=1`"
+)
 
 
 def prepare(
@@ -36,6 +41,8 @@ def prepare(
                 log.warning("agent.unconfined", why="it ran with --confine before, and now runs any task")
                 note.unlink()
             return {}
+        if confinement.runtime != DOCKER and _can_link_any_file():
+            raise FolderError(f"--confine: {_LINKS_UNPROTECTED}")
         if not note.exists():
             write_json(str(note), {})
         if confinement.runtime != DOCKER:
@@ -65,7 +72,17 @@ def prepare_for_tenants(opened: AgentFolder, log: FilteringBoundLogger) -> dict[
             close()
     except OSError as error:
         raise FolderError(f"{error.filename or opened.path}: {error.strerror}") from error
+    if _can_link_any_file():
+        log.warning("agent.takes_no_tenants", why=_LINKS_UNPROTECTED)
+        return {}
     return {CONFINES: runtime}
+
+
+def _can_link_any_file() -> bool:
+    """A container cannot: its directories are mounts of their own. Some kernels do not show the setting."""
+    with suppress(OSError):
+        return PROTECTED_HARDLINKS.read_text().strip() == "0"
+    return False
 
 
 def _close(folder: Path, log: FilteringBoundLogger) -> None:

@@ -7,6 +7,7 @@
 ``tasks/<task>/task.json``              a task as it is desired, and its definition
 ``tasks/<task>/<container>/``           what ``agent.supervisor`` keeps of a container
 ``redo/``                               recent writes, for after a power loss
+``trash/``                              large directories of removed tasks, until they are deleted
 ``jobs/``, ``fetched/``                 jobs' outputs and checkpoints (``agent.directories``)
 ``logs/<task>.<container>/``            a log stream (``agent.logs.store``)
 ======================================  ================================================
@@ -20,6 +21,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -39,6 +41,7 @@ from journal.types import Revision
 
 VOLUMES = "volumes"
 VOLUME_DATA = "data"
+TRASH = "trash"
 FORMAT = 1
 OWNER = "agent"
 """Of its redo log."""
@@ -85,6 +88,8 @@ class AgentFolder:
         """Of new tasks' directories, before the umask."""
         self.before_confined: Callable[[], None] = lambda: None
         """Called before a confined task is written down."""
+        self.has_trash = any(path.glob(f"{TRASH}/*"))
+        """Whether ``empty_trash`` may have something to do. Its caller resets this."""
         self._lock = lock
         self._redo = redo.RedoLog(str(path), OWNER)
         self._on_disk = identity
@@ -133,7 +138,9 @@ class AgentFolder:
                 )
             for folder in (path / "tasks").iterdir():
                 if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
-                    trees.remove(folder)
+                    _discard(path, folder)
+            with suppress(OSError):  # now, because a task may fill the disk
+                (path / TRASH).mkdir(0o700, exist_ok=True)
             return cls(path, identity, lock)
         except OSError as error:
             os.close(lock)
@@ -222,7 +229,13 @@ class AgentFolder:
             except OSError:  # the disk is full, perhaps with this task's files
                 self.checkpoint()()
         (folder / "task.json").unlink(missing_ok=True)
-        trees.remove(folder)
+        self.has_trash |= _discard(self.path, folder)
+
+    def empty_trash(self) -> None:
+        """Delete what ``remove`` has left for later. Blocks, for minutes if there are millions of files."""
+        with suppress(OSError):
+            for each in list((self.path / TRASH).iterdir()):
+                trees.remove(each)
 
     def task_folder(self, task: str) -> Path:
         return self.path / "tasks" / check_name(task, "task")
@@ -274,6 +287,19 @@ def read_identity(path: Path) -> Identity | None:
         )
     except (KeyError, TypeError, ValueError) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error
+
+
+def _discard(path: Path, folder: Path) -> bool:
+    """Delete a task's folder, or move it to the trash if that would take long; return whether it is there."""
+    if trees.remove_if_small(folder):
+        return False
+    try:
+        (path / TRASH).mkdir(0o700, exist_ok=True)
+        folder.rename(path / TRASH / uuid.uuid4().hex)
+    except OSError:
+        trees.remove(folder)
+        return False
+    return True
 
 
 def _recover(path: Path) -> None:

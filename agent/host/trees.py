@@ -6,7 +6,40 @@ import os
 import shutil
 import subprocess
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
+
+FEW_ENTRIES, FEW_BYTES = 200, 64 << 20
+
+
+def remove_if_small(directory: Path) -> bool:
+    """Delete a directory if that is quick; return whether it is gone. If not, a part of it may be."""
+    entries_left, bytes_left = FEW_ENTRIES, FEW_BYTES
+
+    def clear(name: str, parent: int | None) -> None:
+        nonlocal entries_left, bytes_left
+        handle = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+        try:
+            with os.scandir(handle) as listing:
+                entries = list(islice(listing, entries_left + 1))
+            if (entries_left := entries_left - len(entries)) < 0:
+                raise OSError("too many entries")
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    clear(entry.name, handle)
+                elif (bytes_left := bytes_left - entry.stat(follow_symlinks=False).st_size) < 0:
+                    raise OSError("too many bytes")
+                else:
+                    os.unlink(entry.name, dir_fd=handle)
+        finally:
+            os.close(handle)
+        os.rmdir(name, dir_fd=parent)
+
+    try:
+        clear(str(directory), None)
+    except OSError:
+        return not os.path.lexists(directory)
+    return True
 
 
 def remove(directory: Path) -> None:

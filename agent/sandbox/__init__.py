@@ -9,5 +9,6 @@ writes down which.
 * ``process``: wraps a container's command in that guard, and tries whether that works here;
 * ``container``: the guard of a Docker container. ``agent.docker.sandbox`` configures the container.
 
-Guards run as scripts and must start fast: they, ``limits`` and ``seccomp`` import only the standard library.
+Guards run as scripts and must start fast: they, ``limits`` and ``seccomp`` import only the standard library
+and ``agent.supervision.reasons``.
 """

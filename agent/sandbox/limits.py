@@ -6,6 +6,8 @@ import json
 import os
 import time
 
+from agent.supervision.reasons import OUT_OF_MEMORY
+
 TYPE_CHECKING = False  # importing ``typing`` would take a fifth of a guard's start
 if TYPE_CHECKING:
     from typing import Any
@@ -14,7 +16,6 @@ VERDICT = "sandbox.json"
 """In the container's directory. Its fields replace those of the container's exit record."""
 KILLED = 137
 """The exit code at any limit, also of a program that ended before it could be killed."""
-OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
 TICK_S = 0.05
 READ_BYTES = 65536
 SCRATCH = "/tmp"

@@ -6,5 +6,6 @@
 * ``isolation``: how a process takes on a container's user, limits, network and mounts;
 * ``output``: a container's log files;
 * ``state``: files that are written whole, and what identifies a process;
+* ``reasons``: why a container ended;
 * ``redo``: makes many such files durable with one sync.
 """

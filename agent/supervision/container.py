@@ -16,6 +16,7 @@ from typing import Any
 from agent.supervision.isolation import Refused, read_variables
 from agent.supervision.launch import Child, Inherited, launch
 from agent.supervision.output import SPOOL, Log, Spool, complain
+from agent.supervision.reasons import OUT_OF_MEMORY
 from agent.supervision.redo import RedoLog
 from agent.supervision.state import (
     EXIT_STATUS,
@@ -42,7 +43,6 @@ LEFT_BYTES_MAX = 1 << 24
 """More than a pipe holds: a process that escaped and goes on writing must not delay the end for ever."""
 BEGUN = ("supervisor.json", "exit.json")
 KILLED = 128 + signal.SIGKILL
-OUT_OF_MEMORY = "OutOfMemoryError: Container killed due to memory usage"
 SUPERVISOR_KILLED = "ContainerVanishedError: its supervisor was killed; the exit code is unknown"
 
 

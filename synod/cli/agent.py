@@ -166,7 +166,7 @@ def _introspection_address(text: str) -> str:
     "kept_job_bytes_max",
     type=Mebibytes(1),
     default=20480,
-    help="Disk space for jobs' outputs and checkpoints. When it is full, ended jobs lose theirs.",
+    help="Disk space for jobs' outputs and checkpoints. When full, the team with most loses some.",
 )
 @option(
     "--job-data-wait",

@@ -51,7 +51,8 @@ def supervisors(agents: Iterable[Path]) -> list[ProcessRef]:
 def _recorded(agents: Iterable[Path], name: str) -> list[ProcessRef]:
     found = []
     for agent in agents:
-        for file in sorted([*agent.glob(f"tasks/*/*/{name}"), *agent.glob(f"tasks/*/*/restart.*/{name}")]):
+        base = "tasks/*/[!.]*"  # not .volumes or .job, which tasks write to
+        for file in sorted([*agent.glob(f"{base}/{name}"), *agent.glob(f"{base}/restart.*/{name}")]):
             with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
                 facts = json.loads(file.read_text())
                 found.append(ProcessRef(int(facts["pid"]), f"{facts['bootId']}:{facts['startTime']}"))

@@ -22,12 +22,13 @@ import trio
 from agent.decide.model import Phase
 from agent.host import job_directories
 from agent.host import task_inputs as given
-from agent.host.confine import prepare_for_tenants
-from agent.host.folder import AgentFolder
+from agent.host.confine import prepare, prepare_for_tenants
+from agent.host.folder import AgentFolder, FolderError
 from agent.main import AgentOptions
 from agent.process.accounts import FIRST, family_id
 from agent.process.runtime import run_beside
 from cluster import offers
+from cluster.confinement import Confinement
 from cluster.feed import follow
 from cluster.ops import find_task
 from cluster.records import (
@@ -319,6 +320,19 @@ def test_closing_the_directory_leaves_a_running_job_its_output(tmp_path: Path) -
             job_directories.for_process(local, folder.task_folder(name), user)
         folder.before_confined()
     assert [task.name for task in (tmp_path / "tasks").iterdir() if task.stat().st_mode & 1] == ["of-user"]
+
+
+def test_no_process_is_confined_where_it_could_link_any_file(tmp_path, monkeypatch) -> None:
+    setting, log = tmp_path / "setting", structlog.get_logger()
+    monkeypatch.setattr("agent.host.confine.PROTECTED_HARDLINKS", setting)
+    with closing(AgentFolder.open(tmp_path / "a", "default", "i-1")) as folder:
+        setting.write_text("0\n")
+        assert not prepare_for_tenants(folder, log)
+        with pytest.raises(FolderError, match="protected_hardlinks=1"):
+            prepare(folder, Confinement("process"), log)
+        assert prepare(folder, Confinement("docker"), log)
+        setting.write_text("1\n")
+        assert prepare_for_tenants(folder, log) and prepare(folder, Confinement("process"), log)
 
 
 async def test_health_checks_are_confined_even_below_a_closed_directory(machine: Machine) -> None:

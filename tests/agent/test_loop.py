@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import shutil
+import threading
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from trio.testing import MockClock
 
 from agent.control.replica import InstanceReplica
 from agent.decide.model import ContainerState, Phase
+from agent.host import trees
 from agent.host.folder import AgentFolder, FolderLocked
 from cluster import keys
 from cluster.ops import TaskNotFound, set_instance_status, stop_task
@@ -534,3 +536,36 @@ async def test_stopped_tasks_are_forgotten_in_the_end(tmp_path: Path, autojump_c
         assert here.left() == (1000, 1000, ())
         with pytest.raises(TaskNotFound):
             await stop_task(here.journal, view, now=1.0)
+
+
+@pytest.mark.parametrize(("files", "size"), [(3, 1), (trees.FEW_ENTRIES, 0), (1, trees.FEW_BYTES + 1)])
+async def test_only_a_large_folder_is_deleted_in_a_thread(tmp_path, autojump_clock, monkeypatch, files, size):
+    threads, done, remove, token = [], trio.Event(), trees.remove, trio.lowlevel.current_trio_token()
+
+    def noted(directory):
+        threads.append(threading.current_thread())
+        remove(directory)
+        token.run_sync_soon(done.set)
+
+    monkeypatch.setattr(trees, "remove", noted)
+    async with world(tmp_path) as here:
+        runtime = memory_runtime()
+        agent = await here.start_agent(runtime)
+        await here.until_connected()
+        task = await here.run_one(await here.define())
+        await here.until_status(task, "RUNNING")
+        (work := agent.folder.task_folder(task) / "work").mkdir()
+        (work / "link").symlink_to(tmp_path)
+        for number in range(files):
+            with (work / str(number)).open("wb") as file:
+                file.truncate(size)
+        runtime.finish(task, "main")
+        await here.until_status(task, "STOPPED")
+        assert await agent.agent.release(task) and not work.parent.exists()
+        assert threading.current_thread() not in threads
+        if size != 1:
+            assert threads or any(agent.folder.path.glob("trash/*"))
+            autojump_clock.autojump_threshold = float("inf")
+            await done.wait()
+            autojump_clock.autojump_threshold = 0
+        assert len(threads) == (size != 1) and not any(agent.folder.path.glob("trash/*"))

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import threading
 from dataclasses import replace
 
 import pytest
+import trio
 
 from agent.directories.collector import Collector
 from agent.directories.model import Archive, ArchiveRequest, Content, is_needed
+from agent.directories.shared import THREADS, SharedSaves
 from agent.directories.sources import Sources
-from agent.directories.store import LocalStore
+from agent.directories.store import LocalStore, Store
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.kinds import Kind
@@ -18,6 +21,7 @@ from cluster.records.tasks import JobTask
 from journal.program.logs import get_logger
 from tests.agent.directories.driven import CLUSTER, step
 from tests.agent.world import world
+from tests.support.waiting import eventually
 
 OUTPUT, CHECKPOINT = Content.OUTPUT, Content.CHECKPOINT
 
@@ -28,9 +32,9 @@ async def record(journal, index, number, outcome, job="j", **sizes):
     await journal.put(Kind.STEP.key(CLUSTER, job, "a"), StepProgress(highest_attempt=3).pack())
 
 
-async def submit(journal, job="j", **status):
+async def submit(journal, job="j", team="", **status):
     steps = step("a", 3), step("b", 1, ("a",)), step("c", 1, ("a",), when=When.ALWAYS)
-    await journal.put(keys.job(CLUSTER, job), Job(name=job, steps=steps).pack())
+    await journal.put(keys.job(CLUSTER, job), Job(name=job, steps=steps, team=team).pack())
     await journal.put(keys.job_status(CLUSTER, job), JobStatus(**status).pack())
 
 
@@ -94,9 +98,58 @@ async def test_room_is_made_from_the_jobs_that_ended_first(tmp_path, autojump_cl
         await submit(here.journal, "c-early", state=JobState.SUCCEEDED, ended_at=1.0)
         for job in ("a-runs", "b-late", "c-early"):
             save(store, (0, 1, OUTPUT), job=job)
-        for size, left in [(4, 3), (1, 2), (3, 1)]:
-            await collector.make_room(size)
+        for size, left in [(4, 3), (1, 2), (3, 2), (2, 1)]:
+            await collector.make_room(size, "")
             assert store.jobs() == ["a-runs", "b-late", "c-early"][:left]
+
+
+async def test_room_is_made_by_the_team_that_holds_most(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        store = LocalStore(tmp_path / "jobs", 8)
+        await submit(here.journal, "modest", "a", state=JobState.SUCCEEDED, ended_at=1.0)
+        await submit(here.journal, "ended", "b", state=JobState.SUCCEEDED, ended_at=2.0)
+        await submit(here.journal, "runs", "b", state=JobState.RUNNING)
+        for job, count in (("modest", 1), ("ended", 1), ("runs", 6)):
+            save(store, *((index, 1, OUTPUT) for index in range(count)), job=job)
+        store = LocalStore(tmp_path / "jobs", 8)
+        collector = Collector(here.journal, CLUSTER, store, get_logger())
+        for team, size, left in [
+            ("b", 2, {"ended": 1, "runs": 6}),
+            ("a", 1, {"runs": 6}),
+            ("a", 3, {"runs": 4}),
+            ("c", 4, {"runs": 4}),
+        ]:
+            await collector.make_room(size, team)
+            assert store.sizes() == {"modest": 1, **left}
+
+
+async def test_a_shared_file_system_that_hangs_is_given_up_until_it_answers(tmp_path):
+    answers, threads = threading.Event(), []
+
+    def root():
+        threads.append(threading.current_thread())
+        answers.wait()
+        return tmp_path
+
+    shared = SharedSaves(Store(root), wait_s=0.2)
+
+    async def attempt(index):
+        return await shared.save(Archive("j", "a", index, 1, OUTPUT), lambda file: file.write(b"x"))
+
+    async def refused(index):
+        with pytest.raises(OSError, match="has not answered"):
+            await attempt(index)
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for index in range(3 * THREADS):
+                nursery.start_soon(refused, index)
+        assert len(threads) <= THREADS
+    finally:
+        answers.set()
+    shared.wait_s = 60
+    await eventually(lambda: not shared.is_hung)
+    assert await attempt(99) == 1
 
 
 def test_a_task_needs_its_own_checkpoint_and_its_own_half_of_a_pair():

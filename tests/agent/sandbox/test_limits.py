@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from agent.sandbox.limits import OUT_OF_MEMORY
 from agent.sandbox.task import user_of
+from agent.supervision.reasons import OUT_OF_MEMORY
 from cluster.records import KeyValue, MountPoint, Volume
 from cluster.records.tasks import JobTask
 from tests.support.waiting import eventually
