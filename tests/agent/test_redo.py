@@ -174,5 +174,7 @@ def test_a_task_is_removed_however_deep_its_directories_are(tmp_path: Path) -> N
             subprocess.run(["mkdir", "-p", "d/" * 1500], cwd=folder.task_folder(task), check=True)
         folder.remove("removed")
         (folder.task_folder("interrupted") / "task.json").unlink()
-    AgentFolder.open(tmp_path, "default", "i-1").close()
-    assert not list((tmp_path / "tasks").iterdir())
+    with closing(AgentFolder.open(tmp_path, "default", "i-1")) as folder:
+        folder.empty_trash()
+        assert folder.has_trash, "the next agent goes on with it"
+    assert not [*tmp_path.glob("tasks/*"), *tmp_path.glob("trash/*")]
