@@ -14,10 +14,17 @@ from typing import Any
 
 import psutil
 import pytest
+from hypothesis import HealthCheck, settings
 
 from tests.dockerd import Dockerd, dockerd
 
 pytest.register_assert_rewrite("tests.support")
+
+# Property tests draw the same examples every time, and do not fail because the machine is busy.
+settings.register_profile(
+    "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("seeded")
 
 _skipped: list[str] = []
 _left_running: list[str] = []
