@@ -83,7 +83,8 @@ class Machine:
             for task, container in where:
                 nursery.start_soon(look, task, container)
         if where:
-            running = sum(self.containers[each].phase is Phase.RUNNING for each in where)
+            known = filter(None, map(self.containers.get, where))  # some may be forgotten by now
+            running = sum(each.phase is Phase.RUNNING for each in known)
             self._log.info("containers.adopted", containers=len(where), running=running)
         self._wake()
 

@@ -231,7 +231,7 @@ def test_schedules_jobs_and_balancers(me, stage):
     expect(me.the("table", "runs")).to_contain_text("started")
     me.sees("synod cron pause backup")
     me.open("jobs")
-    me.the("table", "queue").get_by_role("link").click()
+    me.the("table", "queue").get_by_role("link", name="backup").click()
     expect(me.the("region", "What would help")).to_contain_text("9000 MiB")
     stage.define("front", portMappings=[{"containerPort": 8000}])
     stage.serve("front", 1)
