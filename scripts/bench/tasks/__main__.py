@@ -96,6 +96,12 @@ def table(names: Sequence[str], rounds: Mapping[str, Mapping[str, Sequence[float
     return "\n".join(lines)
 
 
+def _takes_part(side: str, name: str) -> bool:
+    """Nomad has no dependencies, and two helper processes for each task: thousands take too long.
+    HyperQueue's client has hung in the row of memory, where tasks block."""
+    return side in ("Synod", ROWS[name].peer) or (side != "Nomad" and name != "memory")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make bench-tasks", description="Measure short tasks beside peers.")
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"{', '.join(ROWS)}; default: all")
@@ -121,10 +127,7 @@ def main() -> int:
     }
     for slots in [MANY, FEW] * options.rounds:
         for side, figures in rounds.items():
-            # Nomad has no dependencies, and two helper processes for each task: thousands take too long.
-            own = [
-                it for it in names if ROWS[it].slots == slots and (side != "Nomad" or ROWS[it].peer == side)
-            ]
+            own = [it for it in names if ROWS[it].slots == slots and _takes_part(side, it)]
             if not own:
                 continue
             print(f"measuring {side} with {slots} slots", file=sys.stderr)
