@@ -182,7 +182,9 @@ def test_data_that_fills_the_disk_can_be_deleted_at_once(tmp: Path, is_bounded: 
             assert not journal.scan(b"bulk/", b"bulk0").items
             if not is_bounded:
                 journal.compact(journal.revision())
-            until(lambda: free_mib(disk) > 80, "the space is back")
+            # How much the other program got depends on whether the node had lent its ballast to a merge.
+            others_mib = (disk / "rubbish").stat().st_size >> 20
+            until(lambda: free_mib(disk) + others_mib > 157 + 40, "the space is back")
             until(lambda: is_taken(journal, b"again"), "offers are taken again")
         nodes.terminate(1)
         assert "disk.no_space" not in nodes.log(1)
