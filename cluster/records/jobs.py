@@ -261,9 +261,8 @@ class StepProgress(Record):
     highest_attempt: int = 0
     outputs: int = 0
     """How many of its attempts have succeeded and left an output."""
-    recomputed: int = 0
-    """How often tasks of it were set back to waiting because their output was lost."""
     recomputed_at: float | None = None
+    """When tasks of it were last set back to waiting because their output was lost."""
     suspects: tuple[Suspect, ...] = ()
     started_at: float | None = None
     placed_at: float | None = None

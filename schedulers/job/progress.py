@@ -189,8 +189,7 @@ class Progress:
             # An attempt that was placed before may speak of outputs that have been replaced since.
             if gone and (attempt.placed_at or 0.0) >= (source.record.recomputed_at or 0.0):
                 source.set_back(source.all if source.step.gang else gone)
-                again = source.record.recomputed + 1
-                source.record = replace(source.record, recomputed=again, recomputed_at=self._now)
+                source.record = replace(source.record, recomputed_at=self._now)
                 self._into.spend(1)
 
     def opening(self, attempt: Attempt) -> Offer:

@@ -98,6 +98,7 @@ def cancel_job(target: AnyTarget, name: str, reason: str, wait: bool, cluster_na
 def retry_job(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
     """Run again the tasks of a job that did not succeed.
 
+    Steps with `when: always` that come after them run again too.
     The job is run as it was submitted: its file is not read again.
     """
     return _run(target, "RetryJob", cluster_name, {"job": name, "wait": wait}, "is being retried")
