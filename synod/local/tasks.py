@@ -72,7 +72,7 @@ def stop_tasks(agents: Iterable[tuple[Path, str]], children: Children) -> None:
     for folder, socket in agents:
         instance = instance_of(folder)
         if socket and instance:
-            from agent.docker.runtime import stop_all
+            from agent.docker.stopping import stop_all
 
             stop_all(Path(socket), instance, TERM_PATIENCE_S)
         if instance and (folder / "network.json").exists():

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import agent.docker
+import agent.docker.notes
 import agent.net.network
 import agent.process
 from agent.control.loop import Agent
@@ -38,7 +38,7 @@ STEPS: dict[str, tuple[Any, str]] = {
     "join": (TaskNetwork, "make"),
     "network": (agent.net.network, "run"),
     "create": (DockerApi, "create"),
-    "note": (agent.docker.runtime, "write_json"),
+    "note": (agent.docker.notes, "write_json"),
     "start": (DockerApi, "start"),
     "kill": (DockerApi, "kill"),
     "discard": (DockerApi, "remove"),

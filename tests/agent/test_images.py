@@ -47,7 +47,7 @@ class Machine:
 
     def restarted(self, after_s: float) -> Images:
         """Return the images as an agent has them that starts so much later."""
-        now = self.runtime._wall() + after_s
+        now = self.runtime.images._wall() + after_s
         return Images(self.here.api, self.here.folder, wall=lambda: now, log=get_logger())
 
     async def has(self, *images: str) -> list[bool]:
@@ -91,7 +91,7 @@ async def test_an_image_that_was_pulled_by_its_digest_leaves_nothing(docker: Doc
         await it.restarted(2 * DAY_S).collect(BY_AGE)
         assert await it.has(image) == [False]
         gc.collect()
-        assert not it.runtime._pulls
+        assert not it.runtime._pulls._queues
 
 
 async def test_a_wrong_clock_neither_removes_an_image_nor_keeps_it_for_good(

@@ -1,0 +1,131 @@
+"""Creating a container at the engine, with its volumes, downloads, ports and GPUs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from agent.decide.model import LocalTask
+from agent.decide.network import has_own_network
+from agent.decide.volumes import Unfit
+from agent.docker import gpus, mesos, spec
+from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
+from agent.docker.confined import confined
+from agent.docker.directories import with_directories
+from agent.docker.failures import FROM_DAEMON, Failed, discard
+from agent.docker.fetch import Fetchers
+from agent.docker.firelens import routed
+from agent.docker.log_driver import LogDefaults
+from agent.docker.notes import Notes
+from agent.docker.ports import pick_bindings, pick_ports, pick_ranges, ports_note
+from agent.docker.sandbox import Sandboxes
+from agent.host.cgroups import Cgroups
+from agent.mesos import fetching
+from agent.net.network import TaskNetwork
+from cluster.records import ContainerDefinition, NetworkBinding
+
+
+@dataclass(kw_only=True)
+class Creator:
+    """``folder`` is the agent's."""
+
+    api: DockerApi
+    folder: Path
+    instance: str
+    notes: Notes
+    sandboxes: Sandboxes
+    environment: Mapping[str, str]
+    file_systems: Mapping[str, str]
+    cgroups: Cgroups | None
+    network: TaskNetwork | None
+    logs: LogDefaults | None
+    is_confined: bool
+    gpus_total: int
+    address: Callable[[], str]
+    is_over: Callable[[str], bool]
+
+    def __post_init__(self) -> None:
+        self._fetchers = Fetchers(self.api, self.folder)
+        self._giving_gpus = trio.Lock()
+
+    async def create(self, local: LocalTask, container: ContainerDefinition, image: str) -> str:
+        """Return the id of a new container. Raises ``Failed``."""
+        name = spec.container_name(local.id, container.name)
+        if has_downloads := fetching.has_downloads(local):
+            await fetching.discard_earlier(self._task_folder(local.id))
+        config = await self._config(local, container, image)
+        for volume_name in spec.expected_volumes(local):
+            if await self.api.volume(volume_name) is None:
+                raise Unfit(f"volume {volume_name} does not exist, and autoprovision is not set")
+        try:
+            for volume in spec.volumes(local):
+                await self.api.create_volume(volume)
+            if has_downloads:
+                await self._fetchers.fetch(local, self._task_folder(local.id), config)
+                config = await self._config(local, container, image)  # its ports may be taken by now
+            if gpus.asked(container) == 0:
+                return await self.api.create(name, config)
+            async with self._giving_gpus:  # what is picked is held once the container is there
+                picked = gpus.pick(gpus.asked(container), self.gpus_total, await self._held_gpus())
+                return await self.api.create(name, gpus.giving(config, picked))
+        except DockerRefused as refused:
+            raise Failed(f"CannotCreateContainerError: {FROM_DAEMON}{refused}") from None
+        except DockerTimeout as timeout:
+            await discard(self.api, name, timeout, "created")
+            raise
+
+    async def _config(self, local: LocalTask, container: ContainerDefinition, image: str) -> dict[str, Any]:
+        """Return the body of a container's create call, and note its ports."""
+        parent = ""
+        if self.cgroups is not None:
+            self.cgroups.make_task(local)
+            parent = self.cgroups.path(local.id)
+        told: Mapping[str, str] = {}
+        if self.network is not None and has_own_network(local.definition):
+            told = self.network.told
+        bindings: tuple[NetworkBinding, ...] = ()
+        if local.definition.mesos_sandbox is None:
+            ranges = await trio.to_thread.run_sync(pick_ranges, local, container)
+        else:
+            bindings = await trio.to_thread.run_sync(pick_bindings, local, container)
+            ranges = mesos.range_starts(bindings)
+        if note := ports_note(local, container, bindings):
+            self.notes.write(local.id, container.name, **note)
+        if bindings:
+            container = mesos.with_ports(container, bindings)
+        config = spec.create_config(
+            local,
+            container,
+            instance=self.instance,
+            cgroup_parent=parent,
+            environment={**self.environment, **told},
+            file_systems=self.file_systems,
+            host_ranges=ranges,
+            host_ports=pick_ports(local, container),
+            logs=self.logs,
+        )
+        config = with_directories(config, local, self._task_folder(local.id))
+        config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.address())
+        config = routed(config, local, container, self._task_folder(local.id) / ".firelens")
+        if self.is_confined or local.task.confined:
+            config = await confined(config, self.api)
+        config["Image"] = image
+        if local.definition.sandbox is not None:
+            config = await self.sandboxes.configured(config, local)
+        return config
+
+    async def _held_gpus(self) -> set[str]:
+        """Return the GPUs that are of tasks: also while one of their containers is to start again."""
+        found = await self.api.containers([f"{spec.INSTANCE}={self.instance}", gpus.LABEL])
+        return gpus.of_labels(
+            each["Labels"]
+            for each in found
+            if each["State"] == "running" or not self.is_over(each["Labels"][spec.TASK])
+        )
+
+    def _task_folder(self, task: str) -> Path:
+        return self.folder / "tasks" / task

@@ -1,0 +1,109 @@
+"""The engine's stream of events.
+
+It tells of each start, end and change of health, so containers are not polled. After every gap in the
+stream all that run are looked at.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.docker import spec
+from agent.docker.api import DockerApi, DockerAway, DockerError
+from agent.docker.pause import Pauses
+
+RETRY_S = 1.0
+_EVENTS = ("start", "die", "destroy", "health_status")
+
+
+class Events:
+    """``on_trouble`` hears that the engine is away; "" when it is back."""
+
+    def __init__(
+        self,
+        api: DockerApi,
+        instance: str,
+        pauses: Pauses,
+        *,
+        on_trouble: Callable[[str], None],
+        wall: Callable[[], float],
+        log: FilteringBoundLogger,
+    ) -> None:
+        self._api, self._instance, self._pauses = api, instance, pauses
+        self._on_trouble, self._wall, self._log = on_trouble, wall, log
+        self._away_from = self._away_until = math.inf
+        """The latest time during which the engine could not be reached."""
+        self._watched: dict[tuple[str, str], trio.Event] = {}
+        self._started, self._starts = trio.open_memory_channel[tuple[str, str] | None](float("inf"))
+        """Containers that were started; None: starts may have been missed."""
+
+    async def listen(self) -> None:
+        filters = {
+            "type": ["container"],
+            "label": [f"{spec.INSTANCE}={self._instance}"],
+            "event": list(_EVENTS),
+        }
+        is_told = False
+        while True:
+            try:
+                await self._api.events(filters, self._hear)
+                is_told = False
+            except DockerError as error:
+                if not is_told:
+                    self._log.warning("docker.events_lost", reason=str(error))
+                if isinstance(error, DockerAway) and not is_told:
+                    self._away_from, self._away_until = self._wall(), math.inf
+                if is_told and isinstance(error, DockerAway):  # twice: not only a stream that broke
+                    self._on_trouble("Docker cannot be reached")
+                is_told = isinstance(error, DockerAway)
+            await trio.sleep(RETRY_S)
+
+    def next_of(self, where: tuple[str, str]) -> trio.Event:
+        """Return what is set when a container of a task may have changed."""
+        return self._watched.setdefault(where, trio.Event())
+
+    def wake(self, where: tuple[str, str]) -> None:
+        if (waiting := self._watched.pop(where, None)) is not None:
+            waiting.set()
+
+    def was_away(self, at: float) -> bool:
+        return self._away_from <= at <= self._away_until
+
+    async def started(self) -> tuple[str, str]:
+        while (told := await self._starts.receive()) is None:
+            try:
+                found = await self._api.containers([f"{spec.INSTANCE}={self._instance}"])
+            except DockerError:
+                self._started.send_nowait(None)
+                await trio.sleep(RETRY_S)
+                continue
+            for each in found:
+                if each["State"] == "running":
+                    self._tell_start(each["Labels"])
+        return told
+
+    def _tell_start(self, labels: Mapping[str, str]) -> None:
+        self._started.send_nowait((labels.get(spec.TASK, ""), labels.get(spec.CONTAINER, "")))
+
+    def _hear(self, event: Mapping[str, Any]) -> None:
+        """Wake who waits for a container; ``{}``: the stream has just begun, so wake everybody."""
+        if not event:
+            self._away_until = min(self._away_until, self._wall())
+            self._on_trouble("")
+            self._started.send_nowait(None)
+            self._pauses.ended("")
+            events, self._watched = self._watched, {}
+            for each in events.values():
+                each.set()
+            return
+        told = event.get("Actor", {}).get("Attributes", {})
+        if event.get("Action") == "start":
+            self._tell_start(told)
+        elif event.get("Action") == "die":
+            self._pauses.ended(told.get(spec.TASK, ""))
+        self.wake((told.get(spec.TASK, ""), told.get(spec.CONTAINER, "")))

@@ -1,0 +1,49 @@
+"""The note in a container's folder, ``docker.json``.
+
+It says what the engine cannot: the container's id before it was started (so that one that is gone has
+vanished, and is not made again), which attempt is meant, why it was refused.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from agent.host.folder import container_folder
+from agent.supervisor import write_json
+
+
+class Notes:
+    """``folder`` is the agent's."""
+
+    def __init__(self, folder: Path, wall: Callable[[], float]) -> None:
+        self._folder, self._wall = folder, wall
+
+    def read(self, task: str, container: str) -> dict[str, Any]:
+        file = container_folder(self._folder, task, container) / "docker.json"
+        try:
+            note = json.loads(file.read_text("utf-8"))
+        except FileNotFoundError:
+            return {}
+        except ValueError as error:
+            raise OSError(errno.EIO, f"{file} is damaged: {error}") from error
+        return note if isinstance(note, dict) else {}
+
+    def write(self, task: str, container: str, **changes: Any) -> None:
+        folder = container_folder(self._folder, task, container)
+        folder.mkdir(parents=True, exist_ok=True)
+        write_json(str(folder / "docker.json"), {**self.read(task, container), **changes})
+
+    def vanished_at(self, task: str, container: str, note: Mapping[str, Any]) -> float:
+        """Return when it was first missed: what is reported of it must not change."""
+        if "vanishedAt" not in note:
+            self.write(task, container, vanishedAt=self._wall())
+            note = self.read(task, container)
+        return float(note["vanishedAt"])
+
+
+def pull_times(note: Mapping[str, Any]) -> dict[str, Any]:
+    return {"pull_started_at": note.get("pullStartedAt"), "pull_stopped_at": note.get("pullStoppedAt")}

@@ -1,0 +1,141 @@
+"""Having a container's image here: when it is pulled, and one pull for all that wait."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.decide.model import LocalTask
+from agent.docker import spec
+from agent.docker.answers import digest_of
+from agent.docker.api import DockerApi, DockerError, DockerRefused, DockerTimeout
+from agent.docker.credentials import Credentials
+from agent.docker.failures import FROM_DAEMON, Failed
+from agent.docker.images import Images
+from agent.docker.notes import Notes
+from agent.docker.spec import Image
+from agent.host.task_inputs import login_of
+from agent.supervisor import write_json
+from cluster.records import ContainerDefinition
+
+IMAGES_PULLED_MAX = 10_000
+"""Images that the behaviour ``once`` remembers; the oldest are forgotten, and pulled again."""
+
+
+class Pull(StrEnum):
+    """When an image is pulled."""
+
+    DEFAULT = "default"
+    """Each time; where that fails, the image that is there will do."""
+    ALWAYS = "always"
+    """Each time; where that fails, the task does."""
+    ONCE = "once"
+    """If this agent never pulled it before, or it is not there any more."""
+    PREFER_CACHED = "prefer-cached"
+    """If it is not there."""
+
+
+@dataclass
+class _Queue:
+    """What the containers share that wait for one image."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    began_at: float = float("-inf")
+    """When the latest pull that succeeded had begun (monotonic)."""
+
+
+class Pulls:
+    """``folder`` is the agent's."""
+
+    def __init__(
+        self,
+        api: DockerApi,
+        folder: Path,
+        notes: Notes,
+        images: Images,
+        *,
+        behaviour: Pull,
+        credentials: Credentials | None,
+        wall: Callable[[], float],
+        log: FilteringBoundLogger,
+    ) -> None:
+        self._api, self._folder, self._notes, self._images = api, folder, notes, images
+        self._behaviour, self._credentials = behaviour, credentials
+        self._wall, self._log = wall, log
+        self._queues = WeakValueDictionary[str, _Queue]()
+        """By image, for as long as a container waits for it."""
+
+    async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
+        """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
+        container from. That is the digest if the task names one. Raises ``Failed``."""
+        spec.check_fit(container)
+        tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
+        image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
+        queue, behaviour = self._queues.setdefault(str(image), _Queue()), self._behaviour
+        await held.enter_async_context(self._images.needed(str(image), str(tagged)))
+        if digest and behaviour is not Pull.ALWAYS and await self._api.image(str(image)) is None:
+            # An image that was tagged here has its digest only under the name that it was pulled by.
+            found = await self._api.image(str(tagged)) or {}
+            if digest_of(tagged, found) == digest:
+                await held.enter_async_context(self._images.needed(found["Id"]))
+                return str(found["Id"])  # not its tag, which another pull may move
+        async with queue.lock:
+            if behaviour in (Pull.ONCE, Pull.PREFER_CACHED):
+                was_pulled = behaviour is Pull.PREFER_CACHED or str(image) in self._pulled()
+                if was_pulled and await self._api.image(str(image)) is not None:
+                    return str(image)
+            if queue.began_at <= asked_at:  # else it was pulled for another container while this one waited
+                await self._pull(local, container, image, queue)
+        return str(image)
+
+    async def _pull(
+        self, local: LocalTask, container: ContainerDefinition, image: Image, queue: _Queue
+    ) -> None:
+        where = (local.id, container.name)
+        self._notes.write(*where, pullStartedAt=self._wall())
+        began_at = trio.current_time()
+        failed: DockerError | None = None
+        try:
+            auth = login_of(local, container)
+            if auth is not None:
+                auth["serveraddress"] = image.registry
+            elif self._credentials is not None:
+                auth = await self._credentials.find(image.registry)
+            async with self._images.pulling(str(image)):
+                await self._api.pull(image.name, image.tag, auth)
+        except (DockerRefused, DockerTimeout) as error:
+            failed = error
+        self._notes.write(*where, pullStoppedAt=self._wall())
+        if failed is None:
+            queue.began_at = began_at
+            self._remember_pulled(str(image))
+            self._log.info("image.pulled", image=str(image))
+            return
+        if self._behaviour is not Pull.ALWAYS and await self._api.image(str(image)) is not None:
+            self._log.warning("image.cached_used", image=str(image), reason=str(failed))
+            # Built or tagged here: no other machine could pull the digest that the engine may have for it.
+            is_local = "@" not in str(image) and str(image) not in self._pulled()
+            self._notes.write(*where, isLocalImage=is_local)
+            return
+        if isinstance(failed, DockerTimeout):
+            raise Failed(f"DockerTimeoutError: Could not transition to pulled; {failed}")
+        raise Failed(f"CannotPullContainerError: {FROM_DAEMON}{failed}")
+
+    def _pulled(self) -> list[str]:
+        try:
+            return list(json.loads((self._folder / "docker-images.json").read_text("utf-8"))["pulled"])
+        except (OSError, ValueError, KeyError):
+            return []
+
+    def _remember_pulled(self, image: str) -> None:
+        pulled = [each for each in self._pulled() if each != image]
+        kept = [*pulled, image][-IMAGES_PULLED_MAX:]
+        write_json(str(self._folder / "docker-images.json"), {"pulled": kept})

@@ -1,0 +1,36 @@
+"""Stopping an agent's containers without the agent."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+
+from agent.docker import spec
+from agent.docker.api import DockerApi, DockerAway
+
+
+def stop_all(socket: Path, instance: str, patience_s: float) -> int:
+    """Stop every container of an agent that does not run itself; return how many ran.
+
+    They stay where they are: the agent's next life reports how they ended. An engine that is away
+    runs nothing that could be stopped.
+    """
+
+    async def stop() -> int:
+        async with DockerApi(socket) as api:
+            found = await api.containers([f"{spec.INSTANCE}={instance}"])
+            running = [each for each in found if each["State"] == "running"]
+            pauses = [each["Id"] for each in running if spec.PAUSE in each["Labels"]]
+            async with trio.open_nursery() as nursery:
+                for each in running:
+                    if each["Id"] not in pauses:
+                        nursery.start_soon(api.stop, each["Id"], patience_s)
+            for pause in pauses:  # what is in its namespace would be killed with it
+                await api.stop(pause, 0)
+            return len(running) - len(pauses)
+
+    try:
+        return trio.run(stop)
+    except DockerAway:
+        return 0
