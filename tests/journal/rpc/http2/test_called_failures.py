@@ -1,0 +1,173 @@
+"""The direct port frame by frame: what ends a call, and leaves its connection alone."""
+
+from __future__ import annotations
+
+import pytest
+
+from journal.rpc.http2 import frames
+from journal.rpc.http2.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PING,
+    RST_STREAM,
+    Code,
+    frame,
+)
+from journal.rpc.server.edge import EdgeLimits
+from tests.journal.rpc.harness import guest, served, served_fake
+from tests.support.journal.direct_port import is_idle, others_of
+from tests.support.journal.http2_client import (
+    GET_REQUEST,
+    VALUE,
+    call,
+    client_of,
+    head,
+)
+from tests.support.waiting import eventually
+
+
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [
+        (b"", "3"),
+        (b"\0\0\0\0", "3"),
+        (GET_REQUEST[:-1], "3"),
+        (GET_REQUEST + b"\0", "3"),
+        (GET_REQUEST + GET_REQUEST, "3"),
+        (b"\1" + GET_REQUEST[1:], "13"),
+    ],
+    ids=["none", "part of a prefix", "too short", "too long", "two", "compressed"],
+)
+def test_what_is_not_one_message_fails_the_call_alone(body: bytes, status: str) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here, client_of(here) as client:
+            await here.put(b"key", b"value")
+            await client.send(call(1, body))
+            assert await client.reply(1) == (b"", status)
+            halves = (frame(DATA, 0, 3, body[:2]), frame(DATA, END_STREAM, 3, body[2:]))
+            await client.send(frame(HEADERS, END_HEADERS, 3, head()), *halves)
+            assert await client.reply(3) == (b"", status)
+            await client.send(call(5))
+            assert await client.value(5) == b"value"
+            await eventually(lambda: is_idle(here.server))
+
+    run()
+
+
+@guest
+async def test_a_request_need_not_be_ended_to_be_answered() -> None:
+    async with served() as here, client_of(here) as client:
+        await here.put(b"key", b"value")
+        for stream, parts in ((1, (GET_REQUEST,)), (3, (GET_REQUEST[:7], GET_REQUEST[7:]))):
+            await client.send(
+                frame(HEADERS, END_HEADERS, stream, head()),
+                *(frame(DATA, 0, stream, part) for part in parts),
+            )
+            assert await client.value(stream) == b"value"
+            assert await client.frame() == (RST_STREAM, 0, stream, bytes(4))
+        await eventually(lambda: is_idle(here.server))
+
+
+@guest
+async def test_a_second_message_fails_a_call_that_is_served() -> None:
+    """Else a client that took SubmitOnce for a stream would lose its second batch without a word."""
+    async with served_fake() as (node, here), client_of(here) as client:
+        await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(DATA, 0, 1, GET_REQUEST))
+        await eventually(lambda: node.reads)
+        await client.send(frame(DATA, 0, 1, GET_REQUEST))
+        assert await client.reply(1) == (b"", "13")
+        await eventually(lambda: is_idle(here.server))
+
+
+@guest
+async def test_a_call_without_a_body_fails() -> None:
+    async with served() as here, client_of(here) as client:
+        await client.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, head()))
+        assert await client.reply(1) == (b"", "3")
+
+
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [(b"\0\x7f\xff\xff\xff" + bytes(100), "8"), (GET_REQUEST + b"\0", "3")],
+    ids=["too large", "more than one"],
+)
+def test_what_cannot_become_a_request_is_refused_before_it_has_come(body: bytes, status: str) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here, client_of(here) as client:
+            await client.send(frame(HEADERS, END_HEADERS, 1, head()), frame(DATA, 0, 1, body))
+            assert await client.reply(1) == (b"", status)
+            assert await client.frame() == (RST_STREAM, 0, 1, bytes(4))
+            await eventually(lambda: is_idle(here.server))
+
+    run()
+
+
+@pytest.mark.parametrize(
+    ("block", "status"),
+    [(head(method="GET"), "405"), (head(content_type="text/html"), "415")],
+)
+def test_what_is_no_grpc_call_gets_an_http_status(block: bytes, status: str) -> None:
+    @guest
+    async def run() -> None:
+        async with served() as here, client_of(here) as client:
+            await client.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, block))
+            kind, flags, stream, payload = await client.frame()
+            assert (kind, flags, stream) == (HEADERS, END_HEADERS | END_STREAM, 1)
+            assert client.headers(payload) == {":status": status}
+            await client.send(call(3, block=block))  # small, and on its way: a reset would come too late
+            assert client.headers((await client.frame())[3]) == {":status": status}
+            assert (await client.frame())[:3] == (PING, 0, 0), "or curl 7.88 waits for ever"
+            await client.send(frame(HEADERS, END_HEADERS, 5, block), frame(DATA, 0, 5, b"the first of much"))
+            assert client.headers((await client.frame())[3]) == {":status": status}
+            assert await client.frame() == (RST_STREAM, 0, 5, bytes(4))
+
+    run()
+
+
+@guest
+async def test_refused_requests_that_never_come_are_forgotten() -> None:
+    async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here, client_of(here) as client:
+        refused = [frame(HEADERS, END_HEADERS, stream, head("/no/method")) for stream in (1, 3, 5)]
+        await client.send(*refused)
+        kinds = [(await client.frame())[0] for _ in range(4)]
+        assert sorted(kinds) == [HEADERS, HEADERS, HEADERS, RST_STREAM]
+        (connection,) = others_of(here)
+        assert len(connection._refused) == 2
+
+
+@guest
+async def test_replies_that_wait_for_a_window_count_among_the_calls_of_a_connection() -> None:
+    async with served(edge=EdgeLimits(streams_per_connection_max=2)) as here:
+        await here.put(b"key", VALUE)
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + none) as client:
+            await client.send(call(1), call(3))
+            assert [(await client.frame())[0] for _ in range(2)] == [HEADERS, HEADERS]
+            await client.send(call(5))
+            assert await client.frame() == (RST_STREAM, 0, 5, Code.REFUSED_STREAM.to_bytes(4, "big"))
+
+
+@guest
+async def test_streams_past_the_limit_are_refused() -> None:
+    async with (
+        served_fake(edge=EdgeLimits(streams_per_connection_max=2)) as (node, here),
+        client_of(here) as client,
+    ):
+        await client.send(call(1), call(3), call(5))
+        code = Code.REFUSED_STREAM.to_bytes(4, "big")
+        assert await client.frame() == (RST_STREAM, 0, 5, code)
+        assert len(node.reads) == 2
+
+
+@guest
+async def test_calls_that_never_become_whole_count_as_well() -> None:
+    async with served(edge=EdgeLimits(direct_calls_max=2)) as here, client_of(here) as client:
+        await client.send(*(frame(HEADERS, END_HEADERS, stream, head()) for stream in (1, 3, 5)))
+        assert await client.reply(5) == (b"", "8")
+        await client.send(frames.reset(1, Code.CANCEL), frame(HEADERS, END_HEADERS, 7, head()))
+        await client.send(frame(PING, 0, 0, bytes(8)))
+        assert (await client.frame())[0] == PING

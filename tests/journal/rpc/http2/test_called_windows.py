@@ -1,0 +1,287 @@
+"""The direct port frame by frame: flow control, and clients that do not read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import trio
+
+from journal.rpc import methods
+from journal.rpc.http2 import frames
+from journal.rpc.http2 import server as connection_module
+from journal.rpc.http2.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PADDED,
+    PING,
+    SETTINGS,
+    WINDOW_UPDATE,
+    Code,
+    frame,
+)
+from journal.rpc.pb import journal_pb2 as pb
+from journal.rpc.server import direct_port as listener_module
+from journal.rpc.server.edge import EdgeLimits
+from tests.journal.rpc.harness import Counted, guest, served
+from tests.support.journal.direct_port import is_idle, others_of
+from tests.support.journal.http2_client import (
+    A_TAIL,
+    GET_REQUEST,
+    VALUE,
+    call,
+    client_of,
+    head,
+    message,
+    more,
+)
+from tests.support.waiting import eventually
+
+
+@guest
+async def test_a_reply_waits_for_its_stream_and_then_goes_on_in_parts() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        small = frames.settings({frames.INITIAL_WINDOW_SIZE: 100})
+        async with client_of(here, frames.PREFACE + small) as client:
+            await client.send(call(1))
+            assert (await client.frame())[0] == HEADERS
+            assert len((await client.frame())[3]) == 100
+            await client.send(more(1, 7))
+            assert len((await client.frame())[3]) == 7
+            await client.send(frames.settings({frames.INITIAL_WINDOW_SIZE: 120}))
+            assert len((await client.frame())[3]) == 20
+            await client.send(frames.settings({frames.INITIAL_WINDOW_SIZE: 0}), more(1, 121))
+            assert len((await client.frame())[3]) == 1
+            await client.send(call(3), more(3, 1 << 20))  # another is not held up by the first
+            kind, _flags, stream, _payload = await client.frame()
+            assert (kind, stream) == (HEADERS, 3)
+            received = 128
+            while received < 65_535:  # the connection's own window
+                kind, _flags, stream, payload = await client.frame()
+                assert (kind, stream) == (DATA, 3)
+                received += len(payload)
+                if len(payload) < frames.FRAME_BYTES_MAX:
+                    break
+            await client.send(more(0, 1 << 20), more(1, 1 << 20))
+            ends: set[int] = set()
+            while ends != {1, 3}:
+                kind, flags, stream, payload = await client.frame()
+                if kind == HEADERS and flags & END_STREAM:
+                    ends.add(stream)
+
+
+@guest
+async def test_a_window_that_opens_before_the_reply_counts_for_it() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + none) as client:
+            body = frame(DATA, END_STREAM, 1, GET_REQUEST)
+            await client.send(frame(HEADERS, END_HEADERS, 1, head()), more(1, 1 << 20), body)
+            assert await client.value(1) == VALUE
+
+
+@guest
+async def test_replies_use_up_the_connections_window_and_no_more() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        async with client_of(here) as client:
+            await client.send(call(1), call(3))
+            received = 0
+            while received < 65_535:
+                kind, _flags, _stream, payload = await client.frame()
+                received += len(payload) if kind == DATA else 0
+            await client.send(frame(PING, 0, 0, bytes(8)))
+            kind, *_rest = await client.frame()
+            assert (received, kind) == (65_535, PING)
+            await client.send(more(0, 1 << 20))
+            while True:
+                kind, flags, stream, payload = await client.frame()
+                received += len(payload) if kind == DATA else 0
+                if kind == HEADERS and flags & END_STREAM and stream == 3:
+                    break
+            assert received > 2 * len(VALUE)
+
+
+@guest
+async def test_small_replies_use_it_up_as_well() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE[:10_000])
+        async with client_of(here) as client:
+            await client.send(*(call(stream) for stream in range(1, 41, 2)))
+            received, ended = 0, 0
+            while received < 65_535:
+                kind, flags, _stream, payload = await client.frame()
+                received += len(payload) if kind == DATA else 0
+                ended += kind == HEADERS and bool(flags & END_STREAM)
+            await client.send(frame(PING, 0, 0, bytes(8)))
+            while (await client.frame())[0] != PING:  # the heads of replies that wait
+                pass
+            assert (received, ended) == (65_535, 6)
+            await client.send(more(0, 1 << 20))
+            while ended < 20:
+                kind, flags, _stream, _payload = await client.frame()
+                ended += kind == HEADERS and bool(flags & END_STREAM)
+
+
+@pytest.mark.parametrize(
+    "one_frame",
+    [
+        lambda _number: frames.settings({frames.INITIAL_WINDOW_SIZE: 0}),
+        lambda _number: more(0, 1),
+        lambda _number: more(1, 1),
+        lambda number: frame(HEADERS, END_HEADERS, 2 * number + 101, head()),
+    ],
+    ids=["settings", "window", "window of a call", "call too many"],
+)
+def test_a_flood_of_small_frames_has_the_replies_that_wait_looked_at_once(
+    one_frame: Callable[[int], bytes],
+) -> None:
+    """There may be a thousand of them, and ten thousands of frames in one read."""
+
+    @guest
+    async def run() -> None:
+        async with served(edge=EdgeLimits(streams_per_connection_max=10)) as here:
+            await here.put(b"key", VALUE)
+            none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+            async with client_of(here, frames.PREFACE + none) as client:
+                await client.send(*(call(stream) for stream in range(1, 21, 2)))
+                for _ in range(10):
+                    assert (await client.frame())[0] == HEADERS
+                (connection,) = others_of(here)
+                calls = connection._calls = Counted(connection._calls)
+                unsent = connection._unsent = Counted(connection._unsent)
+                connection.data_received(b"".join(one_frame(number) for number in range(100)))
+                assert len(unsent) == 10 and calls.walks + unsent.walks <= 1
+
+    run()
+
+
+@guest
+async def test_a_request_that_does_not_come_to_its_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener_module, "REQUEST_S", 0.01)
+    async with served() as here, client_of(here) as client:
+        await client.send(A_TAIL, frame(HEADERS, END_HEADERS, 3, head()), frame(DATA, 0, 3, GET_REQUEST[:7]))
+        status = {}
+        while "grpc-status" not in status:
+            kind, _flags, stream, payload = await client.frame()
+            status = client.headers(payload) if kind == HEADERS else {}
+        assert (stream, status["grpc-status"]) == (3, "4")
+        (connection,) = others_of(here)
+        assert list(connection._calls) == [1]
+
+
+@guest
+async def test_what_is_read_is_given_back_to_the_client() -> None:
+    """Else a connection would stand still after as many bytes as its window has."""
+    async with served() as here, client_of(here) as client:
+        value = bytes(500_000)
+        put = pb.Mutation(put=pb.Put(key=b"k", value=value))
+        request = pb.SubmitRequest(batch=pb.Batch(offers=[pb.Offer(mutations=[put])]))
+        body = message(request.SerializeToString())
+        parts = [body[at : at + frames.FRAME_BYTES_MAX] for at in range(0, len(body), frames.FRAME_BYTES_MAX)]
+        given = sent = 0
+        for stream in range(1, 81, 2):
+            await client.send(
+                frame(HEADERS, END_HEADERS, stream, head(methods.SUBMIT_ONCE.path)),
+                *(frame(DATA, 0, stream, part) for part in parts),
+                frame(DATA, END_STREAM, stream),
+            )
+            sent += len(body)
+            ended = False
+            while not ended:
+                kind, flags, of, payload = await client.frame(but=(SETTINGS,))
+                if kind == WINDOW_UPDATE and not of:
+                    given += int.from_bytes(payload, "big")
+                ended = kind == HEADERS and bool(flags & END_STREAM)
+        window = 65_535 + given - sent
+        assert connection_module.RECEIVE_WINDOW_BYTES // 2 <= window <= connection_module.RECEIVE_WINDOW_BYTES
+
+
+@guest
+async def test_padding_leaves_the_window_of_a_request_as_it_was() -> None:
+    """The window is as large as a request may be: without this a client that pads would wait for ever."""
+    async with served() as here, client_of(here) as client:
+        await client.send(
+            frame(HEADERS, END_HEADERS, 1, head()),
+            *(frame(DATA, PADDED, 1, b"\xff" + one + bytes(255)) for one in (GET_REQUEST[:3], b"")),
+        )
+        opened = 0
+        while opened < 2 * 256:
+            kind, _flags, stream, payload = await client.frame(but=(SETTINGS,))
+            assert kind == WINDOW_UPDATE
+            opened += int.from_bytes(payload, "big") * (stream == 1)
+        assert opened == 2 * 256
+        await client.send(frame(DATA, PADDED | END_STREAM, 1, b"\x01" + GET_REQUEST[3:] + bytes(1)))
+        assert (await client.reply(1))[1] == "0"
+
+
+@guest
+async def test_a_reset_lets_go_of_what_waits_for_the_window() -> None:
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + none) as client:
+            await client.send(call(1))
+            assert (await client.frame())[0] == HEADERS
+            (connection,) = others_of(here)
+            assert connection.unread_bytes >= len(VALUE)
+            await client.send(frames.reset(1, Code.CANCEL), more(1, 100), frame(PING, 0, 0, bytes(8)))
+            assert (await client.frame())[0] == PING
+            assert connection.unread_bytes == 0
+
+
+@guest
+async def test_who_does_not_read_is_hung_up_on() -> None:
+    async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
+        await here.put(b"key", VALUE)
+        wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
+        async with client_of(here, frames.PREFACE + wide) as client:
+            await client.send(*(call(stream) for stream in range(1, 201, 2)))
+            await eventually(lambda: here.node.counters.limits_hit["direct_unread_bytes_max"] == 1)
+            await eventually(lambda: not others_of(here))
+        await eventually(lambda: is_idle(here.server))
+        async with client_of(here) as client:
+            await client.send(call(1))
+            assert await client.value(1) == VALUE
+
+
+@guest
+async def test_who_opens_no_window_is_hung_up_on() -> None:
+    async with served(edge=EdgeLimits(direct_unread_bytes_max=1_000_000)) as here:
+        await here.put(b"key", VALUE)
+        none = frames.settings({frames.INITIAL_WINDOW_SIZE: 0})
+        async with client_of(here, frames.PREFACE + none) as client:
+            await client.send(*(call(stream) for stream in range(1, 61, 2)))
+            with pytest.raises((EOFError, trio.BrokenResourceError)):
+                while True:
+                    assert (await client.frame())[0] == HEADERS
+        assert here.node.counters.limits_hit["direct_unread_bytes_max"] == 1
+
+
+@guest
+async def test_who_does_not_read_is_not_read_from_until_it_does() -> None:
+    calls = 400
+    async with served() as here:
+        await here.put(b"key", VALUE)
+        wide = frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}) + more(0, 1 << 30)
+        async with client_of(here, frames.PREFACE + wide) as client, trio.open_nursery() as nursery:
+
+            async def ask() -> None:
+                for number in range(calls):
+                    await client.send(call(2 * number + 1))
+
+            nursery.start_soon(ask)
+            await eventually(lambda: others_of(here))
+            (connection,) = others_of(here)
+            transport: Any = connection._transport
+            await eventually(lambda: not transport.is_reading())
+            ended = 0
+            while ended < calls:
+                kind, flags, _stream, _payload = await client.frame()
+                ended += kind == HEADERS and bool(flags & END_STREAM)
+            await eventually(lambda: is_idle(here.server) and not connection.unread_bytes)
