@@ -15,8 +15,8 @@ down when it begins and when it is asked to end. At the end:
   revision quotas added up and each attempt had one outcome, which is what its task did;
 * of the requests that went to two services all the while, through two balancers that are killed too, none
   reached a task of another service, none hung, and none failed;
-* a Mesos master and three frameworks, one of which hoards its offers, were killed too: no hold outlived its
-  limit, no terminal update was lost, no Mesos task began twice or had two ends, and nothing of a removed
+* two Mesos masters and three frameworks, one of which hoards its offers, were killed too: no hold outlived
+  its limit, no terminal update was lost, no Mesos task began twice or had two ends, and nothing of a removed
   framework stays.
 
 ``python -m synod.chaos.control --minutes 3 --seed 7``; the seed draws what happens, not how the
@@ -51,7 +51,7 @@ from journal.client import connect
 from journal.commits import Commit
 from synod.chaos.jobs import JobLoad, problems
 from synod.chaos.mesos import judge as mesos
-from synod.chaos.mesos.load import MASTER, VICTIMS, FrameworkLoad
+from synod.chaos.mesos.load import MASTERS, VICTIMS, FrameworkLoad
 from synod.chaos.traffic import Load, Outcome, Route, expose, wait_served, web_command
 from synod.history.client import commit_json
 from synod.history.format import Commit as RecordedCommit
@@ -62,7 +62,6 @@ from synod.history.placements import Placements
 from synod.local import LocalCluster, aws
 from synod.local.balancers import balancer_plan
 from synod.local.cluster import LocalClusterError
-from synod.local.dialects import plan_dialect
 from synod.local.processes import poll
 from synod.local.state import free_ports
 
@@ -80,7 +79,9 @@ READY_S = 60.0
 STEADY_S = 180.0
 FAULT_WEIGHTS = {"agent": 2, "scheduler": 2, "schedulers": 1, "node": 1, "pause": 1, "api": 1, "balancer": 2}
 VICTIM_EVERY_S = (2.0, 5.0)
-"""Between two kills of the Mesos master or a framework."""
+"""Between two faults of a Mesos master or a framework."""
+MASTER_PAUSED = 0.3
+"""The part of a master's faults that are pauses. The longer ones outlast its leases."""
 REASONS = ("Scaling activity initiated by (deployment ", "Scaling activity initiated by (service ")
 SCRIPT = (
     'echo "begin $SYNOD_TASK" >> {file}; trap \'echo "end $SYNOD_TASK" >> {file}; kill $!; exit 0\' TERM;'
@@ -106,6 +107,8 @@ class Report:
     attempts: Counter[str] = field(default_factory=Counter)
     """Of jobs, by outcome."""
     frameworks: FrameworkHistory = field(default_factory=FrameworkHistory)
+    moves: int = 0
+    """Of a framework to the other master."""
 
     def __str__(self) -> str:
         harm = ", ".join(f"{what} {number}" for what, number in sorted(self.harm.items()))
@@ -116,7 +119,8 @@ class Report:
             f" started, {self.revisions} revisions; steady {self.steady_after_s:.1f} s after the last fault;"
             f" {self.requests} requests, all answered by their service; attempts of jobs: {attempts};"
             f" {seen.offers} resource offers ({seen.expired} expired), holds at most {seen.late_s_max:.1f} s"
-            f" late, {len(seen.placed)} Mesos tasks, {len(seen.removed)} frameworks removed"
+            f" late, {len(seen.placed)} Mesos tasks, {len(seen.removed)} frameworks removed,"
+            f" {self.moves} moves to the other master"
         )
 
 
@@ -161,7 +165,7 @@ class ControlChaos:
             cluster.start_agent(agent, cpu=1024, memory=1024, attributes=zone)
         cluster.wait_agents(READY_S)
         cluster.start_schedulers()
-        plan_dialect(cluster, MASTER, True, free_ports(1), plaintext=False)
+        self._frameworks.plan_masters()
         cluster.start_extras()
         cluster.start_api(free_ports(1)[0])
         self.ecs = aws.client(cluster)
@@ -273,15 +277,17 @@ class ControlChaos:
                 if what == "node":
                     self._kill(what, f"node-{number}", lambda: self.cluster.start_node(number), 5.0)
                 else:
-                    self._pause(number)
+                    self._pause(what, f"node-{number}", 3.0)
             case "balancer":
                 self._kill(what, f"balancer-{self.rng.randint(1, BALANCERS)}", self.cluster.start_extras, 6.0)
             case "api":
                 self._kill(what, "api", self.cluster.start_api, 1.0)
 
     def _harm_mesos(self, name: str) -> None:
-        if name == MASTER:
-            self._kill(name, name, self.cluster.start_extras, 2.0)
+        if name in MASTERS and self.rng.random() < MASTER_PAUSED:
+            self._pause("mesos pause", name, 14.0)
+        elif name in MASTERS:
+            self._kill("mesos", name, self.cluster.start_extras, 4.0)
         elif name not in self._down:
             self._frameworks.kill(name)
             self._away("framework", name, lambda: self._frameworks.spawn(name), self.rng.uniform(0.2, 4.0))
@@ -295,11 +301,13 @@ class ControlChaos:
             return  # it has just begun, or ended
         self._away(what, name, back, self.rng.uniform(0.2, away_s))
 
-    def _pause(self, number: int) -> None:
+    def _pause(self, what: str, name: str, away_s: float) -> None:
+        if name in self._down:
+            return
         with contextlib.suppress(LocalClusterError):
-            self.cluster.pause_node(number)
+            self.cluster.kill(name, signal.SIGSTOP)
             self._away(
-                "pause", f"node-{number}", lambda: self.cluster.resume_node(number), self.rng.uniform(0.3, 3)
+                what, name, lambda: self.cluster.kill(name, signal.SIGCONT), self.rng.uniform(0.3, away_s)
             )
 
     def _away(self, what: str, name: str, back: Callable[[], object], away_s: float) -> None:
@@ -315,8 +323,11 @@ class ControlChaos:
 
     # -- what must hold ---------------------------------------------------------------------
 
-    def judge(self) -> Report:
-        """Wait until everything is steady, and check what was promised. Raises ``Broken``."""
+    def judge(self, *, awaits_expiry: bool = False) -> Report:
+        """Wait until everything is steady, and check what was promised. Raises ``Broken``.
+
+        ``awaits_expiry``: take another minute, to see resource offers expire.
+        """
         self.cluster.wait_ready(READY_S)
         self.cluster.wait_agents(READY_S)
         if self._jobs:
@@ -328,7 +339,7 @@ class ControlChaos:
         self.report.requests = len(outcomes)
         check_requests(outcomes)
         trio.run(self._wait_for_jobs)
-        if wrong := self._frameworks.finish(STEADY_S):
+        if wrong := self._frameworks.finish(STEADY_S, awaits_expiry=awaits_expiry):
             raise Broken(wrong[0])
         commits, running = self._history()
         self.report.revisions = len(commits)
@@ -366,6 +377,7 @@ class ControlChaos:
 
     def _check_frameworks(self, commits: Sequence[Commit]) -> None:
         history = self.report.frameworks = FrameworkHistory().fold(timed(commits))
+        self.report.moves = mesos.moves(self._frameworks.notes())
         heard = mesos.problems(history, self._frameworks.notes(), self._frameworks.written())
         if wrong := [*history.violations, *history.leftovers(), *heard]:
             raise Broken(wrong[0])
@@ -527,7 +539,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         chaos.start()
         tell("everything is running; injecting faults")
         chaos.run(options.minutes * 60)
-        report = chaos.judge()
+        report = chaos.judge(awaits_expiry=True)
     except Broken as broken:
         print(f"BROKEN: {broken}\nagain: --seed {seed} --tls {options.tls}; logs: {folder}")
         return 1

@@ -119,6 +119,8 @@ class FrameworkHistory:
                 self._late_s[where] = 0.0
             if old is None and _offered_to(record):
                 yield from self._offered(where[1], record)
+            elif _offered_to(record) and record["heldUntil"] > old["heldUntil"]:
+                yield f"an offer to {record['claimant']} is prolonged"
 
     def _task(self, own_id: str, record: dict[str, Any]) -> Iterator[str]:
         link = record["framework"]

@@ -24,7 +24,7 @@ WORK_S = 1.0
 class Executor:
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._agent = Peer(os.environ["MESOS_AGENT_ENDPOINT"], None)
+        self._agent = Peer([os.environ["MESOS_AGENT_ENDPOINT"]], None)
         self._ids = {it: value(os.environ[f"MESOS_{it.upper()}"]) for it in ("framework_id", "executor_id")}
         self._lock = threading.Lock()
         self._live: set[str] = set()

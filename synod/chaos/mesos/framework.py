@@ -1,7 +1,8 @@
 """A framework that may be killed at any moment. It keeps a few tasks going, or hoards its offers.
 
 All that it knows is in its notes: its id, each task before it is launched, and each update before it is
-acknowledged. After any failure it subscribes again with its id, and reconciles.
+acknowledged. After any failure it subscribes again with its id, at any master, and reconciles.
+Its calls go to any master too.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from synod.chaos.mesos.wire import FAILURES, RETRY_S, Peer
 PATH = "/api/v1/scheduler"
 WRITTEN, ENOUGH = "tasks.log", "enough"
 """In its folder: what tasks write, and the file that tells it to launch no more."""
-SILENCE_S = 20.0
+SILENCE_S = 7.0
+"""After this long it gives up a call or a stream. A master may be paused for longer."""
 REVIEW_S = 3.0
 """How often it reconciles, and kills the tasks that stay."""
 OPEN_MAX = 4
@@ -80,7 +82,7 @@ class Framework:
                         self._note("removed")
                     return
                 if kind == "SUBSCRIBED":
-                    self._note("subscribed", framework=event["framework_id"]["value"])
+                    self._note("subscribed", framework=event["framework_id"]["value"], at=self._master.asked)
                     self._review_at = 0.0
                 elif kind == "UPDATE":
                     self._hear(event["status"])
@@ -142,14 +144,14 @@ def tls_of(trusted: str, own: str) -> ssl.SSLContext:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("master", metavar="HOST:PORT")
+    parser.add_argument("masters", metavar="HOST:PORT,...")
     parser.add_argument("notes", type=Path, help="an existing file, which also gives the framework its name")
     parser.add_argument("--failover-timeout", type=float, default=3600.0)
     parser.add_argument("--role", default="*")
     parser.add_argument("--hoard", action="store_true")
     parser.add_argument("--tls", nargs=2, metavar=("TRUSTED", "OWN"))
     options = parser.parse_args()
-    master = Peer(options.master, SILENCE_S, tls_of(*options.tls) if options.tls else None)
+    master = Peer(options.masters.split(","), SILENCE_S, tls_of(*options.tls) if options.tls else None)
     info = {"name": options.notes.stem, "user": "root", "checkpoint": True, "role": options.role}
     info["failover_timeout"] = options.failover_timeout
     framework, parent = Framework(master, options.notes, info, hoards=options.hoard), os.getppid()

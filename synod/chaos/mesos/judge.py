@@ -12,6 +12,8 @@ PLANNED = {"finishes": "TASK_FINISHED", "fails": "TASK_FAILED", "stays": "TASK_K
 """By the last word of a task's id."""
 MISSED = "REASON_AGENT_RESTARTED"
 """The one end that a fault may cause: an agent died while it sent a task to its executor."""
+REPEATED = "Reconciliation: Latest task state"
+"""An end with this message only repeats an update, which is still to come."""
 
 
 def ends(notes: Iterable[Json]) -> list[Json]:
@@ -19,9 +21,19 @@ def ends(notes: Iterable[Json]) -> list[Json]:
 
 
 def unended(notes: Sequence[Json]) -> list[str]:
-    """Return the tasks that were launched, and whose end was not heard."""
-    heard = {note["task"] for note in ends(notes)}
+    """Return the tasks that were launched, and whose end was not heard, or only in answer to RECONCILE."""
+    heard = {note["task"] for note in ends(notes) if note["message"] != REPEATED}
     return [note["task"] for note in notes if note["what"] == "launch" and note["task"] not in heard]
+
+
+def moves(notes: Iterable[Json]) -> int:
+    """Count how often a framework subscribed again at another master."""
+    last: dict[str, str] = {}
+    count = 0
+    for note in (note for note in notes if note["what"] == "subscribed"):
+        count += last.get(note["framework"], note["at"]) != note["at"]
+        last[note["framework"]] = note["at"]
+    return count
 
 
 def problems(history: FrameworkHistory, notes: Sequence[Json], written: Iterable[str]) -> Iterator[str]:
@@ -39,8 +51,8 @@ def problems(history: FrameworkHistory, notes: Sequence[Json], written: Iterable
     for task in sorted(history.acknowledged - delivered.keys()):
         yield f"the terminal update of task {task} is lost"
     for task, note in first.items():
-        if task in history.placed and not note["uuid"] and note["message"].endswith("Task is unknown"):
-            yield f"task {task} was placed, but its framework was told that it is unknown"
+        if task in history.placed and not note["uuid"] and note["message"] != REPEATED:
+            yield f"task {task} was placed, but its framework was told: {note['message']}"
     for task, note in delivered.items():
         is_excused = task in history.preempted or (note["reason"] == MISSED and task not in begun)
         if note["state"] == "TASK_FINISHED" and f"done {task}" not in lines:

@@ -1,4 +1,4 @@
-"""Runs a Mesos master and three frameworks in a local cluster, and ends them."""
+"""Runs two Mesos masters and three frameworks in a local cluster, and ends them."""
 
 from __future__ import annotations
 
@@ -24,15 +24,18 @@ from journal.security.credentials import OWN, TRUSTED
 from synod.chaos.mesos.framework import ENOUGH, KINDS, WRITTEN, read_notes
 from synod.chaos.mesos.judge import ends, unended
 from synod.chaos.mesos.messages import Json
+from synod.history.frameworks import LATE_S, OFFER_S
 from synod.local import LocalCluster
 from synod.local.dialects import dialect_endpoints
 from synod.local.processes import last_lines, poll
+from synod.local.state import HOST, free_ports
 
-MASTER, STEADY, FLEETING, HOARDER = "mesos", "steady", "fleeting", "hoarder"
+MASTERS = ("mesos-1", "mesos-2")
+STEADY, FLEETING, HOARDER = "steady", "fleeting", "hoarder"
 TEAM, SHARE = "green", Share(maximum={"cpu": 1024})
 OPTIONS = {STEADY: (), FLEETING: ("--failover-timeout", "1", "--role", TEAM), HOARDER: ("--hoard",)}
 """The fleeting one is often removed while it is away, and then begins anew."""
-VICTIMS = (*(MASTER, FLEETING, STEADY) * 10, HOARDER)
+VICTIMS = (*(MASTERS[0], FLEETING, MASTERS[1], STEADY) * 8, HOARDER)
 """In turn. The hoarder is killed rarely, so that its offers grow old."""
 
 
@@ -45,6 +48,10 @@ class FrameworkLoad:
         self._ended: list[str] = []
         """What each framework said that has exited by itself."""
 
+    def plan_masters(self) -> None:
+        for name, port in zip(MASTERS, free_ports(len(MASTERS)), strict=True):
+            self._cluster.set_extra(name, ["--listen", f"{HOST}:{port}"])
+
     def start(self) -> None:
         self._folder.mkdir()
         (self._folder / WRITTEN).touch()
@@ -54,8 +61,8 @@ class FrameworkLoad:
             self.spawn(name)
 
     def spawn(self, name: str) -> None:
-        (master,) = dialect_endpoints(self._cluster, MASTER)
-        command = [sys.executable, "-m", "synod.chaos.mesos.framework", master, str(self._notes_file(name))]
+        masters = ",".join(it for master in MASTERS for it in dialect_endpoints(self._cluster, master))
+        command = [sys.executable, "-m", "synod.chaos.mesos.framework", masters, str(self._notes_file(name))]
         if self._cluster.scheme == "https" and (identity := self._cluster.identity()):
             command += "--tls", str(identity / TRUSTED), str(identity / OWN)
         with (self._folder / f"{name}.log").open("ab") as log:
@@ -82,9 +89,16 @@ class FrameworkLoad:
     def written(self) -> list[str]:
         return (self._folder / WRITTEN).read_text().splitlines()
 
-    def finish(self, timeout_s: float) -> list[str]:
-        """Let the steady framework hear all its ends, then remove every framework. Return what went wrong."""
+    def finish(self, timeout_s: float, *, awaits_expiry: bool) -> list[str]:
+        """Let the steady framework hear all its ends, then remove every framework. Return what went wrong.
+
+        ``awaits_expiry``: in between, leave the hoarder alone, so that nothing takes its offers early.
+        """
         wrong = poll(self._unfinished, timeout_s, pause_s_max=0.2)
+        if awaits_expiry and not wrong:
+            self.kill(STEADY)
+            self.kill(FLEETING)
+            wrong = trio.run(self._unexpired)
         self.stop()
         if any(note["what"] == "removed" for note in self.notes(STEADY, HOARDER)):
             return ["a framework was removed within its failover timeout"]
@@ -101,6 +115,22 @@ class FrameworkLoad:
             return [f"only {len(ran)} tasks of framework {STEADY} have run"]
         (self._folder / ENOUGH).touch()
         return [f"the end of task {task} was never heard" for task in unended(notes)]
+
+    async def _unexpired(self) -> list[str]:
+        hoarder = self.notes(HOARDER)[-1]["framework"]
+
+        def held(state: ClusterState) -> set[tuple[str, str]]:
+            return set(state.resource_offers(DEFAULT_CLUSTER).get(hoarder, ()))
+
+        cluster = self._cluster
+        async with connect(cluster.endpoints, **cluster.terms) as journal, follow(journal) as feed:
+            with trio.move_on_after(OFFER_S):
+                await feed.until(lambda state: bool(held(state)))
+            if not (first := held(feed.state)):
+                return [f"framework {HOARDER} gets no offers"]
+            with trio.move_on_after(OFFER_S + LATE_S):
+                await feed.until(lambda state: not first & held(state))
+            return [f"offer {'.'.join(it)} has outlived its limit" for it in first & held(feed.state)]
 
     async def _change(self, decide: Callable[[ClusterState], Offer | None]) -> None:
         cluster = self._cluster

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import random
 import ssl
-from collections.abc import Generator, Mapping
-from contextlib import closing
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any
 
@@ -21,10 +22,14 @@ class Rejected(Exception):
 
 
 class Peer:
-    """A master or an agent. Each request has a connection of its own."""
+    """An agent, or masters. Each request has a connection of its own, to any of them that listens."""
 
-    def __init__(self, endpoint: str, timeout_s: float | None, tls: ssl.SSLContext | None = None) -> None:
-        self._endpoint, self._timeout_s, self._tls = endpoint, timeout_s, tls
+    def __init__(
+        self, endpoints: Sequence[str], timeout_s: float | None, tls: ssl.SSLContext | None = None
+    ) -> None:
+        self._endpoints, self._timeout_s, self._tls = endpoints, timeout_s, tls
+        self.asked = ""
+        """The endpoint of the latest request."""
         self._headers = {"Content-Type": "application/json"}
 
     def post(self, path: str, body: Mapping[str, Any]) -> None:
@@ -44,9 +49,18 @@ class Peer:
                 yield event["type"], event.get(event["type"].lower(), {})
 
     def _connect(self) -> HTTPConnection:
-        if self._tls:
-            return HTTPSConnection(self._endpoint, timeout=self._timeout_s, context=self._tls)
-        return HTTPConnection(self._endpoint, timeout=self._timeout_s)
+        for endpoint in random.sample(self._endpoints, len(self._endpoints)):
+            if self._tls:
+                connection: HTTPConnection = HTTPSConnection(
+                    endpoint, timeout=self._timeout_s, context=self._tls
+                )
+            else:
+                connection = HTTPConnection(endpoint, timeout=self._timeout_s)
+            with suppress(ConnectionRefusedError):
+                connection.connect()
+                self.asked = endpoint
+                return connection
+        raise ConnectionRefusedError
 
     def _ask(self, connection: HTTPConnection, path: str, body: Mapping[str, Any]) -> HTTPResponse:
         connection.request("POST", path, json.dumps(body), self._headers)

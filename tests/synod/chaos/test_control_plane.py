@@ -30,7 +30,7 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
     assert sum(report.harm.values()) >= 10, report.harm
     assert report.requests
     assert report.attempts["SUCCEEDED"] and report.attempts["FAILED"], report.attempts
-    assert report.harm["mesos"] and report.harm["framework"], report.harm
+    assert report.harm["mesos"] + report.harm["mesos pause"] and report.harm["framework"], report.harm
     assert report.frameworks.acknowledged and report.frameworks.removed
     assert report.started >= 2 * WEB_TASKS
 

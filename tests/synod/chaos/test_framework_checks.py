@@ -3,7 +3,7 @@
 import pytest
 
 from synod.chaos.control import timed
-from synod.chaos.mesos.judge import problems, unended
+from synod.chaos.mesos.judge import REPEATED, moves, problems, unended
 from synod.history.format import Change, Commit
 from synod.history.frameworks import FrameworkHistory
 from synod.history.model import encode
@@ -89,6 +89,17 @@ def test_a_hold_is_late_only_while_a_leader_and_a_scheduler_work(claimant):
     assert "has outlived its limit" in found
 
 
+def test_an_offer_that_is_prolonged_is_found():
+    again = {"claimant": "framework/f", "takenAt": 50, "heldUntil": 110}
+    (found,) = held("framework/f", (50, "scheduler", {"hold/m/h": again})).violations
+    assert "is prolonged" in found
+
+
+def test_only_a_subscription_at_another_master_is_a_move():
+    steps = ("f", "one"), ("g", "two"), ("f", "one"), ("f", "two")
+    assert moves({"what": "subscribed", "framework": name, "at": at} for name, at in steps) == 1
+
+
 def test_an_offer_that_stays_for_a_dead_framework_is_found():
     later = (1, "master", {"subscription/f": None}), *busy("scheduler", 2, 30)
     (found,) = held("framework/f", *later).violations
@@ -108,13 +119,18 @@ def update(state, uuid="u", reason="", message=""):
 @pytest.mark.parametrize(
     ("heard", "written", "found"),
     [
-        ([update("RUNNING"), update("FINISHED", ""), update("FINISHED"), update("FINISHED")], WRITTEN, ""),
+        (
+            [update("RUNNING"), update("FINISHED", "", message=REPEATED), *[update("FINISHED")] * 2],
+            WRITTEN,
+            "",
+        ),
         ([update("LOST", reason="REASON_AGENT_RESTARTED")], [], ""),
         ([update("LOST", reason="REASON_AGENT_RESTARTED")], WRITTEN[:1], "ended by a fault"),
         ([update("RUNNING")], WRITTEN, "is lost"),
         ([update("FINISHED", "")], WRITTEN, "is lost"),
         ([update("LOST", ""), update("FINISHED")], WRITTEN, "two ends: TASK_LOST and TASK_FINISHED"),
-        ([update("LOST", "", message="Reconciliation: Task is unknown")], WRITTEN, "that it is unknown"),
+        ([update("LOST", "", message="Reconciliation: Task is unknown")], WRITTEN, "Task is unknown"),
+        ([update("LOST", "", message="invalid offers")], WRITTEN, "was placed, but its framework was told"),
         ([update("FINISHED")], [*WRITTEN, WRITTEN[0]], "written 2 times"),
         ([update("FINISHED")], [*WRITTEN, "begin other"], "never placed"),
         ([update("FINISHED")], WRITTEN[:1], "never finished its work"),
@@ -136,4 +152,6 @@ def test_a_preempted_task_may_have_any_end(commits):
 
 def test_a_task_whose_end_never_comes_is_found():
     assert unended([LAUNCH, update("RUNNING")]) == [TASK]
+    assert unended([LAUNCH, update("FINISHED", "", message=REPEATED)]) == [TASK]
+    assert not unended([LAUNCH, update("LOST", "", message="Reconciliation: Task is unknown")])
     assert not unended([LAUNCH, update("FINISHED")])
