@@ -65,6 +65,7 @@ class Call:
     cluster: str
     id: str
     framework: Framework
+    stream: str
     body: Message
 
     @property
@@ -76,6 +77,11 @@ class Call:
 
     async def commit(self, decide: Callable[[ClusterState, str, str], Offer | None]) -> None:
         await call_of(self.visit).commit(lambda state: decide(state, self.cluster, self.id))
+
+    def is_current(self, state: ClusterState) -> bool:
+        """Say whether its subscription still stands. A call may wait here while its framework moves on."""
+        at = frameworks.subscription_of(state, self.cluster, self.id)
+        return at is not None and at.record.stream == self.stream
 
     async def reply(self, events: list[Json]) -> None:
         await self.streams.reply(self.id, events)
@@ -112,7 +118,8 @@ class Scheduler:
             await visit.api.live.latest()
             record = self._subscribed(visit, framework)
             if handler := _HANDLERS.get(kind):
-                await handler(Call(visit, self._streams, self._cluster, framework, record, body))
+                stream = visit.request.headers[STREAM_ID]
+                await handler(Call(visit, self._streams, self._cluster, framework, record, stream, body))
         return Reply(b"", 200 if kind == "UPDATE_FRAMEWORK" else 202)
 
     def _subscribed(self, visit: Visit, framework: str) -> Framework:
@@ -243,6 +250,8 @@ async def _allowed(call: Call, tasks: list[Wanted], refusals: list[Json]) -> lis
 
 async def _carry_out(call: Call, answer: Answer | None) -> None:
     def decide(answer: Answer, state: ClusterState) -> tuple[Offer | None, Step]:
+        if not call.is_current(state):  # another master may have told it that these tasks are unknown
+            return None, Step(None)
         step = answers.next_step(state, answer, call.now(), call.visit.api.rng)
         return step.offer, step
 
@@ -331,8 +340,11 @@ async def _revive(call: Call) -> None:
 
 
 async def _suppress(call: Call) -> None:
+    def decide(state: ClusterState, cluster: str, framework: str) -> Offer | None:
+        return frameworks.suppress(state, cluster, framework) if call.is_current(state) else None
+
     if _is_for_its_role(call):
-        await call.commit(frameworks.suppress)
+        await call.commit(decide)
 
 
 async def _teardown(call: Call) -> None:
@@ -348,7 +360,7 @@ async def _update_framework(call: Call) -> None:
 
     def decide(state: ClusterState, cluster: str, framework: str) -> Offer:
         at = frameworks.subscription_of(state, cluster, framework)
-        if at is None:
+        if at is None or not call.is_current(state):
             raise denied("Framework is not subscribed")
         return together(
             frameworks.put_framework(

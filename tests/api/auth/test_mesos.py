@@ -10,7 +10,7 @@ import trio
 from api.mesos import calls, streams, tools
 from cluster.offers import frameworks
 from tests.agent.world import CLUSTER
-from tests.support.api.mesos import task_info, value
+from tests.support.api.mesos import accept, task_info, value
 from tests.support.api.mesos_master import DOCKER, OTHERS, master, next_event
 
 CALLERS = ("unsigned", "stranger", *OTHERS, "zebra", "owner", "data", "admin")
@@ -64,6 +64,28 @@ async def test_no_tenant_takes_over_an_unconfined_framework_from_before_there_we
             frameworks.put_framework(it.shared.state, CLUSTER, framework[0], ownerless)
         )
         assert await admitted(lambda who: it.call(who, framework, "REVIVE")) == {"admin", "limited"}
+
+
+async def test_a_call_does_not_outlast_its_subscription(tmp_path, autojump_clock, monkeypatch):
+    def after_moving(handler):
+        async def late(call):
+            moved.append(await it.subscribe("admin", id=value(call.id)))
+            await handler(call)
+
+        return late
+
+    monkeypatch.setattr(calls, "_HANDLERS", {kind: after_moving(it) for kind, it in calls._HANDLERS.items()})
+    async with master(tmp_path) as it:
+        moved = [await it.subscribe("admin")]
+        name, offer = moved[0][0], await it.hold(moved[0])
+        await it.call("admin", moved[-1], "ACCEPT", accept([offer], [task_info("t", mem=32)]))
+        await it.call("admin", moved[-1], "SUPPRESS")
+        await it.call("admin", moved[-1], "UPDATE_FRAMEWORK", {"framework_info": {"name": "stale"}})
+        state = await it.shared.app.api.live.latest()
+        assert len(moved) == 4 and not frameworks.launched_task(state, CLUSTER, name, "t")
+        assert state.resource_offers(CLUSTER)[name], "it is the new subscription's"
+        assert not frameworks.subscription_of(state, CLUSTER, name).record.suppressed
+        assert it.record(moved[-1]).name == "of-admin"
 
 
 async def test_a_launch_needs_what_run_task_needs(tmp_path, autojump_clock):

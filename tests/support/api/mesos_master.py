@@ -69,17 +69,20 @@ class Master:
     def record(self, framework):
         return frameworks.framework_of(self.shared.state, CLUSTER, framework[0]).record
 
-    async def launch(self, caller, framework, task):
-        """Return the status that refuses a task; None if it was placed."""
+    async def hold(self, framework):
+        """Return the id of a new resource offer."""
         state, self.holds = self.shared.state, self.holds + 1
         instance, name = state.instance_ids(CLUSTER)[0], f"h{self.holds}"
         hold = Hold(claimant=FRAMEWORK + framework[0], cpu=200, memory=64, held_until=1e9)
         await self.shared.here.journal.offer(
             offers.take_hold(CLUSTER, instance, name, hold, at=state.revision)
         )
-        assert (
-            await self.call(caller, framework, "ACCEPT", accept([f"{instance}.{name}"], [task]))
-        ).status == 202
+        return f"{instance}.{name}"
+
+    async def launch(self, caller, framework, task):
+        """Return the status that refuses a task; None if it was placed."""
+        call = accept([await self.hold(framework)], [task])
+        assert (await self.call(caller, framework, "ACCEPT", call)).status == 202
         if frameworks.launched_task(self.shared.state, CLUSTER, framework[0], task["name"]):
             return None
         while True:
