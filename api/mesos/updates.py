@@ -27,7 +27,7 @@ FINISHED, FAILED, KILLED = "TASK_FINISHED", "TASK_FAILED", "TASK_KILLED"
 TERMINAL = frozenset(
     {FINISHED, FAILED, KILLED, LOST, "TASK_ERROR", "TASK_DROPPED", "TASK_GONE", "TASK_GONE_BY_OPERATOR"}
 )
-AGENT_REMOVED = "REASON_AGENT_REMOVED"
+AGENT_REMOVED, PREEMPTED = "REASON_AGENT_REMOVED", "REASON_CONTAINER_PREEMPTED"
 
 _OF_MASTER = ((RUNNING, None), (RUNNING, True), (RUNNING, False), (KILLING, None))
 """The updates before a task's end that no executor sends, as (state, healthy)."""
@@ -137,7 +137,16 @@ def _of_executor(
             ids = {name: about[name] for name in ("task_id", "agent_id", "executor_id")}
             own = {"state": said.text("state"), "uuid": said.text("uuid") or _uuid(task, number)}
             if own["state"]:
-                yield Update({**about, **said.fields, **ids, **own}, number)
+                yield Update(_with_cause({**about, **said.fields, **ids, **own}, view), number)
+
+
+def _with_cause(status: Json, view: TaskView | None) -> Json:
+    """An executor does not know why it is to kill a task, and frameworks do not run a killed one again."""
+    is_stopped = status["state"] == KILLED or status.get("reason") == "REASON_EXECUTOR_TERMINATED"
+    if view is None or view.task.stop_code is not StopCode.TERMINATION_NOTICE or not is_stopped:
+        return status
+    reason = AGENT_REMOVED if view.task.abandoned else PREEMPTED
+    return {**status, "state": LOST, "reason": reason, "message": view.task.stopped_reason}
 
 
 def _next(framework: Framework, task: LaunchedTask, view: TaskView | None) -> Json | None:
@@ -180,7 +189,7 @@ def end_of(view: TaskView) -> Json:
     by_itself = status.stop_code in (StopCode.ESSENTIAL_CONTAINER_EXITED, StopCode.TASK_FAILED_TO_START)
     if task.desired_status is DesiredStatus.STOPPED and not by_itself:
         if task.stop_code is StopCode.TERMINATION_NOTICE:
-            return {**said, "state": LOST, "source": "SOURCE_AGENT", "reason": "REASON_CONTAINER_PREEMPTED"}
+            return {**said, "state": LOST, "source": "SOURCE_AGENT", "reason": PREEMPTED}
         early = {"reason": "REASON_TASK_KILLED_DURING_LAUNCH"} if status.started_at is None else {}
         health = {"healthy": False} if task.stopped_reason == UNHEALTHY else {}
         return {**said, "state": KILLED, **early, **health}

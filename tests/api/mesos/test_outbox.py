@@ -129,6 +129,29 @@ def test_how_a_task_ends(asked, end, expected):
     assert told[-1].get("reason") == (expected[-1] and f"REASON_{expected[-1]}")
 
 
+@pytest.mark.parametrize(
+    ("asked", "said", "expected"),
+    [
+        (StopCode.TERMINATION_NOTICE, {"state": "TASK_KILLED"}, "TASK_LOST"),
+        (
+            StopCode.TERMINATION_NOTICE,
+            {"state": "TASK_FAILED", "reason": "REASON_EXECUTOR_TERMINATED"},
+            "TASK_LOST",
+        ),
+        (StopCode.TERMINATION_NOTICE, {"state": "TASK_FINISHED"}, "TASK_FINISHED"),
+        (StopCode.USER_INITIATED, {"state": "TASK_KILLED"}, "TASK_KILLED"),
+    ],
+)
+def test_a_preempted_task_is_lost_also_inside_an_executor(asked, said, expected):
+    world = World()
+    world.launch(task_info("t", executor=executor_info()))
+    kill(world, "t", asked)
+    world.say(world.task("t"), 1, said)
+    world.finish(world.task("t"), None)
+    (end,) = world.drain()
+    assert (end["state"], end.get("reason") == updates.PREEMPTED) == (expected, expected == "TASK_LOST")
+
+
 def test_tasks_of_a_lost_agent_and_tasks_whose_records_are_gone_are_lost():
     world = World()
     world.launch(task_info("one"), task_info("two"))
@@ -241,6 +264,21 @@ def test_a_framework_that_came_back_is_spared_no_longer():
     world.subscribe("s2")
     back = frameworks.framework_of(world.state, C, F).record
     assert (back.disconnected_at, back.spared_until) == (None, None)
+
+
+def test_a_framework_without_tasks_is_charged_to_the_team_that_its_role_is_now():
+    def team_after(payer):
+        world.payer = payer
+        world.subscribe(role="data")
+        return frameworks.framework_of(world.state, C, F).record.team
+
+    world = World(role="data")
+    world.launch(task_info("t"))
+    assert team_after(Payer("data")) == ""
+    world.finish(world.task("t"))
+    assert [team_after(it) for it in (Payer("data"), Payer())] == ["data", ""]
+    world = World(Payer("data", confined=True), role="data")
+    assert team_after(Payer()) == "data"
 
 
 def test_which_frameworks_may_subscribe(monkeypatch):
