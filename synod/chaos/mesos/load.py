@@ -126,11 +126,11 @@ class FrameworkLoad:
         async with connect(cluster.endpoints, **cluster.terms) as journal, follow(journal) as feed:
             with trio.move_on_after(OFFER_S):
                 await feed.until(lambda state: bool(held(state)))
-            if not (first := held(feed.state)):
-                return [f"framework {HOARDER} gets no offers"]
+            first = held(feed.state)
             with trio.move_on_after(OFFER_S + LATE_S):
                 await feed.until(lambda state: not first & held(state))
-            return [f"offer {'.'.join(it)} has outlived its limit" for it in first & held(feed.state)]
+            late = [f"offer {'.'.join(it)} has outlived its limit" for it in first & held(feed.state)]
+        return late if first else [f"framework {HOARDER} gets no offers"]
 
     async def _change(self, decide: Callable[[ClusterState], Offer | None]) -> None:
         cluster = self._cluster

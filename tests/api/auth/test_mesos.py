@@ -79,8 +79,8 @@ async def test_a_call_does_not_outlast_its_subscription(tmp_path, autojump_clock
         moved = [await it.subscribe("admin")]
         name, offer = moved[0][0], await it.hold(moved[0])
         await it.call("admin", moved[-1], "ACCEPT", accept([offer], [task_info("t", mem=32)]))
-        await it.call("admin", moved[-1], "SUPPRESS")
         await it.call("admin", moved[-1], "UPDATE_FRAMEWORK", {"framework_info": {"name": "stale"}})
+        await it.call("admin", moved[-1], "SUPPRESS")
         state = await it.shared.app.api.live.latest()
         assert len(moved) == 4 and not frameworks.launched_task(state, CLUSTER, name, "t")
         assert state.resource_offers(CLUSTER)[name], "it is the new subscription's"
