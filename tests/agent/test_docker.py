@@ -39,6 +39,7 @@ from tests.dockerd import Dockerd
 from tests.registry import Registry, registry
 from tests.support.agent.docker import ended, host, of_task, started
 from tests.support.agent.processes import local_task
+from tests.support.waiting import eventually
 
 # -- what reaches a container ---------------------------------------------------------------
 
@@ -449,60 +450,51 @@ async def test_an_image_that_is_nowhere_says_so(docker: Dockerd, images: Registr
         assert state.pull_started_at is not None and state.pull_stopped_at is not None
 
 
-async def test_a_stop_does_not_wait_for_a_pull(docker: Dockerd, images: Registry, tmp_path: Path) -> None:
-    images.held = threading.Event()
-    images.asked.clear()
-    try:
-        async with host(docker, tmp_path) as here:
-            runtime = here.agent(Pull.ALWAYS)
-            local = here.task("true", image=images.image("slow"))
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(runtime.start, local, "main")
-                await trio.to_thread.run_sync(images.asked.wait, 20)
-                assert await runtime.signal(local.id, "main", kill=False)
-            state = await runtime.inspect(local.id, "main")
-            assert state.phase is Phase.STOPPED
-            assert state.reason == "CannotPullContainerError: the task was stopped while its image was pulled"
-    finally:
-        images.held.set()
-        images.held = None
+@pytest.fixture
+def slow() -> Iterator[Registry]:
+    """It holds manifests back. Each test has its own: the engine goes on with a pull that was given up."""
+    with registry() as it:
+        it.held = threading.Event()
+        yield it
+
+
+async def test_a_stop_does_not_wait_for_a_pull(docker: Dockerd, slow: Registry, tmp_path: Path) -> None:
+    async with host(docker, tmp_path) as here:
+        runtime = here.agent(Pull.ALWAYS)
+        local = here.task("true", image=slow.image("slow"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(runtime.start, local, "main")
+            await eventually(slow.asked.is_set)
+            assert await runtime.signal(local.id, "main", kill=False)
+        state = await runtime.inspect(local.id, "main")
+        assert state.phase is Phase.STOPPED
+        assert state.reason == "CannotPullContainerError: the task was stopped while its image was pulled"
 
 
 async def test_who_waits_for_the_pull_of_another_is_stopped_as_soon(
-    docker: Dockerd, images: Registry, tmp_path: Path
+    docker: Dockerd, slow: Registry, tmp_path: Path
 ) -> None:
-    images.held = threading.Event()
-    images.asked.clear()
-    images.pulls = 0
-    try:
-        async with host(docker, tmp_path) as here:
-            runtime = here.agent(Pull.ALWAYS)
-            image = images.image("busy")
-            tasks = [here.task("sleep", "600", image=image) for _ in range(4)]
-            async with trio.open_nursery() as nursery:
-                for local in tasks:
-                    nursery.start_soon(runtime.start, local, "main")
-                await trio.to_thread.run_sync(images.asked.wait, 20)
-                known = {local.id: await runtime.inspect(local.id, "main") for local in tasks}
-                tasks.sort(key=lambda local: known[local.id].pull_started_at is None)  # who pulls comes first
-                for local in tasks[1:3]:
-                    assert await runtime.signal(local.id, "main", kill=False)
-                images.held.set()
-            states = [await runtime.inspect(local.id, "main") for local in tasks]
-            assert [state.phase for state in states] == [
-                Phase.RUNNING,
-                Phase.STOPPED,
-                Phase.STOPPED,
-                Phase.RUNNING,
-            ]
-            why = "CannotStartContainerError: the task was stopped before this container started"
-            assert states[1].reason == why
-            made = [await here.api.containers([f"{docker_spec.TASK}={local.id}"]) for local in tasks]
-            assert [len(each) for each in made] == [1, 0, 0, 1]
-            assert images.pulls <= 2, "all that wait while one pulls are served by the next pull"
-    finally:
-        images.held.set()
-        images.held = None
+    async with host(docker, tmp_path) as here:
+        runtime, image = here.agent(Pull.ALWAYS), slow.image("busy")
+        tasks = [here.task("sleep", "600", image=image) for _ in range(5)]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(runtime.start, tasks[0], "main")
+            await eventually(slow.asked.is_set)
+            for local in tasks[1:]:
+                nursery.start_soon(runtime.start, local, "main")
+            await eventually(lambda: runtime._pulls._queues[image].lock.statistics().tasks_waiting == 4)
+            for local in tasks[1:3]:
+                assert await runtime.signal(local.id, "main", kill=False)
+            assert slow.held is not None
+            slow.held.set()
+        states = [await runtime.inspect(local.id, "main") for local in tasks]
+        runs, stopped = Phase.RUNNING, Phase.STOPPED
+        assert [state.phase for state in states] == [runs, stopped, stopped, runs, runs]
+        why = "CannotStartContainerError: the task was stopped before this container started"
+        assert states[1].reason == states[2].reason == why
+        made = [await here.api.containers([f"{docker_spec.TASK}={local.id}"]) for local in tasks]
+        assert [len(each) for each in made] == [1, 0, 0, 1, 1]
+        assert slow.pulls == 2, "all that wait while one pulls are served by the next pull"
 
 
 @pytest.mark.parametrize("step", ["create_volume", "create"])
