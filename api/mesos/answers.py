@@ -88,7 +88,10 @@ def next_step(state: ClusterState, answer: Answer, now: float, rng: random.Rando
     where = answer.cluster, answer.framework  # an ACCEPT that is repeated must not disown what it launched
     new = (task for task in answer.tasks if not frameworks.launched_task(state, *where, task.task_id))
     events = [updates.of_master(task.task_id, task.agent, *lost, now) for task in new]
-    return replace(_decline(state, replace(answer, tasks=(), refuse_s=0), at, offers, now), events=events)
+    step = _decline(state, replace(answer, tasks=(), refuse_s=0), at, offers, now)
+    if stale and events and (noted := frameworks.note_slow(state, *where)):
+        step = replace(step, offer=together(step.offer, noted) if step.offer else noted)
+    return replace(step, events=events)
 
 
 def _decline(state: ClusterState, answer: Answer, at: At[Framework], offers: list[Held], now: float) -> Step:

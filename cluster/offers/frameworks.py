@@ -121,6 +121,13 @@ def suppress(state: ClusterState, cluster: str, framework: str) -> Offer | None:
     return put_subscription(state, cluster, framework, replace(at.record, suppressed=True))
 
 
+def note_slow(state: ClusterState, cluster: str, framework: str) -> Offer | None:
+    at = subscription_of(state, cluster, framework)
+    if at is None or at.record.is_slow:
+        return None
+    return put_subscription(state, cluster, framework, replace(at.record, is_slow=True))
+
+
 def revive(state: ClusterState, cluster: str, framework: str, now: float) -> Offer | None:
     at = subscription_of(state, cluster, framework)
     if at is None:

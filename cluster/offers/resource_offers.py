@@ -15,6 +15,9 @@ from journal.types import Revision
 LIFETIME_S = 60.0
 SAFE_FOR_S = 3.0
 """A framework that answers within this time loses its offer only to work that ranks ahead."""
+SLOW_SAFE_FOR_S = 15.0
+"""The same against other frameworks, for one that has answered too late. Otherwise busy frameworks take each
+other's offers just before they are accepted, and one that always takes longer never launches a task."""
 RESCINDED_FILTER_S = 5.0
 """After a rescinded offer, the framework gets no other of that instance for this long."""
 
@@ -43,6 +46,6 @@ def rescind(state: ClusterState, cluster: str, instance: str, name: str, now: fl
     return offer._replace(label=label_of(f"rescind an offer to {hold.claimant}"))
 
 
-def is_stale(hold: Hold, now: float) -> bool:
+def is_stale(hold: Hold, now: float, safe_for_s: float = SAFE_FOR_S) -> bool:
     """Say whether a resource offer has stood long enough to give way to any waiting work."""
-    return abs(now - hold.taken_at) >= SAFE_FOR_S  # a clock may have been ahead
+    return abs(now - hold.taken_at) >= safe_for_s  # a clock may have been ahead

@@ -64,6 +64,8 @@ class Subscription(Record):
     """It wants no offers until it revives them."""
     subscribed_at: float = 0.0
     revived_at: float = 0.0
+    is_slow: bool = False
+    """It has lost tasks by accepting an offer that had gone. So it is given more time to answer."""
     lease: int = 0
     """Its own. Any process that changes the record, or leaves a ``Notice``, binds that to it."""
 

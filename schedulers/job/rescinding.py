@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterator
 from math import inf
 
 from cluster.feasible import Judge, allowance
-from cluster.offers.resource_offers import SAFE_FOR_S, is_stale, rescind
+from cluster.offers.frameworks import subscription_of
+from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S, is_stale, rescind
+from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import TASKS, Hold, charge_of
 from cluster.state import ClusterState, InstanceView
 from schedulers.job.appetite import SMALLEST
@@ -92,7 +94,7 @@ class Rescinding(Source):
             if each.hold.claimant != demand.source and self._gives_way(each, demand):
                 self._set_aside(each, [])
                 view = self._ledger.state.instance(self._cluster, each.instance)
-                if is_useful(view, is_stale(each.hold, self._now)):
+                if is_useful(view, self._is_stale(each.hold, demand)):
                     self._take_back([each])
                     return each.instance
                 self._restore([each])
@@ -109,7 +111,7 @@ class Rescinding(Source):
             yield from (Held(*where, at.record) for where, at in offers.items() if where not in self._gone)
 
     def _yielding_to(self, demand: Demand, *, by_rank: bool) -> list[Held]:
-        """Return the offers that give way, the oldest first; wake when the next one does."""
+        """Return the offers that may give way, the oldest first; wake when the next one does."""
         key = demand.team, demand.priority, self._ledger.standing(demand.team).covers(demand.charge), by_rank
         if key not in self._yielding:
             yielding = self._yielding[key] = []
@@ -123,10 +125,18 @@ class Rescinding(Source):
     def _gives_way(self, each: Held, demand: Demand) -> bool:
         if (each.instance, each.name) in self._gone:
             return False
-        if is_stale(each.hold, self._now) or self._is_outranked(each.hold, demand):
+        if self._is_stale(each.hold, demand) or self._is_outranked(each.hold, demand):
             return True
-        self.wake(each.hold.taken_at + SAFE_FOR_S)
+        self.wake(each.hold.taken_at + self._safe_for_s(each.hold, demand))
         return False
+
+    def _is_stale(self, hold: Hold, demand: Demand) -> bool:
+        return is_stale(hold, self._now, self._safe_for_s(hold, demand))
+
+    def _safe_for_s(self, hold: Hold, demand: Demand) -> float:
+        at = subscription_of(self._state, self._cluster, hold.offered_to)
+        is_spared = at and at.record.is_slow and demand.source.startswith(FRAMEWORK)
+        return SLOW_SAFE_FOR_S if is_spared else SAFE_FOR_S
 
     def _is_outranked(self, hold: Hold, demand: Demand) -> bool:
         if hold.team == demand.team:

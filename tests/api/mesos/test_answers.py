@@ -135,6 +135,18 @@ def test_invalid_offers_lose_their_tasks_and_free_the_valid_offers(capability, s
     assert not world.state.tasks(C) and not filters(world)
 
 
+def test_a_framework_is_noted_as_slow_when_it_loses_tasks_to_an_offer_that_has_gone():
+    world = World()
+    used, gone = world.hold(), world.hold()
+    world.rescind(gone)
+    for body in (*[accept([used], [task_info("t")])] * 2, accept([gone], [])):
+        world.answer(body)
+    world.answer(accept([world.hold(), world.hold("b")], [task_info("u")]))
+    assert not frameworks.subscription_of(world.state, C, F).record.is_slow
+    world.answer(accept([gone], [task_info("u")]))
+    assert frameworks.subscription_of(world.state, C, F).record.is_slow
+
+
 def test_what_changed_on_the_agent_since_the_offer_loses_the_task():
     world = World()
     world.must(offers.register_task_definition(definition()))

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import offers
 from cluster.feasible import need_of
-from cluster.offers.resource_offers import SAFE_FOR_S
+from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S
 from cluster.records import SchedulingStrategy, task_of
 from schedulers.job.appetite import PREEMPT_AGAIN_S
 from schedulers.job.holds import HOLD_AFTER_S
@@ -116,6 +116,28 @@ def test_a_hoarder_does_not_starve_another_framework():
     world, _ = hoarded(4)
     other = world.framework("other", wanted=4)
     world.run(SAFE_FOR_S + 1)
+    assert other.launched == 4
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_a_framework_that_is_known_to_be_slow_has_time_to_answer_beside_an_idle_one(is_slow):
+    world = MesosWorld(4)
+    slow = world.framework("slow", wanted=1, answer_s=SAFE_FOR_S + 1)
+    slow.subscribe(is_slow=is_slow)
+    world.run()
+    world.framework("idle")
+    world.run(30)
+    assert slow.launched == is_slow
+
+
+def test_a_slow_hoarder_delays_other_frameworks_for_a_time_and_jobs_no_more_than_others_do():
+    world, hoarder = hoarded(4, 4)
+    hoarder.subscribe(is_slow=True)
+    other = world.framework("other", wanted=4)
+    world.submit("j", world.step(slots=4))
+    world.run(SAFE_FOR_S + 0.1)
+    assert world.running("j") and not other.launched
+    world.run(SLOW_SAFE_FOR_S - SAFE_FOR_S)
     assert other.launched == 4
 
 
