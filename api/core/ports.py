@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import unquote
 
+import trio
+
 from api.aws.errors import ApiError
 from api.core.app import App
 from api.core.routes import Route, Visit
@@ -54,6 +56,8 @@ class Dialect:
     """Whether ``visit.api.live.state`` is brought up to date before a handler runs."""
     delay_max_s: float = 0.0
     """How long a request above the user's rate is delayed rather than refused, if clients never retry."""
+    unavailable_delay_s: float = 0.0
+    """If set, every failure of the server is a 503, and is sent after this long."""
     streams: Callable[[], int] = lambda: 0
     """How many streams are open that have a limit of their own, and so do not count as connections."""
 
@@ -94,6 +98,9 @@ def port(app: App, dialect: Dialect) -> Respond:
         if not request.path.startswith(dialect.base):
             return dialect.refusal(404, dialect.not_found)
         reply = await (to_anybody if request.path in dialect.public else by_key).respond(request)
+        if dialect.unavailable_delay_s and reply.status in (500, 503):
+            await trio.sleep(dialect.unavailable_delay_s)
+            reply = replace(reply, status=503)
         return replace(reply, headers={**reply.headers, **NOT_FOR_PAGES})
 
     return respond

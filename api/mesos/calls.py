@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from api.auth.policy.charging import denied
-from api.aws.errors import DENIED, SERVER, ApiError, invalid
+from api.aws.errors import DENIED, ApiError, invalid
 from api.console.wire import call_of
 from api.core.routes import Visit
 from api.mesos import answers, launches, registration, rights, updates
@@ -43,8 +43,6 @@ MESSAGE_BYTES_MAX = 256 * 1024
 """Of a message's data, in Base64."""
 MESSAGES_MAX = 100
 """That wait for one executor. Further ones are dropped."""
-UNAVAILABLE_DELAY_S = 1.0
-"""Clients retry a 503 without a pause."""
 
 _NAMES = (
     *("SUBSCRIBE", "TEARDOWN", "ACCEPT", "DECLINE", "REVIVE", "KILL", "SHUTDOWN", "ACKNOWLEDGE", "RECONCILE"),
@@ -100,11 +98,6 @@ class Scheduler:
             return await self._respond(visit, parse(visit.request.body))
         except Invalid as error:
             raise invalid(f"Failed to validate scheduler::Call: {error}") from None
-        except ApiError as error:
-            if error.code != SERVER and error.status != 503:
-                raise
-            await trio.sleep(UNAVAILABLE_DELAY_S)
-            raise ApiError(error.code, error.message, status=503) from None
 
     async def _respond(self, visit: Visit, call: Message) -> Reply:
         if not (kind := call.choice("type", _TYPES)):

@@ -10,6 +10,9 @@ from api.mesos import files, tools
 from api.mesos.calls import Scheduler
 from api.mesos.streams import Streams
 
+UNAVAILABLE_DELAY_S = 1.0
+"""Clients retry only a 503, and without a pause."""
+
 
 def dialect(cluster: str, streams: Streams) -> Dialect:
     return Dialect(
@@ -23,6 +26,7 @@ def dialect(cluster: str, streams: Streams) -> Dialect:
         not_allowed="This path does not take this method.",
         reads_latest=False,
         delay_max_s=5.0,  # a framework ends at its first 429, and waits 10 s for a response
+        unavailable_delay_s=UNAVAILABLE_DELAY_S,
         streams=lambda: streams.count,
     )
 

@@ -8,7 +8,9 @@ import pytest
 import trio
 
 from api.mesos import calls, streams, tools
+from api.mesos.main import UNAVAILABLE_DELAY_S
 from cluster.offers import frameworks
+from journal.errors import JournalError
 from tests.agent.world import CLUSTER
 from tests.support.api.mesos import accept, task_info, value
 from tests.support.api.mesos_master import DOCKER, OTHERS, master, next_event
@@ -137,6 +139,20 @@ async def test_tools_show_and_tear_down_only_what_is_the_callers(tmp_path, autoj
         assert it.record(framework).removed_at is not None
 
 
+@pytest.mark.parametrize("failure", [JournalError("no leader"), trio.TooSlowError()])
+async def test_whatever_keeps_a_master_from_the_journal_is_a_late_503(
+    tmp_path, autojump_clock, monkeypatch, failure
+):
+    def fail(*_, **__):
+        raise failure
+
+    async with master(tmp_path) as it:
+        monkeypatch.setattr(streams.Streams, "open", fail)
+        began = trio.current_time()
+        assert (await it.try_subscribe("admin")).status == 503
+        assert trio.current_time() - began >= UNAVAILABLE_DELAY_S
+
+
 async def test_heartbeats_and_the_limit_of_streams(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(streams, "STREAMS_MAX", 1)
     async with master(tmp_path) as it:
@@ -146,7 +162,7 @@ async def test_heartbeats_and_the_limit_of_streams(tmp_path, autojump_clock, mon
         assert trio.current_time() - began == pytest.approx(2 * streams.HEARTBEAT_S)
         began = trio.current_time()
         assert (await it.try_subscribe("admin")).status == 503
-        assert trio.current_time() - began >= calls.UNAVAILABLE_DELAY_S
+        assert trio.current_time() - began >= UNAVAILABLE_DELAY_S
         await framework[1].stream.aclose()
         await it.shared.until(lambda _: it.record(framework).disconnected_at is not None)
         await trio.sleep(1)
