@@ -10,6 +10,7 @@ from functools import partial
 from cluster import keys, offers
 from cluster.feed import Feed
 from cluster.health import Health, State, task_health, tasks_health
+from cluster.kinds import Kind
 from cluster.records import (
     ContainerDefinition,
     ContainerInstance,
@@ -154,22 +155,20 @@ def find_task(
 ) -> TaskView:
     """Return the one task whose id is or begins with ``prefix``. ``keep``: the only ids that may be told of.
 
-    Failing that, the one that a Mesos framework calls so. Raises ``TaskNotFound`` or ``TaskAmbiguous``.
+    Or the one that a Mesos framework calls so. Such an id may well be "7", so it does not give way to a
+    prefix. Raises ``TaskNotFound`` or ``TaskAmbiguous``.
     """
     found = state.tasks_with_prefix(cluster, prefix) if prefix else []
     found = [view for view in found if keep is None or keep(view.id)]
-    if prefix and not found:
-        found = [
-            view
-            for view in state.tasks(cluster)
-            if view.task.framework
-            and view.task.framework.task_id == prefix
-            and (keep is None or keep(view.id))
-        ]
-        if len(found) > 1:
+    is_whole = [view.id for view in found] == [prefix]
+    if prefix and not is_whole and (not found or state.records(Kind.FRAMEWORK, cluster)):
+        named = [it for it in state.tasks(cluster) if _is_called(it, prefix) and (not keep or keep(it.id))]
+        found = list({view.id: view for view in (*named, *found)}.values())
+        if named and len(found) > 1:
             some = ", ".join(view.id for view in found[:3])
             raise TaskAmbiguous(
-                f"{len(found)} tasks of cluster {cluster} have the Mesos id {prefix}: {some}…"
+                f"{len(found)} tasks of cluster {cluster} have the Mesos id {prefix}, or begin with it: "
+                f"{some}…"
             )
     if not found:
         others = state.clusters if prefix and keep is None else ()
@@ -180,6 +179,15 @@ def find_task(
         some = ", ".join(view.id for view in found[:3])
         raise TaskAmbiguous(f"{len(found)} tasks of cluster {cluster} begin with {prefix}: {some}…")
     return found[0]
+
+
+def _is_called(view: TaskView, text: str) -> bool:
+    """Say whether this is a framework's task, named TASK-ID or FRAMEWORK/TASK-ID."""
+    link = view.task.framework
+    if link is None:
+        return False
+    framework, _, own = text.rpartition("/")
+    return framework in ("", link.name, link.id) and own == (link.task_id or f"executor {link.executor_id}")
 
 
 def find_cluster(state: ClusterState, name: str) -> str:

@@ -33,7 +33,7 @@ def container_of(info: Message, claim: Claim) -> Container:
     info.refuse("linux_info", "rlimit_info", "tty_info")
     info.part("mesos").part("image").refuse("appc")
     for network in info.parts("network_infos"):
-        network.refuse("name", "ip_addresses", "port_mappings")
+        network.refuse("name", "ip_addresses")  # without a name, Mesos too ignores its port mappings
     if is_docker and not docker.text("image"):
         raise docker.invalid("image", "is required")
     image = (

@@ -9,6 +9,8 @@ from api.main import Process
 from api.mesos import files, tools
 from api.mesos.calls import Scheduler
 from api.mesos.streams import Streams
+from cluster.keys import DEFAULT_CLUSTER
+from cluster.ops import ClusterNotFound, find_cluster
 
 UNAVAILABLE_DELAY_S = 1.0
 """Clients retry only a 503, and without a pause."""
@@ -33,6 +35,11 @@ def dialect(cluster: str, streams: Streams) -> Dialect:
 
 async def serve(cluster: str, process: Process) -> None:
     """Serve until the process is to stop. Raises ``OSError`` if the port is taken."""
+    try:
+        if cluster != DEFAULT_CLUSTER:
+            find_cluster(process.feed.state, cluster)
+    except ClusterNotFound as unknown:  # no error: its first agent creates it
+        process.app.api.log.warning("mesos.unknown_cluster", reason=str(unknown))
     failure: OSError | None = None
     async with trio.open_nursery() as nursery:
         streams = Streams(process.app.api, process.feed, cluster, process.stop, nursery)

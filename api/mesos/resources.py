@@ -67,12 +67,12 @@ def claim_of(info: Message) -> Claim:
         thousandths[name] += round(value * 1000)
         if thousandths[name] > SCALAR_MAX * 1000:
             raise resource.invalid("scalar", f"must be at most {SCALAR_MAX}")
-    cpus, mem, _disk = (thousandths.pop(name, 0) for name in ("cpus", "mem", "disk"))
-    for name in (name for name, amount in thousandths.items() if amount % 1000):
-        raise info.invalid("resources", f"{name[:60]} must be a whole number")
-    named = {
-        GPU if name == "gpus" else name: amount // 1000 for name, amount in thousandths.items() if amount
-    }
+    cpus, mem, gpus, _disk = (thousandths.pop(name, 0) for name in ("cpus", "mem", "gpus", "disk"))
+    for name in +thousandths:
+        raise info.invalid("resources", f"expected cpus, mem, gpus, disk or ports, got {name[:60]!r}")
+    if gpus % 1000:
+        raise info.invalid("resources", "gpus must be a whole number")
+    named = {GPU: gpus // 1000} if gpus else {}
     return Claim(cpu=cpus * 1024 // 1000, memory=mem // 1000, ports=tuple(sorted(ports)), resources=named)
 
 

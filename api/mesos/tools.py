@@ -43,7 +43,7 @@ def calls(cluster: str) -> list[Call]:
         ("GET", "(?:master/)?redirect", _redirect),
         ("POST", "(?:master/)?teardown", partial(_teardown, cluster)),
         *(
-            ("GET", rf"(?:master/)?{name}(?:\.json)?", partial(_read, read, cluster))
+            ("GET", rf"(?:master/)?{name}(?:\.json)?/?", partial(_read, read, cluster))
             for name, read in reads.items()
         ),
     ]
@@ -184,7 +184,8 @@ def _frameworks(cluster: str, visit: Visit) -> Reply:
 
 def _tasks(cluster: str, visit: Visit) -> Reply:
     query, listed = visit.request.query, _by_life(visit, _listing(visit, cluster))
-    offset, limit = _count(query, "offset", 0), _count(query, "limit", TASKS_LIMIT_DEFAULT)
+    offset = _count(query, "offset", 0)
+    limit = None if query.get("limit") == "-1" else _count(query, "limit", TASKS_LIMIT_DEFAULT)
     every = (
         task for each in (*listed["frameworks"], *listed["completed_frameworks"]) for task in tasks_of(each)
     )
@@ -192,7 +193,7 @@ def _tasks(cluster: str, visit: Visit) -> Reply:
     tasks.sort(
         key=lambda it: [each["timestamp"] for each in it["statuses"]], reverse=query.get("order") != "asc"
     )
-    return _json({"tasks": tasks[offset : offset + limit]})
+    return _json({"tasks": tasks[offset:][:limit]})
 
 
 def _count(query: dict[str, str], name: str, default: int) -> int:

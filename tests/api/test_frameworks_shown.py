@@ -7,6 +7,7 @@ import pytest
 from api.console import rows
 from cluster import offers
 from cluster.kinds import Kind
+from cluster.ops import find_task
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold
 from synod.cli import events, framework, tasks
@@ -56,6 +57,21 @@ async def test_a_task_is_shown_with_its_framework_and_its_id_there(tmp_path, aut
             row["task"]
         ]
     assert tasks.mesos_name({"framework_id": "f", "executor_id": "e"}) == "f/executor e"
+
+
+async def test_a_task_is_found_as_it_is_shown_and_a_short_id_is_not_taken_for_a_prefix(
+    tmp_path, autojump_clock
+):
+    async with master(tmp_path) as it:
+        for team in ("data", "zebra"):
+            driver = await it.subscribe(team)
+            await it.launch(team, driver, task_info("t", container=DOCKER))
+        other = find_task(it.shared.state, CLUSTER, "of-data/t")
+        assert other.task.team == "data" and find_task(it.shared.state, CLUSTER, other.id) == other
+        assert find_task(it.shared.state, CLUSTER, f"{driver[0]}/t").task.team == "zebra"
+        await it.launch("zebra", driver, task_info(other.id[:8], container=DOCKER))
+        with pytest.raises(Refused, match=r"2 tasks .* have the Mesos id"):
+            await it.shared.command("admin", "StopTasks", tasks=[other.id[:8]], reason="")
 
 
 async def test_a_machine_shows_resource_offers_and_no_other_holds(tmp_path, autojump_clock):

@@ -73,6 +73,7 @@ def test_all_that_an_offer_shows_can_be_launched():
         (task_info("t", cpus=4), "more resources (cpus:4; mem:32) than available (cpus:3.9; mem:4064)"),
         ({**task_info("t"), "resources": resources(gpus=1)}, "gpus:1"),
         ({**task_info("t"), "resources": resources(gpus=0.5)}, "gpus must be a whole number"),
+        ({**task_info("t"), "resources": resources(cpu=0.1)}, "cpus, mem, gpus, disk or ports, got 'cpu'"),
         ({**task_info("t"), "resources": []}, "no resources"),
         (task_info("t", mem=-1), "must not be negative"),
         (task_info("t", ports=[31010]), "port 31010, which is not available"),

@@ -99,6 +99,14 @@ def test_commands(command, container, argv):
     assert (main.entry_point, main.command) == argv
 
 
+def test_port_mappings_of_a_network_without_a_name_leave_a_task_on_the_hosts():
+    network = {"port_mappings": [{"host_port": 31000, "container_port": 8888}]}
+    program, _ = read(task_info("t", ports=[31000], container={"type": "MESOS", "network_infos": network}))
+    assert program == read(task_info("t", ports=[31000]))[0]
+    with pytest.raises(Invalid, match=r"network_infos\[0\].name"):
+        read(task_info("t", container={"network_infos": [{**network, "name": "overlay"}]}))
+
+
 def test_users():
     def user(command_user=None, container=None, **defaults):
         return read(task_info("t", {"value": "x", "user": command_user}, container=container), **defaults)[

@@ -67,18 +67,31 @@ def served(tmp_path_factory):
         yield it
 
 
-@pytest.fixture
-def second(served):
+@contextmanager
+def another_master(served, *options):
     """Another master, and where it serves."""
     endpoint = f"127.0.0.1:{free_ports(1)[0]}"
     command = [sys.executable, "-m", "synod", "mesos", "--endpoints", ",".join(served.cluster.endpoints)]
     with (served.folder / "second.log").open("ab") as log:
-        process = subprocess.Popen([*command, "--listen", endpoint], cwd=ROOT, stdout=log, stderr=log)
+        process = subprocess.Popen(
+            [*command, "--listen", endpoint, *options], cwd=ROOT, stdout=log, stderr=log
+        )
     try:
         until(lambda: health(endpoint, 2.0) == "ok")
         yield process, endpoint
     finally:
         stop_process(process)
+
+
+@pytest.fixture
+def second(served):
+    with another_master(served) as it:
+        yield it
+
+
+def test_a_master_says_that_its_cluster_does_not_exist(served):
+    with another_master(served, "--cluster-name", "defualt"):
+        assert "no cluster defualt: did you mean default?" in (served.folder / "second.log").read_text()
 
 
 def test_after_kill_9_of_its_master_a_framework_finds_everything_at_another(served, second):
@@ -199,6 +212,8 @@ def test_the_paths_for_tools(served):
         assert task["resources"] == {"cpus": 0.1, "mem": 32, "disk": 0, "gpus": 0, "ports": "[31000-31000]"}
         assert state["slaves"][0]["id"] == task["slave_id"] == offer["agent_id"]["value"]
         assert served.get(f"/tasks?framework_id={framework.id}")["tasks"] == [task]
+        assert task in served.get("/tasks?order=asc&limit=-1")["tasks"]  # as Mesos's own CLI asks
+        assert served.get(f"/master/frameworks/?framework_id={framework.id}")["frameworks"]
         assert served.get("/state-summary")["slaves"][0]["TASK_RUNNING"] >= 1
         assert ("batch", [framework.id]) in [
             (it["name"], it["frameworks"]) for it in served.get("/roles")["roles"]
