@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.records import TaskDefinition
 from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
-from cluster.volumes import DOCKER, RUNTIME
+from cluster.volumes import DOCKER, PROCESS, RUNTIME
 
 FILE_SYSTEM = "volume."
 """Before the id of a file system, as the attribute of an instance that has it; its value is the folder."""
@@ -115,6 +115,18 @@ class _NotDocker(Demand):
         return "an agent with --runtime process"
 
 
+@dataclass(frozen=True, slots=True)
+class _NotProcesses(Demand):
+    """An instance that does not ignore a container's image."""
+
+    def refusal(self, attributes: Mapping[str, str]) -> str | None:
+        return "runs processes, and the task has an image" if attributes.get(RUNTIME) == PROCESS else None
+
+    @property
+    def needs(self) -> str:
+        return "an agent with --runtime docker"
+
+
 def demands_of(definition: TaskDefinition, tenant: str = "") -> tuple[Demand, ...]:
     """Return what a definition demands of each instance. ``tenant``: the team, if the task is confined."""
     hazards = hazards_of(definition, tenant)
@@ -141,6 +153,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:
     if not all(each.image for each in definition.container_definitions):
         yield _NotDocker(RUNTIME, None)
+    elif definition.mesos_sandbox is not None:  # ECS requires an image; in Mesos and Marathon it is a choice
+        yield _NotProcesses(RUNTIME, None)
 
 
 def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:

@@ -62,6 +62,8 @@ def served(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterato
 
 
 async def place(here: Console, runtime: str, *containers: ContainerDefinition, **fields: Any) -> str:
+    if runtime == "process":
+        containers = tuple(replace(each, image="") for each in containers)
     definition = TaskDefinition(
         family="f", revision=next(_revisions), cpu=100, memory=64, container_definitions=containers, **fields
     )

@@ -14,6 +14,7 @@ from api.marathon import ids, translate
 from api.marathon.fields import Fields
 from api.marathon.selectors import selector
 from api.marathon.spec import merged, read_app
+from cluster.demands import demands_of
 from cluster.kinds import NAME
 from cluster.records import TaskDefinition
 from schedulers.service.bounds import maximum_live, minimum_healthy
@@ -99,6 +100,12 @@ def test_a_docker_app_becomes_a_definition_and_placement_rules():
     assert [each.expression for each in constraints] == ["attribute:rack =~ 'a.*'", ""]
     assert [each.field for each in strategy] == ["attribute:ecs.availability-zone"]
     assert read_app(DOCKER)["dependencies"] == ["/db"]
+
+
+def test_an_app_runs_on_docker_agents_exactly_if_it_has_an_image():
+    for app, wanted in ((DOCKER, "docker"), (PLAIN, "process")):
+        (demand,) = (it for it in demands_of(translated(app)[0]) if it.attribute == "runtime")
+        assert [it for it in ("docker", "process") if not demand.refusal({"runtime": it})] == [wanted]
 
 
 def test_a_service_port_is_claimed_only_if_it_is_required():

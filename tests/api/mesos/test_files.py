@@ -24,6 +24,7 @@ async def test_a_sandbox_is_for_those_who_may_read_its_tasks_logs(tmp_path, auto
     others = {"describer": [allowing("ecs:*")], "stranger": [allowing("sqs:*")]}
     async with shared_cluster(tmp_path, others=others) as it:
         plain = it.state.definition("data-f").record
+        plain = replace(plain, container_definitions=(replace(plain.container_definitions[0], image=""),))
         await it.here.journal.offer(
             offers.register_task_definition(replace(plain, revision=2, mesos_sandbox=MesosSandbox()))
         )

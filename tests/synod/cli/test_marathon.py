@@ -133,7 +133,6 @@ def test_docker_apps_are_reached_at_their_ports_in_order(marathon, docker):
             "cmd": serve.format("a", first) + serve.format("b", "$PORT1") + "exec sleep 600",
             "cpus": 0.1,
             "mem": 32,
-            "constraints": [["runtime", "IS", "docker"]],
             "healthChecks": [{"portIndex": 1}],
             "taskKillGracePeriodSeconds": 1,
             **network,
