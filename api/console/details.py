@@ -7,6 +7,7 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 
+from api.auth.policy.charging import shown_families
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import User
 from api.console import jobs, rows, why, wire
@@ -107,6 +108,7 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     task, status = view.task, view.status
     at = state.definition(task.task_definition)
     is_open = viewer.who.may(Need("ecs:DescribeTaskDefinition", viewer.arns.definition(task.task_definition)))
+    is_open = is_open and shown_families(viewer.who, state)(task.family)
     reported = {each.name: each for each in status.containers} if status else {}
     overridden = (
         {each.name: each.command for each in task.overrides.container_overrides} if task.overrides else {}

@@ -6,11 +6,11 @@ is about to apply it. So a change through ECS or ``synod service`` shows here to
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from api.auth.policy.charging import on_work, tenant_owning
+from api.auth.policy.charging import denied, on_work, shown_families, tenant_owning
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import Principal
 from api.auth.policy.tenants import CLUSTER, TEAM
@@ -72,12 +72,23 @@ class AppView:
         return spec_of(self.versions[0]) if self.pending else self.actual
 
     @property
+    def foreign(self) -> list[str]:
+        """Return the definitions of other families that ``actual`` and ``spec`` show."""
+        coming = [self.versions[0].task_definition] if self.pending else []
+        return [it for it in (self.view.service.task_definition, *coming) if _is_foreign(it, self.id)]
+
+    @property
     def version(self) -> int:
         """After a change through another API, the time of that change."""
         newest, primary = self.versions[0], self.view.service.primary
         if self.spec == spec_of(newest) or primary is None:
             return newest.version
         return max(newest.version + 1, round(primary.updated_at * 1000))
+
+
+def _is_foreign(definition: str, id: str) -> bool:
+    """Another API can deploy any family to an app's service."""
+    return definition.partition(":")[0] != ids.family(id)
 
 
 def spec_of(version: AppVersion) -> Json:
@@ -127,7 +138,10 @@ class Catalog:
     def find(self, id: str) -> AppView | None:
         """Return an app, if it exists. Raises ``ApiError`` if the caller may not see it, or would not."""
         self.who.require(self.to_see(id), self.arns.account)
-        return self.named(ids.service_name(id))
+        app = self.named(ids.service_name(id))
+        for definition in app.foreign if app else ():
+            self._require_read(id, definition)
+        return app
 
     def get(self, id: str) -> AppView:
         if (app := self.find(id)) is None:
@@ -168,7 +182,29 @@ class Catalog:
         return [self.on_service("DescribeServices", id, team), definition]
 
     def sees(self, id: str, team: str | None = None) -> bool:
-        return all(map(self.who.may, self.to_see(id, team)))
+        if not all(map(self.who.may, self.to_see(id, team))):
+            return False
+        app = self.named(ids.service_name(id))
+        return app is None or all(map(self.reads, app.foreign))
+
+    @cached_property
+    def _is_shown(self) -> Callable[[str], bool]:
+        return shown_families(self.who, self.state)
+
+    def reads(self, definition: str) -> bool:
+        """Say whether ECS would show the caller a task definition."""
+        need = Need("ecs:DescribeTaskDefinition", self.arns.definition(definition))
+        return self.who.may(need) and self._is_shown(definition.partition(":")[0])
+
+    def _require_read(self, id: str, definition: str) -> None:
+        if not self.reads(definition):
+            raise denied(f"{self.who.label} may not read the task definition {definition}, which {id} shows.")
+
+    def require_readable(self, versions: Iterable[AppVersion]) -> None:
+        """A version has the command and environment of the definition that ran then. Raises ``ApiError``."""
+        for each in versions:
+            if _is_foreign(each.task_definition, each.spec["id"]):
+                self._require_read(each.spec["id"], each.task_definition)
 
     def sees_deployment(self, deployment: AppDeployment) -> bool:
         return all(self.sees(action.app) for action in deployment.actions)

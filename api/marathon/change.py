@@ -103,7 +103,11 @@ class Planner:
         self._needs: list[Need] = []
         self._parts: list[Offer] = []
         self._writes: list[Mutation] = []
-        self._ports = {port for app in catalog.apps.values() for port in service_ports(app.spec)}
+        self._holders: dict[int, list[str]] = {}
+        for app in catalog.apps.values():
+            for port in service_ports(app.spec):
+                self._holders.setdefault(port, []).append(app.id)
+        self._ports = set(self._holders)
         self._free_ports = (number for number in SERVICE_PORTS if number not in self._ports)
 
     def plan(self, change: Change) -> Planned:
@@ -123,6 +127,7 @@ class Planner:
         steps = self._steps(stops, [*(it.action for it in updates), *carried], wanted, change)
         if catalog.who.tenant_of(self._cluster):
             self._check_shares(wanted, new_groups)
+            self._check_service_ports(wanted)
         if not self._needs and not change.is_additive:
             self._require_any_write(change)
         deployment = AppDeployment(
@@ -159,6 +164,15 @@ class Planner:
         check_shares("apps", APPS_MAX, dict.fromkeys(apps, 1), changed, owner)
         check_shares("service ports", len(SERVICE_PORTS), ports(apps), ports(wanted), owner)
         check_shares("groups", GROUPS_MAX, dict.fromkeys(groups, 1), dict.fromkeys(new_groups, 1), owner)
+
+    def _check_service_ports(self, wanted: dict[str, Json | None]) -> None:
+        """A balancer has one listener for a service port: a tenant must not get another's requests."""
+        catalog = self._catalog
+        for id, spec in wanted.items():
+            had = service_ports(catalog.apps[id].spec) if id in catalog.apps else []
+            for port in service_ports(spec) if spec else ():
+                if port not in had and not all(map(catalog.sees, self._holders.get(port, ()))):
+                    raise conflict(f"The service port {port} of {id} is in use: choose another, or 0.")
 
     def _require_any_write(self, change: Change) -> None:
         """A call that changes nothing still stores a deployment, so that its caller hears of a success."""

@@ -1,7 +1,7 @@
 """From a commit to Marathon's events, for ``api.stream.hub``. PURE.
 
-An event's ``resource`` is its ``eventType``. Its ``service`` is the ids of the apps that it is about, with
-spaces between them: a reader must be allowed to see them all.
+An event's ``resource`` is its ``eventType``. Its ``service`` is the ids of the apps that it is about, and the
+task definitions whose contents it shows, with spaces between them: a reader must be allowed to see them all.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ROOT = {"id": "/"}
 class _Draft(NamedTuple):
     name: str
     members: Json
-    apps: Sequence[str]
+    subjects: Sequence[str]
     type: Type
     team: str = ""
 
@@ -57,7 +57,7 @@ def fold(cluster: str, state: ClusterState, commit: Commit, arns: EcsArns) -> li
             type=draft.type,
             time_ms=commit.time_ms,
             cluster=cluster,
-            service=" ".join(draft.apps),
+            service=" ".join(draft.subjects),
             resource=draft.name,
             team=draft.team,
             json=data.encode(),
@@ -83,7 +83,7 @@ def _of_apps(before: _Seen, after: _Seen) -> Iterator[_Draft]:
     for id, (app, shown) in after.apps.items():
         if id not in before.apps or before.apps[id][1] != shown:
             members = {"clientIp": "", "uri": f"/v2/apps{id}", "appDefinition": shown}
-            yield _Draft("api_post_event", members, [id], Type.SERVICE, app.view.service.team)
+            yield _Draft("api_post_event", members, [id, *app.foreign], Type.SERVICE, app.view.service.team)
     for id, (app, _) in before.apps.items():
         if id not in after.apps:
             yield _Draft("app_terminated_event", {"appId": id}, [id], Type.SERVICE, app.view.service.team)

@@ -99,7 +99,10 @@ class Port:
             catalog, team = asked.catalog, None if event.type is Type.DEPLOYMENT else event.team
             if event.type is Type.TASK and not catalog.sees_tasks(event.team):
                 return False
-            return all(catalog.sees(id, team) for id in event.service.split())
+            return all(
+                catalog.sees(it, team) if it.startswith("/") else catalog.reads(it)
+                for it in event.service.split()
+            )
 
         headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
         return Reply(b"\r\n", 200, SSE, headers, self._pieces(asked.visit.who.name, start, passes))

@@ -53,7 +53,7 @@ async def get_version(asked: Asked, id: str, version: str) -> Reply:
     app = asked.catalog.get(ids.resolve(id))
     if ids.version_ms(version) == app.version:
         return answer(present.definition(app))
-    return answer(present.version(stored_version(app, version)))
+    return answer(present.version(stored_version(asked.catalog, app, version)))
 
 
 async def list_tasks(asked: Asked, id: str | None = None) -> Reply:

@@ -21,10 +21,11 @@ DESCRIBED_MAX = 500
 """Apps and groups in one request, changed or not."""
 
 
-def stored_version(app: AppView, text: str) -> AppVersion:
+def stored_version(catalog: Catalog, app: AppView, text: str) -> AppVersion:
     wanted = ids.version_ms(text)
     for version in app.versions:
         if version.version == wanted:
+            catalog.require_readable([version])
             return version
     raise not_found(f"Version of app '{app.id}'", text)
 
@@ -41,7 +42,7 @@ def put_app(
         body.fail("id", f"a request describes at most {DESCRIBED_MAX} apps")
     app, change.paths[id] = catalog.find(id), body.path
     if body.given.keys() - {"id"} == {"version"}:
-        change.apps[id] = spec_of(stored_version(catalog.get(id), body.text("version")))
+        change.apps[id] = spec_of(stored_version(catalog, catalog.get(id), body.text("version")))
         return
     given = merged(app.spec, body) if app and merges else body.given
     given = {name: value for name, value in given.items() if name not in READ_ONLY} | {"id": id}
@@ -67,8 +68,10 @@ def put_group(catalog: Catalog, change: Change, body: Fields, id: str) -> None:
     if id != ids.ROOT:
         catalog.who.require([catalog.on_group("DescribeServices", id)], catalog.arns.account)
     known, change.paths[id] = catalog.groups.get(id), body.path
-    dependencies = tuple(dependencies_of(body, ids.parent(id)))
+    dependencies = tuple(dependencies_of(body, id))  # unlike an app's, they are relative to itself
     if id != ids.ROOT:
+        for own in (it for it in dependencies if ids.is_within(it, id)):
+            body.fail("dependencies", f"{own} is inside the group itself; name its neighbour as ../NAME")
         change.groups[id] = known.dependencies if known and "dependencies" not in body.given else dependencies
     elif dependencies:
         body.fail("dependencies", "the root group contains everything, so it can have none")
@@ -137,6 +140,7 @@ def apps_at(catalog: Catalog, id: str, text: str) -> dict[str, AppVersion | None
     for app in apps:
         if found[app.id] is None and app.first_version <= wanted:
             raise conflict(f"The version that {app.id} had at {text} is no longer kept.")
+    catalog.require_readable(filter(None, found.values()))
     return found
 
 
@@ -150,4 +154,5 @@ def roll_back(catalog: Catalog, change: Change, name: str) -> None:
         before = version_of(catalog.state, catalog.cluster, action.service, action.previous_version)
         if action.previous_version and before is None:
             raise unprocessable("", f"the previous version of {action.app} is no longer kept")
+        catalog.require_readable([before] if before else [])
         change.apps[action.app] = {**before.spec, "instances": action.previous_instances} if before else None

@@ -25,11 +25,19 @@ from tests.support.api.tenants import Refused, allowing, read, shared_cluster
 
 HIDDEN = "hidden"
 ID = f"data/{HIDDEN}/web"
+NOT_ZEBRAS = {
+    "Version": "2012-10-17",
+    "Statement": [
+        {"Effect": "Deny", "Action": "ecs:*", "Resource": "arn:aws:ecs:*:*:task-definition/zebra-*"}
+    ],
+}
 OTHERS = {
     "reader": [Attached(name="read-only")],
     "scaler": [allowing("ecs:Describe*", "ecs:UpdateService")],
+    "unread": [Attached(name="read-only"), Attached(name="deny", document=NOT_ZEBRAS)],
     "stranger": [Attached(name="team", clusters=("elsewhere",))],
 }
+CONSOLE_TASK = "http://api.example/_synod/console/tasks"
 FOR_ANY_USER = r"v2/(pods|info|leader).*"
 
 
@@ -200,3 +208,56 @@ async def test_a_tenant_cannot_use_up_the_apps_or_the_service_ports(tmp_path, au
             await it.call("data", "POST", "apps", app("/data/c"))
         await it.call("admin", "POST", "apps", app("/own"))
         await it.call("data", "PUT", "apps/data/a?force=true", {"cmd": "other"})
+
+
+async def test_an_app_shows_no_definition_that_its_caller_may_not_read(tmp_path, autojump_clock):
+    async with marathon(tmp_path) as it:
+        await it.call("data", "POST", "apps", app("/data/web", instances=0))
+        await it.define("zebra-own", "zebra", {"environment": [{"name": "A", "value": HIDDEN}]})
+        streams = [await it.send(caller, "GET", "v2/events") for caller in ("data", "reader")]
+        await it.aws("admin", "UpdateService", service="data--web", taskDefinition="zebra-own")
+        assert HIDDEN in json.dumps(await it.call("reader", "GET", "apps"))
+        assert (await it.call("unread", "GET", "apps"))["apps"] == []
+        for path in ("apps", "groups", "apps/data/*"):
+            assert HIDDEN not in json.dumps(await it.call("data", "GET", path))
+        for method, body in (("GET", None), ("PATCH", {"mem": 9})):
+            with pytest.raises(Refused, match=r"403 .*may not read the task definition zebra-own"):
+                await it.call("data", method, "apps/data/web?force=true", body)
+
+        # Scaling stores what runs as a version. Neither that nor a rollback may show it later.
+        version = (await it.call("admin", "PUT", "apps/data/web?force=true", {"instances": 1}))["version"]
+        stuck = await it.call("admin", "PUT", "apps/data/web?force=true", {"env": {}, "mem": 9999})
+        assert (await it.call("data", "GET", "apps/data/web"))["app"]["mem"] == 9999
+        for method, path, body in (
+            ("GET", f"apps/data/web/versions/{version}", None),
+            ("GET", f"groups/data/versions/{version}", None),
+            ("PUT", "apps/data/web?force=true", {"version": version}),
+            ("PUT", "groups/data?force=true", {"version": version}),
+            ("DELETE", f"deployments/{stuck['deploymentId']}", None),
+        ):
+            with pytest.raises(Refused, match=r"403 .*may not read the task definition zebra-own"):
+                await it.call("data", method, path, body)
+        assert [HIDDEN in await read(reply) for reply in streams] == [False, True]
+
+
+async def test_a_tenant_cannot_take_the_service_port_of_an_app_that_it_does_not_see(tmp_path, autojump_clock):
+    async with marathon(tmp_path) as it:
+        for id in ("/data/blue", "/data/green"):
+            await it.call("data", "POST", "apps", app(id, ports=[9000]))
+        with pytest.raises(Refused, match=r"409 .*service port 9000 of /zebra/a is in use"):
+            await it.call("zebra", "POST", "apps", app("/zebra/a", ports=[9000]))
+        await it.call("admin", "POST", "apps", app("/own", ports=[9000]))
+        await it.call("data", "PUT", "apps/data/blue?force=true", {"cmd": "it keeps its own"})
+
+
+async def test_nor_does_the_console_show_the_command_of_such_a_definition(tmp_path, autojump_clock):
+    async with marathon(tmp_path) as it:
+        await it.define("run-script", container={"command": [HIDDEN]})
+        task = await it.run("admin", "run-script", tags=[{"key": "synod:team", "value": "data"}])
+        for caller in ("data", "reader"):
+            reply = await it.app.respond(
+                signed_by(
+                    caller, "synod", AWSRequest("GET", f"{CONSOLE_TASK}?cluster={CLUSTER}&id={task.id}")
+                )
+            )
+            assert (reply.status, HIDDEN.encode() in reply.body) == (200, caller == "reader")

@@ -14,7 +14,7 @@ SHOP = {
     "id": "shop",
     "groups": [
         {"id": "data", "apps": [DB]},
-        {"id": "front", "dependencies": ["data"], "apps": [app("web", instances=2)]},
+        {"id": "front", "dependencies": ["../data"], "apps": [app("web", instances=2)]},
     ],
 }
 WEB = "/shop/front/web"
@@ -111,6 +111,7 @@ async def test_an_invalid_group_changes_nothing(tmp_path, autojump_clock):
             ({"apps": [app("a"), app("b", constraints=[["x", "UNIQUE"]])]}, r"/apps\(1\)/constraints\(0\)"),
             ({"apps": [app("a"), app("a/b")]}, "409 /g/a cannot be both"),
             ({"id": "taken"}, "409 /taken cannot be both"),
+            ({"groups": [{"id": "a", "dependencies": ["b"]}]}, "422 .* /g/a/b is inside the group itself"),
             ({"pods": [{}]}, "422 .* /pods"),
             (deep, "422 .* at most 10 levels"),
         ):
