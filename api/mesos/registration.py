@@ -10,7 +10,9 @@ from functools import lru_cache
 from api.auth.policy.charging import Payer
 from api.mesos.wire import ID_CHARACTERS_MAX, Invalid, Message, dumps, parse, value_of
 from cluster.kinds import NAME, Kind
+from cluster.mesos_paths import marathon_id
 from cluster.records.frameworks import Framework
+from cluster.records.tasks import TAKEN_IN
 from cluster.state import ClusterState
 
 FRAMEWORKS_MAX = 1_000
@@ -92,6 +94,9 @@ def registered(
     at = frameworks.get(framework)
     if at.record.removed_at is not None if at else _ISSUED.fullmatch(info.id):
         raise Refused(REMOVED)
+    # Its tasks would be placed without a charge, or their sandboxes taken for those of apps.
+    if framework in (TAKEN_IN, marathon_id(cluster)):
+        raise Refused(f"The id {framework} is reserved")
     if at is None and len(frameworks) >= FRAMEWORKS_MAX:
         raise Refused(f"Cluster {cluster} has {FRAMEWORKS_MAX} frameworks, which is the limit")
     own = (each for each in frameworks.values() if each.record.team == payer.team)

@@ -15,10 +15,12 @@ from api.mesos.outbox import REPEAT_S, Outboxes
 from api.mesos.wire import Message, dumps, event
 from cluster import keys
 from cluster.kinds import Kind
+from cluster.mesos_paths import marathon_id
 from cluster.offers import frameworks
 from cluster.offers.tasks import abandoning, stopping
 from cluster.records import ContainerStatus, HealthStatus, LastStatus, StopCode
 from cluster.records.frameworks import Notice, Subscription
+from cluster.records.tasks import TAKEN_IN
 from journal.offers import Delete, Offer
 from tests.api.mesos.world import C, F, World
 from tests.support.api.mesos import executor_info, states, statuses, task_info, value
@@ -286,6 +288,9 @@ def test_which_frameworks_may_subscribe(monkeypatch):
     issued = registration.new_id(world.rng)
     with pytest.raises(registration.Refused, match="has been removed"):
         world.subscribe(framework=issued, id=value(issued))
+    for reserved in (TAKEN_IN, marathon_id(C)):
+        with pytest.raises(registration.Refused, match="is reserved"):
+            world.subscribe(framework=reserved, id=value(reserved))
     world.subscribe(framework="from-mesos-0001", id=value("from-mesos-0001"))
     world.payer = Payer("data", confined=True)
     with pytest.raises(registration.Refused, match="another team's"):
