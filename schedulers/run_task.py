@@ -36,7 +36,7 @@ from journal.errors import JournalError
 from journal.offers import Offer, Reason, Rejected, Verdict
 from journal.types import Revision
 from schedulers.placement import Plan, Refusal, Request, need_of
-from schedulers.placement.offered import place_over_offers
+from schedulers.placement.offered import place_over_offers, with_rescinds
 
 ROUNDS_MAX = 100
 TASK_ID_BITS = 128
@@ -282,19 +282,21 @@ async def _offer(
     )
     # A task's id is never offered twice: an offer whose verdict is unknown may still place it.
     tasks = [(f"{rng.getrandbits(TASK_ID_BITS):032x}", instance) for instance in plan.placements]
-    batch = [
+    placing = [
         offers.place(request.cluster, instance, task_id, task, at=plan.at, alone=plan.alone)
         for task_id, instance in tasks
     ]
-    for instance, rescinds in plan.rescinds.items():
-        first = plan.placements.index(instance)
-        batch[first] = offers.together(*rescinds, batch[first], label=batch[first].label)
-    parts = [[one] for one in tasks]
+    groups = [[one] for one in tasks]
     if request.gang:
-        batch = [offers.together(*batch, label=f"run-task: place {len(tasks)} together")]
-        parts = [tasks]
+        placing = [offers.together(*placing, label=f"run-task: place {len(tasks)} together")]
+        groups = [tasks]
     if plan.volumes:
-        batch = [offers.together(offer, *plan.volumes) for offer in batch]
+        placing = [offers.together(offer, *plan.volumes) for offer in placing]
+    batch, parts, rescinds = list[Offer](), list[list[tuple[str, str]]](), dict(plan.rescinds)
+    for group, offer in zip(groups, placing, strict=True):
+        steps = with_rescinds([it for _, instance in group for it in rescinds.pop(instance, ())], offer)
+        batch += steps
+        parts += [[] for _ in steps[1:]] + [group]
     newest = 0
     for part, verdict in zip(parts, await _verdicts(journal, batch), strict=True):
         if isinstance(verdict, int):

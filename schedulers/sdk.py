@@ -38,7 +38,7 @@ from journal.errors import JournalError
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.placement import Request
-from schedulers.placement.offered import place_over_offers, rescinds
+from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
 from schedulers.service.bounds import SHORT_RUN_S, backoff_s
 from schedulers.service.view import FAILURES
 
@@ -155,18 +155,23 @@ class Scheduler:
             freeing = rescinds(self.state, self.cluster, on, need, self._wall()) if refusal else ()
             if view is None or (refusal is not None and not freeing):
                 return f"instance {on} {refusal.reason if refusal else 'is not registered'}"
-            return await self._offer(
-                slot, definition, on, judge.alone, (*freeing, *judge.volume_conditions(self.cluster, on))
-            )
+            volumes = judge.volume_conditions(self.cluster, on)
+            return await self._offer(slot, definition, on, judge.alone, volumes, freeing)
         request = Request(cluster=self.cluster, need=need, strategy=tuple(strategy))
         plan = place_over_offers(self.state, request, self._rng, self._wall())
         if not plan.placements:
             return plan.why
-        first = (*plan.rescinds.get(plan.placements[0], ()), *plan.volumes)
-        return await self._offer(slot, definition, plan.placements[0], plan.alone, first)
+        freeing = plan.rescinds.get(plan.placements[0], ())
+        return await self._offer(slot, definition, plan.placements[0], plan.alone, plan.volumes, freeing)
 
     async def _offer(
-        self, slot: str, definition: TaskDefinition, instance: str, alone: bool, first: Sequence[Offer]
+        self,
+        slot: str,
+        definition: TaskDefinition,
+        instance: str,
+        alone: bool,
+        volumes: Sequence[Offer],
+        freeing: Sequence[Offer],
     ) -> str:
         at = self.state.slots(self.cluster, self.name).get(slot)
         before = self.state.task(self.cluster, at.record.task) if at else None
@@ -186,9 +191,9 @@ class Scheduler:
             at=self.state.revision,
             alone=alone,
         )
-        offer = offers.together(*first, offer, label=offer.label)
         try:
-            await self._feed.reached(await self.journal.offer(offer))
+            for each in with_rescinds(freeing, offers.together(*volumes, offer, label=offer.label)):
+                await self._feed.reached(await self.journal.offer(each))
         except OfferRejected as rejected:
             await self._feed.reached(rejected.receipt.revision)
             return str(rejected)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -46,7 +46,7 @@ from cluster.records import (
 from cluster.state import ClusterState
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
-from schedulers.placement.offered import place_over_offers, rescinds
+from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
 
 COUNT_MAX = 10
 STRATEGIES_MAX = 5
@@ -110,10 +110,10 @@ async def run_task(call: Call) -> Mapping[str, Any]:
     digest = _digest(call)
     ids = _ids(call, cluster, count, token)
 
-    def decide(state: ClusterState) -> tuple[Offer | None, Outcome]:
+    def decide(state: ClusterState) -> tuple[list[Offer], Outcome]:
         known = state.token(cluster, token) if token is not None else None
         if known is not None:
-            return None, _repeated(call, cluster, known.record, digest)
+            return [], _repeated(call, cluster, known.record, digest)
         definition, task = wanted_task(call, state)
         need = _need(definition, task, constraints)
         request = Request(cluster=cluster, need=need, count=count, strategy=strategy)
@@ -121,9 +121,8 @@ async def run_task(call: Call) -> Mapping[str, Any]:
             plan = place_over_offers(state, request, call.api.rng, call.now())
         outcome = Outcome(tuple(ids[: len(plan.placements)]), _failures(plan) if plan.unplaced else ())
         if not outcome.tasks:
-            return None, outcome
-        parts = [each for freeing in plan.rescinds.values() for each in freeing]
-        parts += [
+            return [], outcome
+        parts = [
             offers.place(cluster, instance, task_id, task, at=state.revision, by="RunTask", alone=plan.alone)
             for instance, task_id in zip(plan.placements, ids, strict=False)
         ]
@@ -132,9 +131,10 @@ async def run_task(call: Call) -> Mapping[str, Any]:
                 request=digest, tasks=outcome.tasks, failures=outcome.failures, created_at=call.now()
             )
             parts.append(offers.claim_token(cluster, token, record))
-        return offers.together(*parts, *plan.volumes, label=f"RunTask: place {len(outcome.tasks)}"), outcome
+        placing = offers.together(*parts, *plan.volumes, label=f"RunTask: place {len(outcome.tasks)}")
+        return with_rescinds([it for each in plan.rescinds.values() for it in each], placing), outcome
 
-    return _answer(call, cluster, await call.change(decide))
+    return _answer(call, cluster, await _place(call, decide))
 
 
 def _failures(plan: Plan) -> tuple[TokenFailure, ...]:
@@ -187,7 +187,7 @@ async def start_task(call: Call) -> Mapping[str, Any]:
     named = call.limited("containerInstances", COUNT_MAX)
     ids = [call.new_id() for _ in named]
 
-    def decide(state: ClusterState) -> tuple[Offer | None, Outcome]:
+    def decide(state: ClusterState) -> tuple[list[Offer], Outcome]:
         definition, task = wanted_task(call, state)
         need = _need(definition, task)
         judge, failures = Judge(state, need), []
@@ -211,21 +211,36 @@ async def start_task(call: Call) -> Mapping[str, Any]:
                 placed[view.id] = task_id
         outcome = Outcome(tuple(placed.values()), tuple(failures))
         if not placed:
-            return None, outcome
-        parts = [each for instance in placed for each in freeing.get(instance, ())]
-        parts += [
+            return [], outcome
+        parts = [
             offers.place(
                 cluster, instance, task_id, task, at=state.revision, by="StartTask", alone=judge.alone
             )
             for instance, task_id in placed.items()
         ]
         volumes = judge.volume_conditions(cluster, next(iter(placed)))
-        return offers.together(*parts, *volumes, label=f"StartTask: place {len(placed)}"), outcome
+        placing = offers.together(*parts, *volumes, label=f"StartTask: place {len(placed)}")
+        return with_rescinds([it for each in placed for it in freeing.get(each, ())], placing), outcome
 
-    return _answer(call, cluster, await call.change(decide))
+    return _answer(call, cluster, await _place(call, decide))
 
 
 # -- what both share ------------------------------------------------------------------
+
+
+async def _place(call: Call, decide: Callable[[ClusterState], tuple[list[Offer], Outcome]]) -> Outcome:
+    """Make the offer that ``decide`` returns. Of several, make those that free room, and ask again."""
+
+    def once(state: ClusterState) -> tuple[Offer | None, tuple[list[Offer], Outcome]]:
+        steps, outcome = decide(state)
+        return steps[0] if len(steps) == 1 else None, (steps[:-1], outcome)
+
+    while True:
+        freeing, outcome = await call.change(once)
+        if not freeing:
+            return outcome
+        await call.api.journal.offer_many(freeing)
+        await call.api.live.latest()
 
 
 def _need(definition: TaskDefinition, task: Task, constraints: tuple[PlacementConstraint, ...] = ()) -> Need:

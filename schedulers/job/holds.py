@@ -132,9 +132,13 @@ class Holds(Source):
     def is_overdue(self, demand: Demand) -> bool:
         return self._now >= demand.waiting_since + HOLD_AFTER_S
 
+    def is_patient(self, demand: Demand) -> bool:
+        """Say whether no task may be stopped for a demand yet."""
+        return self._now < demand.waiting_since + demand.patience_s
+
     def may_preempt(self, demand: Demand) -> bool:
         """Say whether a search for victims, or for holds to take over, is worth making."""
-        if self._now < demand.waiting_since + demand.patience_s:
+        if self.is_patient(demand):
             return False
         exposed = self._exposed
         if exposed.lowest_of_team.get(demand.team, inf) < demand.priority or any(self._outranked(demand)):
@@ -145,10 +149,8 @@ class Holds(Source):
         priority = mine.priority(demand.priority)
         if exposed.largest_share and (mine.covers(demand.charge) or min(exposed.largest_share) < priority):
             return True
-        is_patient = self._now < demand.waiting_since + FAIRNESS_AFTER_S
-        return not is_patient and mine.plus(demand.charge).weighted <= exposed.largest_share.get(
-            priority, -1.0
-        )
+        for_fairness = self._now >= demand.waiting_since + FAIRNESS_AFTER_S
+        return for_fairness and mine.plus(demand.charge).weighted <= exposed.largest_share.get(priority, -1.0)
 
     def preempt(self, demand: Demand, source: Source) -> bool:
         """Make room for a demand's next task or gang, if that can be done."""

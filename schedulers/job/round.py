@@ -398,7 +398,7 @@ class Round:
             and holds.is_overdue(demand)
             and may_block_team(self.state, self.backlog.cluster, demand)
         ):
-            if self._search(lane, holds.recall):
+            if not holds.is_patient(demand) and self._search(lane, holds.recall):
                 self._given[demand] += demand.unit
                 self._end_turn(lane, turns)
                 return holds.has_space()

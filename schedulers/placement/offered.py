@@ -1,21 +1,25 @@
 """Placing in room that is only offered to a Mesos framework. PURE.
 
 A scheduler that does not wait in the job scheduler's order would have taken that room had it been free. So
-where nothing else fits, the offer that places its task rescinds the resource offer.
+where nothing else fits, the offer that places its task rescinds the resource offer; or, if that would be too
+large for the journal, offers just before it do.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from cluster.feasible import Judge, Need
+from cluster.offers import together
 from cluster.offers.resource_offers import is_stale, rescind
+from cluster.offers.size import fitting, size_of
 from cluster.records.shares import Hold
 from cluster.state import ClusterState
 from cluster.state.planned import PlannedState
+from journal.limits import Limits
 from journal.offers import Offer
 from schedulers.placement.place import Plan, Request, place
 
@@ -52,6 +56,22 @@ def rescinds(
         names.append(largest[0])
         planned.take(instance, largest[1].each, -1)
     return tuple(rescind(state, cluster, instance, name, now) for name in names)
+
+
+def with_rescinds(freeing: Sequence[Offer], placing: Offer) -> list[Offer]:
+    """Return the offers to make, in order. The last one places; it is the only one unless that is too large.
+
+    If it overtakes the others, or somebody takes the room in between, it is rejected like any conflict.
+    """
+    if not freeing or size_of(placing)[0] > Limits().offer_operations_max:  # no room would help that one
+        return [placing]
+    if len(fitting([placing, *freeing])) > len(freeing):
+        return [together(*freeing, placing, label=placing.label)]
+    ahead = []
+    while some := fitting(freeing):
+        ahead.append(together(*some, label=f"rescind {len(some)} offers for {placing.label}"))
+        freeing = freeing[len(some) :]
+    return [*ahead, placing]
 
 
 def _yielding(state: ClusterState, cluster: str, instance: str, now: float) -> Iterator[tuple[str, Hold]]:

@@ -74,7 +74,7 @@ class Plan:
     volumes: tuple[Offer, ...] = ()
     """For tasks with pinned volumes: what every offer of these placements includes (``offers.together``)."""
     rescinds: Mapping[str, tuple[Offer, ...]] = field(default_factory=dict)
-    """Only from ``place_over_offers``: by instance, what the offer of its first task includes."""
+    """Only from ``place_over_offers``: by instance, what its first task needs (``with_rescinds``)."""
 
     @property
     def why(self) -> str:

@@ -14,6 +14,7 @@ from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState
 from schedulers.losses import GRACE_S_DEFAULT, Losses
+from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import STARTS_MAX, reconcile
@@ -86,7 +87,7 @@ class ServiceController(Controller):
         if step.why:
             self._waiting.add(key)
         wake_at = min(step.wake_at or inf, context.now + self._next_loss_at - monotonic)
-        return Result([] if step.empty else [offer_of(step)], wake_at)
+        return Result([] if step.empty else with_rescinds(step.rescinds, offer_of(step)), wake_at)
 
 
 def _services(state: ClusterState, cluster: str) -> list[Key]:

@@ -15,7 +15,7 @@ from schedulers.service.reconcile import Step, Stop
 
 
 def offer_of(step: Step) -> Offer:
-    """Return the offer of a step that is not empty."""
+    """Return the offer of a step that is not empty, without its ``rescinds``."""
     assert not step.empty, f"service {step.before.name}: there is nothing to offer"
     cluster, name = step.cluster, step.before.name
     assert step.before.desired is not None

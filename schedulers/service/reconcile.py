@@ -75,7 +75,9 @@ class Step:
     volumes: tuple[Offer, ...] = ()
     """The conditions on pinned volumes that ``starts`` need, and the records of those that get a home."""
     releases: tuple[Offer, ...] = ()
-    """Of the holds whose room ``starts`` take."""
+    """Of the service's own holds whose room ``starts`` take."""
+    rescinds: tuple[Offer, ...] = ()
+    """Of the resource offers whose room ``starts`` take."""
     now: float = 0.0
     wake_at: float | None = None
     """When to ask again though nothing changed (seconds since the epoch)."""
@@ -108,6 +110,7 @@ class _Making:
     abandoned: list[Stop] = field(default_factory=list)
     volumes: list[Offer] = field(default_factory=list)
     releases: list[Offer] = field(default_factory=list)
+    rescinds: list[Offer] = field(default_factory=list)
     wake_at: float | None = None
     why: str = ""
 
@@ -208,6 +211,7 @@ def _step(making: _Making) -> Step:
         abandoned=tuple(making.abandoned),
         volumes=tuple(making.volumes),
         releases=tuple(making.releases),
+        rescinds=tuple(making.rescinds),
         now=making.now,
         wake_at=making.wake_at,
         why=making.why,
@@ -407,7 +411,7 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
             break
         making.starts.append(_new(making, deployment, definition, instance, chosen.alone))
         making.volumes = list(chosen.volumes)
-        making.releases += [it for it in chosen.rescinds.get(instance, ()) if it not in making.releases]
+        making.rescinds += [it for it in chosen.rescinds.get(instance, ()) if it not in making.rescinds]
         if held.get(instance):
             making.releases.append(release_hold(making.state, making.cluster, instance, held[instance].pop()))
     unplaced = count - len(chosen.instances)
@@ -554,7 +558,7 @@ def _start_on(making: _Making, deployment: Deployment, instances: Sequence[str])
             refused.append(why)
         elif not _awaits_first_task(making, deployment, definition, instance):
             making.starts.append(_new(making, deployment, definition, instance, alone=False))
-            making.releases += freeing
+            making.rescinds += freeing
             making.volumes += placing.volume_conditions(*asked, instance)
     if refused:
         _unable(making, refused[0])

@@ -1,6 +1,7 @@
 """Frameworks beside other work: rescinding, and preemption both ways."""
 
 import random
+from itertools import pairwise
 from math import inf
 from types import SimpleNamespace
 
@@ -8,14 +9,19 @@ import pytest
 
 from cluster import offers
 from cluster.feasible import need_of
-from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S
+from cluster.offers.resource_offers import SAFE_FOR_S, SLOW_SAFE_FOR_S, make_offer
 from cluster.records import SchedulingStrategy, task_of
+from cluster.records.frameworks import FRAMEWORK
+from cluster.records.shares import Hold
+from journal.client import OffersUnresolved
+from journal.errors import OfferInvalid
 from schedulers.job.appetite import PREEMPT_AGAIN_S
 from schedulers.job.holds import HOLD_AFTER_S
 from schedulers.placement import Request
 from schedulers.placement.offered import place_over_offers
 from schedulers.run_task import RunRequest, run_tasks
 from schedulers.service.controller import ServiceController
+from scripts.replay.virtual import Copy
 from tests.support.schedulers.frameworks import MesosWorld, serve
 from tests.support.schedulers.jobs import SLOT, C
 
@@ -170,20 +176,71 @@ def test_a_plan_takes_offered_room_only_where_nothing_else_fits():
     assert not hoarder.offers
 
 
-@pytest.mark.parametrize("gang", [False, True])
-async def test_run_tasks_rescinds_in_its_placing_offer(gang):
-    world, hoarder = hoarded(2, 2)
+def sliced(machines, slices):
+    """Return a world whose machines, of one slot each, are on offer in so many slices."""
+    world = MesosWorld(*[1] * machines)
+    world.copies = []
+    for name in (f"f{number}" for number in range(slices)):
+        world.framework(name, answer_s=inf)
+        hold = Hold(
+            claimant=FRAMEWORK + name,
+            cpu=SLOT // slices,
+            memory=32,
+            taken_at=world.now,
+            held_until=world.now + 60,
+        )
+        for instance in world.state.instance_ids(C):
+            world.must(make_offer(C, instance, name, hold, at=world.state.revision))
+    return world
 
+
+@pytest.mark.parametrize("strategy", SchedulingStrategy)
+def test_a_services_step_needs_more_offers_rescinded_than_one_commit_can_take(strategy):
+    world = sliced(32, 8)
+    serve(world, 32, scheduling_strategy=strategy)
+    copy = Copy(world, ServiceController())
+    copy.submit(it for it in copy.decide() if "service" in it[0].label)
+    assert (len(world.running()), len(world.holds())) == (32, 0)
+
+
+async def run_in(world, **request):
     async def offer_many(batch):
-        return [world.offer(it) for it in batch]
+        verdicts = []
+        for offer in batch:
+            try:
+                verdicts.append(world.offer(offer))
+            except OfferInvalid as error:
+                raise OffersUnresolved([*verdicts, error]) from error
+        return verdicts
 
     async def reached(_revision):
         return world.state
 
     both = SimpleNamespace(offer_many=offer_many, reached=reached, state=world.state)
-    request = RunRequest(definition=hoarder.definition, cluster=C, count=4, gang=gang)
-    result = await run_tasks(both, both, request, rng=world.rng, wall=lambda: world.now)
+    request = RunRequest(definition=world.state.definition(world.define()).record, cluster=C, **request)
+    return await run_tasks(both, both, request, rng=world.rng, wall=lambda: world.now)
+
+
+@pytest.mark.parametrize("gang", [False, True])
+async def test_run_tasks_rescinds_in_its_placing_offer(gang):
+    world, hoarder = hoarded(2, 2)
+    result = await run_in(world, count=4, gang=gang)
     assert (len(result.placed), result.conflicts) == (4, 0) and not hoarder.offers
+    assert not any(it.label.startswith("rescind") for it in world.commits)
+
+
+@pytest.mark.parametrize(("count", "slices", "gang"), [(100, 1, True), (30, 16, True), (2, 256, False)])
+async def test_run_tasks_needs_more_offers_rescinded_than_one_commit_can_take(count, slices, gang):
+    world = sliced(count, slices)
+    result = await run_in(world, count=count, gang=gang)
+    assert (len(result.placed), result.conflicts) == (count, 0) and not world.holds()
+    assert len({it.revision for it in result.placed}) == (1 if gang else count)
+
+
+async def test_nothing_is_rescinded_for_a_gang_that_is_too_large_for_the_journal():
+    world, hoarder = hoarded(300)
+    result = await run_in(world, count=300, gang=True)
+    assert len(result.failures) == 300 and len(hoarder.offers) == 1
 
 
 @pytest.mark.parametrize("teams", [("", ""), ("a", "b")])
@@ -235,6 +292,22 @@ def test_an_idle_framework_preempts_once_and_ever_more_rarely_if_it_keeps_revivi
         client.revive()
         world.run(10)
     assert len(world.preempted()) == 4 and world.by_team() == {"b": 8}
+
+
+def test_an_idle_framework_recalls_loans_ever_more_rarely_too():
+    world = MesosWorld(8)
+    world.share("a", maximum={"cpu": 2 * SLOT})
+    world.script = lambda _task: (world.rng.uniform(20, 40), 0)
+    world.submit("stream", world.step(count=9999, slots=0.25), team="a")
+    world.run(1)
+    client = world.framework("f", team="a")
+    for _ in range(35):
+        client.revive()
+        world.run(20)
+    times = sorted({it.task.stopping_at for it in world.preempted()})
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert len(gaps) >= 3, gaps
+    assert all(gap >= PREEMPT_AGAIN_S[0] * 2**number for number, gap in enumerate(gaps)), gaps
 
 
 def test_a_task_is_not_preempted_for_what_its_team_is_only_offered():

@@ -77,6 +77,7 @@ class Master:
         await self.shared.here.journal.offer(
             offers.take_hold(CLUSTER, instance, name, hold, at=state.revision)
         )
+        await self.shared.app.api.live.latest()
         return f"{instance}.{name}"
 
     async def launch(self, caller, framework, task):
@@ -96,9 +97,9 @@ async def next_event(reply):
 
 
 @asynccontextmanager
-async def master(path):
+async def master(path, schedulers=0):
     async with (
-        shared_cluster(path, schedulers=0, others=OTHERS) as shared,
+        shared_cluster(path, schedulers=schedulers, others=OTHERS) as shared,
         trio.open_nursery() as nursery,
     ):
         api = shared.app.api
