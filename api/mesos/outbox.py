@@ -21,7 +21,7 @@ from api.mesos import updates
 from api.mesos.resources import held, offer_of
 from api.mesos.wire import Json, dumps, event, value_of
 from cluster import keys
-from cluster.kinds import Kind
+from cluster.kinds import Kind, digest
 from cluster.offers import frameworks
 from cluster.records.frameworks import Framework, LaunchedExecutor
 from cluster.state import ClusterState
@@ -112,8 +112,8 @@ class Outbox:
             self._notices(state, taken)
         for _ in range(min(BURST_MAX, len(self._replies))):
             self._replies_bytes -= len(self._replies[0])
-            taken.events.append(json.loads(self._replies.popleft()))
-        if not self._replies:  # or a reconciled state could come after a newer update
+            self._reply(state, at.record, json.loads(self._replies.popleft()), now, taken)
+        if not self._replies:  # or a task's refusal could follow an update of the next one with its id
             self._updates(state, at.record, now, taken)
             for task in self._pop(Kind.LAUNCHED_EXECUTOR):
                 self._executor(state, task, taken)
@@ -153,21 +153,44 @@ class Outbox:
         if offers:
             taken.events.append(event("OFFERS", offers=offers))
 
+    def _reply(
+        self, state: ClusterState, framework: Framework, reply: Json, now: float, taken: Taken
+    ) -> None:
+        """An answer to RECONCILE may have aged on its way, so it is given again, as this stream has it."""
+        status = reply.get("update", {}).get("status", {})
+        if status.get("reason") != updates.RECONCILIATION:
+            taken.events.append(reply)
+            return
+        task_id = status["task_id"]["value"]
+        if at := frameworks.launched_task(state, self.cluster, self.framework, task_id):
+            self._update(state, framework, digest(task_id), now, taken)
+            if sent := self._sent.get(digest(task_id)):  # it is repeated, even if a newer one is due
+                status = sent.update["update"]["status"]
+            else:
+                status = updates.latest(state, self.cluster, framework, at.record)
+            taken.events.append(updates.as_reconciled(status, now))
+        elif status["message"] == updates.UNKNOWN:  # otherwise its end has been acknowledged since
+            taken.events.append(reply)
+
+    def _update(self, state: ClusterState, framework: Framework, name: str, now: float, taken: Taken) -> None:
+        """Send the update of a task that is due, unless one awaits its acknowledgement."""
+        at = state.records(Kind.LAUNCHED_TASK, self.cluster, self.framework).get(name)
+        if at and (sent := self._sent.get(name)) and sent.revision == at.revision:
+            return
+        self._sent.pop(name, None)
+        if at is None or (update := updates.due(state, self.cluster, framework, at.record)) is None:
+            return
+        taken.events.append(event("UPDATE", status={"timestamp": now, **update.status}))
+        self._sent[name] = _Sent(taken.events[-1], at.revision, now + REPEAT_S)
+        agent = at.record.instance
+        if update.status.get("reason") == updates.AGENT_REMOVED and agent not in self._lost_agents:
+            self._lost_agents.add(agent)
+            taken.events.append(event("FAILURE", agent_id=value_of(agent)))
+
     def _updates(self, state: ClusterState, framework: Framework, now: float, taken: Taken) -> None:
         launched = state.records(Kind.LAUNCHED_TASK, self.cluster, self.framework)
         for name in self._pop(Kind.LAUNCHED_TASK):
-            at, sent = launched.get(name), self._sent.get(name)
-            if at and sent and sent.revision == at.revision:
-                continue
-            self._sent.pop(name, None)
-            if at is None or (update := updates.due(state, self.cluster, framework, at.record)) is None:
-                continue
-            taken.events.append(event("UPDATE", status={"timestamp": now, **update.status}))
-            self._sent[name] = _Sent(taken.events[-1], at.revision, now + REPEAT_S)
-            agent = at.record.instance
-            if update.status.get("reason") == updates.AGENT_REMOVED and agent not in self._lost_agents:
-                self._lost_agents.add(agent)
-                taken.events.append(event("FAILURE", agent_id=value_of(agent)))
+            self._update(state, framework, name, now, taken)
         for name, sent in list(islice(self._sent.items(), BURST_MAX)):
             if sent.repeat_at > now:
                 break

@@ -28,6 +28,8 @@ TERMINAL = frozenset(
     {FINISHED, FAILED, KILLED, LOST, "TASK_ERROR", "TASK_DROPPED", "TASK_GONE", "TASK_GONE_BY_OPERATOR"}
 )
 AGENT_REMOVED, PREEMPTED = "REASON_AGENT_REMOVED", "REASON_CONTAINER_PREEMPTED"
+RECONCILIATION = "REASON_RECONCILIATION"
+UNKNOWN = "Reconciliation: Task is unknown"
 
 _OF_MASTER = ((RUNNING, None), (RUNNING, True), (RUNNING, False), (KILLING, None))
 """The updates before a task's end that no executor sends, as (state, healthy)."""
@@ -99,7 +101,7 @@ def acknowledge(state: ClusterState, cluster: str, framework: str, task_id: str,
 def latest(state: ClusterState, cluster: str, framework: Framework, task: LaunchedTask) -> Json:
     """Return a task's status as its framework knows it, once it has the update that is due."""
     if update := due(state, cluster, framework, task):
-        return {name: value for name, value in update.status.items() if name not in ("uuid", "data")}
+        return _brief(update.status)
     health = {} if task.healthy is None else {"healthy": task.healthy}
     about = _about(state, cluster, task, state.task(cluster, task.task))
     return {**about, "state": task.acknowledged or STAGING, **health}
@@ -114,17 +116,23 @@ def reconciled(
         return []
     every = state.records(Kind.LAUNCHED_TASK, cluster, framework).values()
     unknown = "TASK_UNKNOWN" if "PARTITION_AWARE" in stored_info(owner.record).capabilities else LOST
-    reason, events = "REASON_RECONCILIATION", []
-    said = {"source": "SOURCE_MASTER", "reason": reason, "timestamp": now}
+    events = []
     for task_id, agent in (asked or {at.record.task_id: "" for at in every}).items():
         if at := frameworks.launched_task(state, cluster, framework, task_id):
-            status = latest(state, cluster, owner.record, at.record)
-            events.append(
-                event("UPDATE", status={**status, **said, "message": "Reconciliation: Latest task state"})
-            )
+            events.append(as_reconciled(latest(state, cluster, owner.record, at.record), now))
         else:
-            events.append(of_master(task_id, agent, unknown, reason, "Reconciliation: Task is unknown", now))
+            events.append(of_master(task_id, agent, unknown, RECONCILIATION, UNKNOWN, now))
     return events
+
+
+def as_reconciled(status: Json, now: float) -> Json:
+    """Return the UPDATE that repeats a task's status in an answer to RECONCILE."""
+    said = {"source": "SOURCE_MASTER", "reason": RECONCILIATION, "timestamp": now}
+    return event("UPDATE", status={**_brief(status), **said, "message": "Reconciliation: Latest task state"})
+
+
+def _brief(status: Json) -> Json:
+    return {name: value for name, value in status.items() if name not in ("uuid", "data")}
 
 
 def _of_executor(

@@ -238,7 +238,53 @@ def test_a_reconciled_state_never_follows_a_newer_update(monkeypatch):
     world.events()
     world.outbox.reply(updates.reconciled(world.state, C, F, {"x": "", "t": ""}, world.now))
     world.start(world.task("t"))
-    assert states(world.events())[1:] == [("t", "TASK_STAGING"), ("t", "TASK_RUNNING")]
+    assert states(world.events()) == [("x", "TASK_LOST"), *[("t", "TASK_RUNNING")] * 2]
+
+
+def reconcile_elsewhere(world, name):
+    """Return what delivers the answer that another master gives now."""
+    events = updates.reconciled(world.state, C, F, {name: ""}, world.now)
+    notice = Notice(events=tuple(map(dumps, events)))
+    number = frameworks.number(world.state, world.rng)
+    return lambda: world.must(frameworks.notify(C, F, Subscription(stream="s1"), number, notice))
+
+
+def test_another_masters_answer_to_reconcile_is_never_older_than_what_was_sent():
+    world = World()
+    unknown = reconcile_elsewhere(world, "t")
+    world.launch(task_info("t"))
+    staging = reconcile_elsewhere(world, "t")
+    world.start(world.task("t"))
+    world.drain()
+    unknown(), staging()
+    assert states(world.events()) == [("t", "TASK_RUNNING")] * 2
+
+    running, late = reconcile_elsewhere(world, "t"), reconcile_elsewhere(world, "t")
+    world.finish(world.task("t"))
+    (finished,) = statuses(world.events())
+    running()
+    assert states(world.events()) == [("t", "TASK_FINISHED")]
+    world.acknowledge(finished)
+    late()
+    assert world.events() == []  # neither running, nor lost
+
+
+def test_an_answer_to_reconcile_does_not_overtake_an_update():
+    world = World()
+    world.launch(task_info("t", executor=executor_info()), task_info("u"))
+    world.say(world.task("t"), 1, {"state": "TASK_FINISHED", "data": "cmVzdWx0"})
+    world.finish(world.task("t"))
+    reconcile_elsewhere(world, "t")()
+    update, answer = statuses(world.events())
+    assert (update.get("data"), answer["reason"]) == ("cmVzdWx0", "REASON_RECONCILIATION")
+    world.acknowledge(update)
+
+    world.start(world.task("u"))
+    world.events()
+    lose(world, world.task("u"))  # RUNNING is repeated until it is acknowledged
+    reconcile_elsewhere(world, "u")()
+    world.now += REPEAT_S
+    assert [each["state"] for each in statuses(world.events())] == ["TASK_RUNNING"] * 2
 
 
 def test_a_newer_subscription_ends_the_older_stream_and_takes_over_its_offers():
