@@ -47,6 +47,7 @@ class Ledger(Record):
     end: str = ""
     """The state of its terminal update."""
     reason: str = ""
+    """The master's ``/state`` shows the state that it begins with, where it does."""
     started_at: float | None = None
     stopped_at: float | None = None
 
@@ -99,7 +100,8 @@ def ended(ledger: Ledger, ending: Ending, task: str, ids: dict[str, str], wall: 
         "uuid": uuid,
     }
     update = Pending(uuid=uuid, state=ending.state, status=wire.encoded(status), is_from_agent=True)
-    return _with(ledger, update, ending.message, wall)
+    reason = f"{wire.LOST}: {ending.message}" if ending.state == wire.LOST else ending.message
+    return _with(ledger, update, reason, wall)
 
 
 def _with(ledger: Ledger, update: Pending, reason: str, wall: float) -> Ledger:

@@ -186,8 +186,19 @@ def _state_of(view: TaskView) -> str:
     if view.task.abandoned:
         return updates.LOST
     if view.stopped:
-        return str(updates.end_of(view)["state"])
+        return _said_by_executor(view) or str(updates.end_of(view)["state"])
     return updates.RUNNING if view.last_status is LastStatus.RUNNING else updates.STAGING
+
+
+def _said_by_executor(view: TaskView) -> str:
+    """Return the end of a task inside an executor, with which its agent begins the reason; or ""."""
+    link, status = view.task.framework, view.status
+    if link is None or not link.executor or status is None:
+        return ""
+    if status.exit_code == 0:
+        return updates.FINISHED
+    named = ((each.reason or "").partition(":")[0] for each in status.containers)
+    return next((state for state in named if state in updates.TERMINAL), "")
 
 
 def tasks_of(framework: Json) -> list[Json]:
