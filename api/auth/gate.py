@@ -185,6 +185,16 @@ class Gate:
         finally:
             self._shares.leave(name, may_wait=may_wait)
 
+    @contextmanager
+    def share_owed(self, who: Principal) -> Iterator[float]:
+        """As ``share``, for a request that does not count against the user's rate and is never delayed."""
+        if not self._shares.enter_owed(who.label):
+            raise ApiError(errors.THROTTLED, "Rate exceeded")
+        try:
+            yield 0.0
+        finally:
+            self._shares.leave(who.label, may_wait=True)
+
 
 def _for_request(who: Principal, live: Live) -> Principal:
     return who._replace(live=live, admitted={}) if who.teams else who

@@ -38,6 +38,13 @@ class Shares:
             self._forget(now)
         return True
 
+    def enter_owed(self, caller: str) -> bool:
+        """As ``enter`` with ``may_wait``, but without a token: the caller has no choice but to send it."""
+        if self._inflight[caller, True] >= self._inflight_max:
+            return False
+        self._inflight[caller, True] += 1
+        return True
+
     def delay_s(self, caller: str) -> float:
         """Return when the token of the request that has just entered is due."""
         return max(0.0, -self._left[caller][0]) / self._per_s

@@ -167,7 +167,11 @@ class App:
                 visit = Visit(
                     api=self._api_of(who), request=request, who=who, audit=self.audit, invoke=invoke
                 )
-                with self.gate.share(who, delay_max_s=route.delay_max_s) as delay_s:
+                with (
+                    self.gate.share_owed(who)
+                    if who.key and route.is_owed(visit)
+                    else self.gate.share(who, delay_max_s=route.delay_max_s)
+                ) as delay_s:
                     if delay_s:
                         await trio.sleep(delay_s)
                     if not route.is_local and offered is None:

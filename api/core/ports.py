@@ -58,6 +58,8 @@ class Dialect:
     """How long a request above the user's rate is delayed rather than refused, if clients never retry."""
     unavailable_delay_s: float = 0.0
     """If set, every failure of the server is a 503, and is sent after this long."""
+    is_owed: Callable[[Visit], bool] = lambda _visit: False
+    """As in ``Route``."""
     streams: Callable[[], int] = lambda: 0
     """How many streams are open that have a limit of their own, and so do not count as connections."""
 
@@ -86,7 +88,12 @@ def port(app: App, dialect: Dialect) -> Respond:
         raise ApiError("NotFound", dialect.not_found, status=404)
 
     guarded = Route(
-        dialect.base, dispatch, failure=dialect.failure, takes_basic=True, delay_max_s=dialect.delay_max_s
+        dialect.base,
+        dispatch,
+        failure=dialect.failure,
+        takes_basic=True,
+        delay_max_s=dialect.delay_max_s,
+        is_owed=dialect.is_owed,
     )
     probes = replace(app, services=(), routes=())
     by_key = replace(probes, routes=[guarded])

@@ -66,6 +66,8 @@ class Route:
     """Whether an access key may come as Basic authentication, and callers without one are asked for it."""
     delay_max_s: float = 0.0
     """How long a request above the user's rate is delayed rather than refused."""
+    is_owed: Callable[[Visit], bool] = lambda _visit: False
+    """Whether a request answers what the caller was sent, and so does not count against its rate."""
 
     def fits(self, path: str) -> bool:
         return path.startswith(self.path) if self.path.endswith("/") else path == self.path

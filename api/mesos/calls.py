@@ -7,8 +7,10 @@ task, gets 202 and an event, as in Mesos.
 from __future__ import annotations
 
 import base64
+import re
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from weakref import WeakValueDictionary
@@ -24,6 +26,7 @@ from api.mesos.answers import Answer, Step
 from api.mesos.launches import Wanted
 from api.mesos.programs import Defaults
 from api.mesos.registration import Info, Refused
+from api.mesos.resources import held
 from api.mesos.streams import HEARTBEAT_S, Streams
 from api.mesos.tools import master_info
 from api.mesos.wire import Invalid, Json, Message, event, parse, value_of
@@ -37,12 +40,15 @@ from journal.http import Reply, Request
 from journal.http.recordio import frame
 from journal.offers import Offer
 
+PATH = "(?:master/)?api/v1/scheduler"
 JSON = "application/json"
 STREAM_ID = "mesos-stream-id"
 MESSAGE_BYTES_MAX = 256 * 1024
 """Of a message's data, in Base64."""
 MESSAGES_MAX = 100
 """That wait for one executor. Further ones are dropped."""
+OWED_BYTES_MAX = 64 * 1024
+"""A larger call is not read before its user's rate allows it."""
 
 _NAMES = (
     *("SUBSCRIBE", "TEARDOWN", "ACCEPT", "DECLINE", "REVIVE", "KILL", "SHUTDOWN", "ACKNOWLEDGE", "RECONCILE"),
@@ -91,6 +97,28 @@ class Scheduler:
     def __init__(self, cluster: str, streams: Streams) -> None:
         self._cluster, self._streams = cluster, streams
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+
+    def is_owed(self, visit: Visit) -> bool:
+        """Say whether a call acknowledges an update that is due, or declines an offer that stands.
+
+        Each can be done once, so there are no more such calls than the framework was sent events.
+        """
+        request, state = visit.request, visit.api.live.state
+        is_call = request.method == "POST" and re.fullmatch(f"/{PATH}", request.path)
+        if not is_call or len(request.body) > OWED_BYTES_MAX:
+            return False
+        with suppress(Invalid, ApiError):
+            _check_formats(request)
+            call = parse(request.body)
+            kind, framework = call.choice("type", _TYPES), call.id("framework_id")
+            body, where = call.part(kind.lower()), (state, self._cluster, framework)
+            self._subscribed(visit, framework)
+            if kind == "ACKNOWLEDGE":
+                return updates.acknowledge(*where, body.id("task_id"), body.text("uuid")) is not None
+            if kind == "DECLINE" or (kind == "ACCEPT" and not body.has("operations")):
+                answers.refuse_s_of(body)  # a call that is refused could be repeated for ever
+                return any(held(*where, offer_id) for offer_id in body.ids("offer_ids"))
+        return False
 
     async def respond(self, visit: Visit) -> Reply:
         _check_formats(visit.request)

@@ -7,7 +7,7 @@ import trio
 from api.core.ports import Dialect
 from api.main import Process
 from api.mesos import files, tools
-from api.mesos.calls import Scheduler
+from api.mesos.calls import PATH, Scheduler
 from api.mesos.streams import Streams
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterNotFound, find_cluster
@@ -17,10 +17,11 @@ UNAVAILABLE_DELAY_S = 1.0
 
 
 def dialect(cluster: str, streams: Streams) -> Dialect:
+    scheduler = Scheduler(cluster, streams)
     return Dialect(
         name="mesos",
         calls=[
-            ("POST", "(?:master/)?api/v1/scheduler", Scheduler(cluster, streams).respond),
+            ("POST", PATH, scheduler.respond),
             *tools.calls(cluster),
             *files.calls(cluster),
         ],
@@ -29,6 +30,7 @@ def dialect(cluster: str, streams: Streams) -> Dialect:
         reads_latest=False,
         delay_max_s=5.0,  # a framework ends at its first 429, and waits 10 s for a response
         unavailable_delay_s=UNAVAILABLE_DELAY_S,
+        is_owed=scheduler.is_owed,
         streams=lambda: streams.count,
     )
 

@@ -7,12 +7,13 @@ from dataclasses import replace
 import pytest
 import trio
 
+from api.auth.limits import Shares
 from api.mesos import calls, streams, tools
 from api.mesos.main import UNAVAILABLE_DELAY_S
 from cluster.offers import frameworks
 from journal.errors import JournalError
 from tests.agent.world import CLUSTER
-from tests.support.api.mesos import accept, task_info, value
+from tests.support.api.mesos import accept, statuses, task_info, value
 from tests.support.api.mesos_master import DOCKER, OTHERS, master, next_event
 
 CALLERS = ("unsigned", "stranger", *OTHERS, "zebra", "owner", "data", "admin")
@@ -151,6 +152,26 @@ async def test_whatever_keeps_a_master_from_the_journal_is_a_late_503(
         began = trio.current_time()
         assert (await it.try_subscribe("admin")).status == 503
         assert trio.current_time() - began >= UNAVAILABLE_DELAY_S
+
+
+async def test_answers_that_a_framework_owes_do_not_count_against_its_users_rate(tmp_path, autojump_clock):
+    async with master(tmp_path) as it:
+        framework = await it.subscribe("admin")
+        await it.shared.define("f")
+        assert await it.launch("admin", framework, task_info("t", "f:1")) is None
+        while not (sent := statuses([await next_event(framework[1])])):
+            pass
+        answers = [
+            ("ACKNOWLEDGE", {name: sent[0][name] for name in ("agent_id", "task_id", "uuid")}),
+            ("DECLINE", {"offer_ids": [value(await it.hold(framework))]}),
+            ("ACCEPT", {"offer_ids": [value(await it.hold(framework))]}),
+        ]
+        launching = accept([await it.hold(framework)], [task_info("u", "f:1")])
+        it.shared.app.gate._shares = Shares(0.001, 1, 64)
+        assert [(await it.call("admin", framework, "REVIVE")).status for _ in "12"] == [202, 429]
+        assert (await it.call("admin", framework, "ACCEPT", launching)).status == 429
+        for kind, body in answers:  # a repetition is not owed
+            assert [(await it.call("admin", framework, kind, body)).status for _ in "12"] == [202, 429], kind
 
 
 async def test_heartbeats_and_the_limit_of_streams(tmp_path, autojump_clock, monkeypatch):
