@@ -15,7 +15,7 @@ from api.mesos.registration import stored_info
 from api.mesos.resources import address_of, attributes_of, disk_of, ranges_of, scalars
 from api.mesos.wire import VERSION, Json
 from cluster.kinds import Kind
-from cluster.records import Claim, InstanceStatus, LastStatus
+from cluster.records import Claim, InstanceStatus, LastStatus, StopCode
 from cluster.records.frameworks import FRAMEWORK, Framework, LaunchedTask
 from cluster.state import ClusterState, InstanceView, TaskView
 
@@ -198,7 +198,9 @@ def _said_by_executor(view: TaskView) -> str:
     if status.exit_code == 0:
         return updates.FINISHED
     named = ((each.reason or "").partition(":")[0] for each in status.containers)
-    return next((state for state in named if state in updates.TERMINAL), "")
+    said = next((state for state in named if state in updates.TERMINAL), "")
+    is_preempted = said == updates.KILLED and view.task.stop_code is StopCode.TERMINATION_NOTICE
+    return updates.LOST if is_preempted else said
 
 
 def tasks_of(framework: Json) -> list[Json]:
