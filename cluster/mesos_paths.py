@@ -12,7 +12,7 @@ from cluster.records import Task
 ROOT = "/var/lib/mesos"
 LATEST = "latest"
 _PATH = re.compile(
-    r"(?:(?:/.*?)?/slaves/([^/]+))?/frameworks/([^/]+)/executors/([^/]+)/runs/([^/]+)(/.*)?", re.DOTALL
+    r"(?:(?:/.*?)??/slaves/([^/]+))??/frameworks/([^/]+)/executors/([^/]+)/runs/([^/]+)(/.*)?", re.DOTALL
 )
 PATH_CHARACTERS_MAX = 4096
 
@@ -60,6 +60,7 @@ def parse(path: str) -> tuple[Run, list[str]] | None:
     """Return the sandbox that a path is in, and the names below it; None if it is in none.
 
     As in Mesos, what comes before ``/frameworks`` may be left out, and the container may be ``latest``.
+    The first sandbox that a path names counts: files in it may be named like another.
     """
     found = _PATH.fullmatch(path) if len(path) <= PATH_CHARACTERS_MAX and "\0" not in path else None
     if found is None:
