@@ -5,6 +5,6 @@ the runtime. ``start`` hooks it into an agent, which loads the rest with its fir
 
 * ``keeper``: the runtime of both kinds of task. ``executor``: one executor, from its start to its end.
 * ``api``: its listener. ``peers``: who may call there. ``mail``: what it sends and gets through the journal.
-* ``host``: what all of these need of the agent.
+* ``host``: what all of these need of the agent. ``stored``: a ledger on its disk.
 * Pure: ``wire`` (calls, events, environment), ``ledger`` (a task's updates), ``limits`` (time and size).
 """

@@ -27,6 +27,8 @@ LIMITS = Limits(
     keep_alive_s=float("inf"),  # pymesos loses the update that it sends on a connection that was closed
     graceful_s=1.0,
 )
+INLINE_BYTES_MAX = 16 * 1024
+"""A larger body is read in a thread, one of an executor at a time."""
 _PROCESS = re.compile(r"^/slave(\(|%28)1(\)|%29)")
 """Mesos serves each path under the name of its process, too."""
 _FOR_STRANGERS = (
@@ -75,6 +77,8 @@ class _OwnDoor(Door):
 
 
 def server_of(executor: Served, agent_id: str, log: FilteringBoundLogger) -> HttpServer:
+    reader = trio.CapacityLimiter(1)
+
     async def respond(request: Request) -> Reply:
         path = _PROCESS.sub("", request.path).removesuffix(".json")
         if path not in (API, STATE):
@@ -84,7 +88,7 @@ def server_of(executor: Served, agent_id: str, log: FilteringBoundLogger) -> Htt
         if path == STATE:
             return Reply(wire.encoded(executor.describe()).encode(), HTTPStatus.OK, JSON)
         try:
-            return await _call(executor, request, agent_id)
+            return await _call(executor, request, agent_id, reader)
         except Refused as refused:
             log.warning("executor.call_refused", reason=str(refused))
             return text(str(refused), refused.status)
@@ -92,11 +96,14 @@ def server_of(executor: Served, agent_id: str, log: FilteringBoundLogger) -> Htt
     return HttpServer(respond, log, LIMITS, door=_OwnDoor(executor.is_peer))
 
 
-async def _call(executor: Served, request: Request, agent_id: str) -> Reply:
+async def _call(executor: Served, request: Request, agent_id: str, reader: trio.CapacityLimiter) -> Reply:
     if "protobuf" in request.headers.get("content-type", "").lower():
         raise Refused(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, f"protobuf is not supported: send {JSON}")
     try:
-        call = wire.parse_call(request.body, agent_id)
+        if len(request.body) <= INLINE_BYTES_MAX:
+            call = wire.parse_call(request.body, agent_id)
+        else:
+            call = await trio.to_thread.run_sync(wire.parse_call, request.body, agent_id, limiter=reader)
     except wire.CallTooLarge as error:
         raise Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, str(error)) from None
     except wire.CallInvalid as error:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import json
 import socket
+from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -56,6 +58,23 @@ class Host:
     def write(self, task: str, note: Record) -> None:
         """Raises ``OSError``. There is no sync: what loses the note has ended the executor too."""
         put_text(str(self.folder.task_folder(task) / NOTE), json.dumps(note.to_map()))
+
+    def write_status(self, task: str, number: int, status: str) -> None:
+        """Keep an update's status beside its task's note. Raises ``OSError``."""
+        put_text(str(self._status_path(task, number)), status)
+
+    def read_status(self, task: str, number: int) -> str:
+        """Return "" if it is gone."""
+        with suppress(OSError, ValueError):
+            return self._status_path(task, number).read_text("ascii")
+        return ""
+
+    def remove_status(self, task: str, number: int) -> None:
+        with suppress(OSError):  # it goes with the task's directory
+            self._status_path(task, number).unlink()
+
+    def _status_path(self, task: str, number: int) -> Path:
+        return self.folder.task_folder(task) / f"update-{number}.json"
 
     async def address_for(self, local: LocalTask) -> str:
         """Return where an executor reaches this machine from its first instant. Raises ``Unfit``."""

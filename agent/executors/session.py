@@ -54,6 +54,8 @@ class Session:
         self._launched: dict[str, InnerTask] = {}
         """By the framework's id, which it may use again after a task's end: the latest."""
         self._events: deque[wire.Json] = deque()
+        self._waiting: dict[str, int] = {}
+        """The bytes of pending updates, by the tasks that have some."""
 
     def add(self, local: LocalTask, known: Ledger) -> InnerTask:
         """Take in a task. Of those with one id, the older must come first."""
@@ -70,6 +72,9 @@ class Session:
 
     def _note(self, task: InnerTask) -> None:
         self.live[task.local.id] = task
+        self._waiting[task.local.id] = sum(len(each.status) for each in task.ledger.pending)
+        if not task.ledger.pending:
+            del self._waiting[task.local.id]
         if task.ledger.end:
             self.ready.pop(task.local.id, None)
             if self._launched.get(task.framework.task_id) is task:
@@ -144,7 +149,7 @@ class Session:
             if not ledger.is_pending(task.ledger, update.uuid):
                 self.send(wire.acknowledged(update.task_id, update.uuid))
             return
-        waiting = sum(len(each.status) for other in self.live.values() for each in other.ledger.pending)
+        waiting = sum(self._waiting.values())
         if ledger.is_full(task.ledger, update) or waiting + len(update.status) > PENDING_BYTES_MAX:
             limit = f"{ledger.PENDING_MAX} of a task, {PENDING_BYTES_MAX} bytes of an executor"
             raise Refused(

@@ -14,6 +14,7 @@ from agent.executors import ledger, limits, wire
 from agent.executors.host import Host
 from agent.executors.ledger import Ending, Ledger
 from agent.executors.mail import Mail
+from agent.executors.stored import StoredLedger
 from cluster.records.frameworks import ExecutorEvent
 from journal.client.reach import delayed
 from journal.errors import JournalError, OfferInvalid
@@ -47,7 +48,8 @@ class InnerTask:
     ) -> None:
         """``changed`` hears of each change of the ledger; ``send`` queues an event for the executor."""
         assert local.task.framework is not None
-        self.local, self.ledger = local, known
+        self._stored = StoredLedger(host, local.id)
+        self.local, self.ledger = local, self._stored.completed(known)
         self.framework = local.task.framework
         self.info: wire.Json = {}
         """Its ``TaskInfo``, until it is launched."""
@@ -112,13 +114,13 @@ class InnerTask:
         self._is_recording = False
 
     def _write(self, new: Ledger) -> None:
-        self._host.write(self.local.id, new)
+        self._stored.write(new)
         self._set(new)
 
     def _keep(self, new: Ledger) -> None:
         """Go on even if the disk is full. The next agent then offers the same update under the same key."""
         with suppress(OSError):
-            self._host.write(self.local.id, new)
+            self._stored.write(new)
         self._set(new)
 
     def _set(self, new: Ledger) -> None:

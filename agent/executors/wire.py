@@ -11,6 +11,8 @@ Json = dict[str, Any]
 
 STATUS_BYTES_MAX = DATA_BYTES_MAX = 480 * 1024
 """Of an update as JSON, and of a message in Base64. Each must fit into one record of the journal."""
+VALUES_MAX = 500_000
+"""Commas and opening brackets in a call. Python's reader of JSON stops all threads while it builds values."""
 DEPTH_MAX = 32
 UUID_BYTES = 16
 ID_CHARACTERS_MAX = 1024
@@ -64,6 +66,8 @@ class Call:
 
 def parse_call(data: bytes, agent_id: str) -> Call:
     """Return a call, with the ids of its agent and executor in each status. Raises ``CallInvalid``."""
+    if len(data) > VALUES_MAX and sum(map(data.count, b",[{")) > VALUES_MAX:
+        raise CallTooLarge(f"the body has too many values: over {VALUES_MAX} commas and opening brackets")
     try:
         call = _object(json.loads(data), "the body")
     except CallInvalid:
@@ -99,10 +103,10 @@ def _update(value: Any, path: str, ids: Json) -> Update:
     task_id, state, uuid = _id(status, "task_id", f"{path}."), status.get("state"), status.get("uuid")
     if state not in STATES:
         raise CallInvalid(f"{path}.state: expected one of {', '.join(STATES)}, got {_shown(state)}")
+    if max(len(task_id), len(uuid) if isinstance(uuid, str) else 0) > ID_CHARACTERS_MAX:
+        raise CallInvalid(f"{path}: its task_id or uuid has over {ID_CHARACTERS_MAX} characters")
     if len(_bytes(uuid, f"{path}.uuid")) != UUID_BYTES:
         raise CallInvalid(f"{path}.uuid: expected {UUID_BYTES} bytes, got {_shown(uuid)}")
-    if max(len(task_id), len(str(uuid))) > ID_CHARACTERS_MAX:
-        raise CallInvalid(f"{path}: its task_id or uuid has over {ID_CHARACTERS_MAX} characters")
     if _is_deep(status, DEPTH_MAX):
         raise CallInvalid(f"{path}: nested more than {DEPTH_MAX} levels deep")
     given = {name: field for name, field in status.items() if field is not None}
@@ -118,10 +122,10 @@ def _update(value: Any, path: str, ids: Json) -> Update:
 
 def _message(value: Any) -> Message:
     data = _object(value, "message").get("data")
+    if isinstance(data, str) and len(data) > DATA_BYTES_MAX:
+        raise CallTooLarge(f"message.data: has {len(data)} bytes in Base64; the limit is {DATA_BYTES_MAX}")
     _bytes(data, "message.data")
     assert isinstance(data, str)
-    if len(data) > DATA_BYTES_MAX:
-        raise CallTooLarge(f"message.data: has {len(data)} bytes in Base64; the limit is {DATA_BYTES_MAX}")
     return Message(data)
 
 
