@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from api.aws.errors import ApiError
 from api.commands.session import Json, Misused, Session, validating
 from api.marathon import ids
-from api.marathon.calls import BODY_BYTES_MAX, catalog_of, deploy, planned
+from api.marathon.calls import catalog_of, deploy, divided
 from api.marathon.catalog import Catalog
 from api.marathon.change import Change
 from api.marathon.fields import Fields
@@ -20,13 +20,11 @@ from cluster.keys import check_name
 async def apply_apps(
     session: Session, *, cluster: str, documents: Mapping[str, str], team: str = "", dry_run: bool = False
 ) -> Json:
-    """Create or update apps and groups in one deployment, which replaces any that is in its way.
+    """Create or update apps and groups in as few deployments as can be. They replace any in their way.
 
     ``documents``: the JSON of each, by where it is from. Nothing is deleted, and an app without ``instances``
     keeps its count. Returns each app's and group's spec before and after.
     """
-    if sum(map(len, documents.values())) > BODY_BYTES_MAX:
-        raise Misused(f"the apps and groups have more than {BODY_BYTES_MAX} bytes of JSON")
     with validating():
         check_name(cluster, "cluster")
         try:
@@ -48,10 +46,11 @@ async def apply_apps(
 
     catalog = catalog_of(call, cluster)
     try:
-        plan = planned(call, catalog, change := ask(catalog))
+        plan, parts = divided(call, catalog, change := ask(catalog))
     except ApiError as error:
         for detail in error.fields.get("details", ()):
-            raise Misused(f"{detail['path']}: {detail['errors'][0]}", "Nothing was changed.") from None
+            where = "" if detail["path"] == "/" else f"{detail['path']}: "
+            raise Misused(where + detail["errors"][0], "Nothing was changed.") from None
         raise
     described = []
     for id, dependencies in change.groups.items():
@@ -63,7 +62,7 @@ async def apply_apps(
         described.append(_entry("app", id, spec, plan.specs.get(id, spec), change))
     if dry_run or all(each["before"] == each["after"] for each in described):
         return {"described": described}
-    plan = await deploy(call, cluster, ask, session.permissions.require_all)
+    plan = await deploy(call, cluster, ask, session.permissions.require_all, parts)
     await session.warn_no_scheduler()
     return {"described": described, "deployment": plan.id}
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qsl
 
@@ -17,6 +18,7 @@ from api.marathon import ids
 from api.marathon.catalog import Catalog
 from api.marathon.change import Change, Planned, Planner
 from api.marathon.fields import Fields
+from api.marathon.parts import divide
 from cluster.state import ClusterState
 from journal.http import Reply
 from journal.offers import Offer
@@ -33,21 +35,38 @@ def planned(call: Call[EcsArns], catalog: Catalog, change: Change) -> Planned:
     return Planner(catalog, call.now(), call.api.rng, call.api.teams.names()).plan(change)
 
 
+def divided(
+    call: Call[EcsArns], catalog: Catalog, change: Change
+) -> tuple[Planned, list[frozenset[str] | None]]:
+    """Check a change of any size, and each of its parts. Return its plan, which is not to be committed, and
+    the parts. Raises ``ApiError``."""
+    whole = planned(call, catalog, replace(change, is_unlimited=True))
+    parts = divide(catalog, change, whole)
+    for only in filter(None, parts):
+        planned(call, catalog, replace(change, only=only))
+    return whole, parts
+
+
 async def deploy(
     call: Call[EcsArns],
     cluster: str,
     ask: Callable[[Catalog], Change],
     audit: Callable[[Sequence[Need]], Awaitable[None]],
+    parts: Sequence[frozenset[str] | None] = (None,),
 ) -> Planned:
-    """Commit the change that ``ask`` returns; it is asked again after a conflict. Raises ``ApiError``."""
+    """Commit the change that ``ask`` returns; it is asked again after a conflict, and for each part.
 
-    async def decide(_state: ClusterState) -> tuple[Offer, Planned]:
+    Returns the plan of the last part. Raises ``ApiError``.
+    """
+
+    async def decide(only: frozenset[str] | None, _state: ClusterState) -> tuple[Offer, Planned]:
         catalog = catalog_of(call, cluster)
-        plan = planned(call, catalog, ask(catalog))
+        plan = planned(call, catalog, replace(ask(catalog), only=only))
         await audit(plan.needs)
         return plan.offer, plan
 
-    return await call.change(decide)
+    plans = [await call.change(partial(decide, only)) for only in parts]
+    return plans[-1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +112,8 @@ class Asked:
     def body(self) -> Fields:
         return Fields(self.json(), "")
 
-    async def deploy(self, ask: Callable[[Catalog, Change], object]) -> Planned:
-        """Commit a change, which ``ask`` fills in."""
+    async def deploy(self, ask: Callable[[Catalog, Change], object], *, divides: bool = False) -> Planned:
+        """Commit a change, which ``ask`` fills in. ``divides``: it may take several deployments."""
 
         def asked(catalog: Catalog) -> Change:
             change = Change(force=self.flag("force"))
@@ -104,7 +123,9 @@ class Asked:
         async def audit(needs: Sequence[Need]) -> None:
             self.visit.require(*needs)
 
-        return await deploy(self.call, self.cluster, asked, audit)
+        catalog = self.catalog
+        parts = divided(self.call, catalog, asked(catalog))[1] if divides else [None]
+        return await deploy(self.call, self.cluster, asked, audit, parts)
 
 
 def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

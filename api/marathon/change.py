@@ -67,6 +67,16 @@ class Change:
     needs: list[Need] = field(default_factory=list)
     team: str = ""
     """Of new apps, in place of their role."""
+    is_unlimited: bool = False
+    """It is only checked, and then divided: its offer may be too large."""
+    only: frozenset[str] | None = None
+    """The apps and groups of one part of it; None: all."""
+
+    def part(self) -> Change:
+        if self.only is None:
+            return self
+        apps = {id: spec for id, spec in self.apps.items() if id in self.only}
+        return replace(self, apps=apps, groups={id: it for id, it in self.groups.items() if id in self.only})
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,13 +125,19 @@ class Planner:
         catalog = self._catalog
         self._require(change.needs)
         self._ports.update(port for spec in change.apps.values() if spec for port in service_ports(spec))
+        change = change.part()  # only now: no part is given a service port that a later one names
         wanted = {id: spec and self._with_ports(spec, catalog.find(id)) for id, spec in change.apps.items()}
         wanted = {id: spec for id, spec in wanted.items() if self._differs(id, spec, change)}
         carried = self._unlock(wanted, change)
         require_cluster(self._state, self._cluster)
         new_groups, previous_groups = self._write_groups(change)
-        if len(wanted) + len(carried) + len(new_groups) + len(previous_groups) > CHANGED_MAX:
-            raise unprocessable("", f"a deployment changes at most {CHANGED_MAX} apps and groups")
+        count = len(wanted) + len(carried) + len(new_groups) + len(previous_groups)
+        if count > CHANGED_MAX and not change.is_unlimited:
+            advice = "send fewer at a time, or use `synod apply`"
+            if change.only:
+                advice = "these wait for each other, so apply those that others depend on first"
+            limit = f"a deployment changes at most {CHANGED_MAX} apps and groups"
+            raise unprocessable("", f"{limit}, and this one has {count}: {advice}")
         stops = [self._remove(id) for id, spec in wanted.items() if spec is None and id in catalog.apps]
         updates = [self._update(spec, change) for spec in wanted.values() if spec]
         steps = self._steps(stops, [*(it.action for it in updates), *carried], wanted, change)
@@ -243,10 +259,7 @@ class Planner:
         self, stops: list[AppAction], actions: list[AppAction], wanted: dict[str, Json | None], change: Change
     ) -> tuple[AppStep, ...]:
         catalog = self._catalog
-        specs = {id: app.spec for id, app in catalog.apps.items()} | wanted
-        apps = {id: spec["dependencies"] for id, spec in specs.items() if spec}
-        every = {id: group.dependencies for id, group in catalog.groups.items()} | change.groups
-        groups = {id: dependencies for id, dependencies in every.items() if dependencies is not None}
+        apps, groups = dependencies_after(catalog, change, wanted)
         if len(apps) > max(APPS_MAX, len(catalog.apps)):
             raise unprocessable("", f"a cluster has at most {APPS_MAX} apps")
         parents = {*groups, *(group for id in (*apps, *groups) for group in ids.ancestors(id))}
@@ -402,6 +415,16 @@ class Planner:
             )
         elif is_due:
             self._parts.append(changing(view, service))
+
+
+def dependencies_after(
+    catalog: Catalog, change: Change, wanted: dict[str, Json | None]
+) -> tuple[dict[str, list[str]], dict[str, tuple[str, ...]]]:
+    """Return those of all apps and of all groups, once a change is made."""
+    specs = {id: app.spec for id, app in catalog.apps.items()} | wanted
+    groups = {id: group.dependencies for id, group in catalog.groups.items()} | change.groups
+    apps = {id: spec["dependencies"] for id, spec in specs.items() if spec}
+    return apps, {id: dependencies for id, dependencies in groups.items() if dependencies is not None}
 
 
 def to_cancel(catalog: Catalog, deployment: AppDeployment) -> Iterator[Need]:

@@ -21,12 +21,17 @@ def read_container(app: Fields) -> Json:
     ``portDefinitions``. A service port of 0 is still to be assigned."""
     container = app.inner("container")
     docker = container.inner("docker")
-    network = _network(app, docker)
+    address = app.inner("ipAddress")
+    network = _network(app, docker, address)
     is_host = network["mode"] == HOST
     read: Json = {"networks": [network], "requirePorts": app.flag("requirePorts")}
     mappings = _mappings(container, network["mode"]) or _mappings(docker, network["mode"])
     if docker.raw("portMappings") and container.raw("portMappings"):
         docker.fail("portMappings", "they are also given as container.portMappings")
+    discovered = _discovered(address)
+    if mappings and discovered:
+        address.fail("discovery", "give either these ports or portMappings")
+    mappings += discovered
     definitions = _definitions(app, is_host=is_host)
     if is_host:
         read["portDefinitions"] = definitions
@@ -59,7 +64,7 @@ def service_ports(spec: Json) -> list[int]:
     return [port[service_port_field(port)] for port in ports_of(spec)]
 
 
-def _network(app: Fields, docker: Fields) -> Json:
+def _network(app: Fields, docker: Fields, address: Fields) -> Json:
     older = _OLD_MODES[docker.choice("network", *_OLD_MODES)]
     networks = []
     for each in app.objects("networks"):
@@ -70,9 +75,27 @@ def _network(app: Fields, docker: Fields) -> Json:
         networks.append(network)
     if len(networks) > 1:
         raise unprocessable(app.at("networks(1)"), "not supported: a task has one network")
+    if "ipAddress" in app.given:  # until Marathon 1.4, this asked for the mode container
+        if networks:
+            app.fail("ipAddress", "give either ipAddress or networks")
+        name = address.text("networkName")
+        networks = [{"mode": CONTAINER, **({"name": name} if name else {})}]
     if older and networks and networks[0]["mode"] != older:
-        docker.fail("network", f"it contradicts networks, which has the mode {networks[0]['mode']}")
+        docker.fail("network", f"it contradicts the app's network, which has the mode {networks[0]['mode']}")
     return networks[0] if networks else {"mode": older or HOST}
+
+
+def _discovered(address: Fields) -> list[Json]:
+    """Return the ports of ``ipAddress`` as port mappings."""
+    discovery = address.inner("discovery")
+    ports: list[Json] = []
+    for each in discovery.objects("ports"):
+        port = _port(each, ports)
+        ports.append({**port, "containerPort": each.integer("number", 0, 1, PORT_MAX), "hostPort": 0})
+    discovery.done()
+    address.refuse({"groups": "there are no network groups", "labels": "nothing reads a network's labels"})
+    address.done()
+    return [{**port, "servicePort": 0} for port in ports]
 
 
 def _port(fields: Fields, others: list[Json]) -> Json:

@@ -18,6 +18,24 @@ def levels(
     ``apps`` and ``groups`` have the dependencies of each. An app waits for its own and for those of its
     groups; to wait for a group is to wait for all apps in it. Raises ``ApiError`` for a cycle.
     """
+    level: dict[str, int] = {}
+    for id, waits in _sorted(apps, groups).items():
+        level[id] = max((level[other] + (other in changed) for other in waits), default=0)
+    return {id: level[id] for id in changed}
+
+
+def awaited(
+    apps: Mapping[str, Sequence[str]], groups: Mapping[str, Sequence[str]], changed: Collection[str]
+) -> dict[str, set[str]]:
+    """Return for each changed app the nearest changed apps that it waits for."""
+    nearest: dict[str, set[str]] = {}
+    for id, waits in _sorted(apps, groups).items():
+        nearest[id] = {it for other in waits for it in ([other] if other in changed else nearest[other])}
+    return {id: nearest.get(id, set()) for id in changed}
+
+
+def _sorted(apps: Mapping[str, Sequence[str]], groups: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
+    """Return what each app and group waits for; those come before it."""
     waits: defaultdict[str, set[str]] = defaultdict(set)
     for id, dependencies in apps.items():
         waits[id].update(dependencies)
@@ -29,7 +47,4 @@ def levels(
     except CycleError as error:
         cycle = " -> ".join(reversed(error.args[1]))
         raise unprocessable("/dependencies", f"they have a cycle: {cycle[:1000]}") from None
-    level: dict[str, int] = {}
-    for id in order:
-        level[id] = max((level[other] + (other in changed) for other in waits[id]), default=0)
-    return {id: level[id] for id in changed}
+    return {id: waits[id] for id in order}

@@ -86,6 +86,14 @@ def live_tasks(catalog: Catalog, app: AppView) -> list[TaskView]:
     return [view for view in app.state.service_tasks(catalog.cluster, app.view.name) if not view.stopped]
 
 
+def endpoints(catalog: Catalog, app: AppView) -> Iterator[str]:
+    """Yield a line for each service port, with where it is served: HAProxy's older bridges read these."""
+    tasks = [it for view in live_tasks(catalog, app) if (it := task(app, view))["state"] == RUNNING]
+    for index, port in enumerate(service_ports(app.spec)):
+        served = [f"{it['host']}:{number}" for it in tasks for number in it["ports"][index : index + 1]]
+        yield "\t".join([app.id[1:].replace("/", "_"), str(port), *served]) + "\n"
+
+
 def version(stored: AppVersion) -> Json:
     return {**spec_of(stored), **_versions(stored.version, stored.config_version)}
 

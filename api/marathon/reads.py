@@ -59,6 +59,9 @@ async def get_version(asked: Asked, id: str, version: str) -> Reply:
 async def list_tasks(asked: Asked, id: str | None = None) -> Reply:
     catalog = asked.catalog
     apps = catalog.visible() if id is None else [catalog.get(ids.resolve(id))]
+    accepted = asked.visit.request.headers.get("accept", "")
+    if "text/plain" in accepted and "json" not in accepted:
+        return Reply("".join(line for app in apps for line in present.endpoints(catalog, app)).encode(), 200)
     tasks = [present.task(app, view) for app in apps for view in present.live_tasks(catalog, app)]
     states = {"running": [present.RUNNING], "staging": [present.STAGING, present.STARTING]}
     statuses = [*asked.values("status"), *asked.values("status[]")]

@@ -27,7 +27,6 @@ READ_ONLY = (
 
 _UNSUPPORTED = {
     "executor": "an app runs as a command or a container",
-    "ipAddress": "use networks with the mode container",
     "readinessChecks": "a task is ready when its health check passes",
     "residency": "there are no persistent volumes; use a service with a pinned volume",
     "resourceLimits": "cpus and mem are the limits",
@@ -49,7 +48,8 @@ def read_app(value: object, base: str = ids.ROOT, path: str = "") -> Json:
     """Return the spec of an app in the group ``base``. Raises ``ApiError``."""
     app = Fields(value, path)
     app.ignore(READ_ONLY)
-    app.refuse(_UNSUPPORTED)
+    is_plain = app.raw("executor") == "//cmd"  # Marathon's name for none
+    app.refuse({name: why for name, why in _UNSUPPORTED.items() if not (is_plain and name == "executor")})
     id = app_id(app, base)
     spec: Json = {
         "id": id,
@@ -75,7 +75,7 @@ def read_app(value: object, base: str = ids.ROOT, path: str = "") -> Json:
         spec["taskKillGracePeriodSeconds"] = app.integer("taskKillGracePeriodSeconds", 0, 0, _DAY_S)
     if len(app.items("healthChecks")) > 1:
         app.fail("healthChecks(1)", "not supported: a task has one health check")
-    spec["healthChecks"] = [_health_check(each, ports_of(spec)) for each in app.objects("healthChecks")]
+    spec["healthChecks"] = [_health_check(each, spec) for each in app.objects("healthChecks")]
     app.done()
     if "cmd" in spec and "args" in spec:
         app.fail("args", "give either cmd or args")
@@ -113,6 +113,8 @@ def merged(current: Mapping[str, Any], update: Fields) -> Json:
     docker = update.inner("container").inner("docker")
     if docker.raw("network"):
         replaced.add("networks")
+    if "ipAddress" in given:
+        replaced |= {"networks", "portDefinitions", "requirePorts"}
     modes = [Fields(*item).text("mode").lower() for item in update.items("networks")]
     if any(mode != "host" for mode in modes) or docker.text("network").upper() not in ("", "HOST"):
         replaced |= {"portDefinitions", "requirePorts"}
@@ -158,8 +160,11 @@ def _fetch(app: Fields) -> list[Json]:
     if not app.raw("fetch"):
         given = (Fields({"uri": uri}, app.at(f"uris({index})")) for index, uri in enumerate(older))
     for each in given:
-        each.refuse({"cache": "every task fetches its own copy"})
-        file = {"uri": each.required("uri"), "executable": each.flag("executable"), "cache": False}
+        file = {
+            "uri": each.required("uri"),
+            "executable": each.flag("executable"),
+        }
+        file["cache"] = each.flag("cache")  # only stored: the task gets the same file
         file["extract"] = each.raw("extract") is None or each.flag("extract")
         if name := each.text("destPath") or each.text("outputFile"):
             file["destPath"] = name
@@ -169,7 +174,8 @@ def _fetch(app: Fields) -> list[Json]:
     return files
 
 
-def _health_check(check: Fields, ports: list[Json]) -> Json:
+def _health_check(check: Fields, spec: Json) -> Json:
+    ports = ports_of(spec)
     read: Json = {
         "protocol": check.choice("protocol", *PROTOCOLS),
         "gracePeriodSeconds": check.integer("gracePeriodSeconds", 300, *RANGES["startPeriod"]),
@@ -194,7 +200,10 @@ def _health_check(check: Fields, ports: list[Json]) -> Json:
     if check.raw("command") is not None:
         check.fail("command", "it needs the protocol COMMAND")
     if port := check.integer("port", 0, 0, PORT_MAX):
-        if not any(each.get("containerPort") == port for each in ports):
+        if "portDefinitions" in spec:
+            if not (spec["requirePorts"] and any(each["port"] == port for each in ports)):
+                check.fail("port", f"add {port} to portDefinitions and set requirePorts, or use portIndex")
+        elif not any(each["containerPort"] == port for each in ports):
             check.fail("port", f"no port mapping has the containerPort {port}; use portIndex")
         return {**read, "port": port}
     if index >= len(ports) or ports[index]["protocol"] != "tcp":

@@ -125,7 +125,7 @@ async def delete_group(asked: Asked, id: str) -> Reply:
         requests.require_group(catalog, ids.resolve(id))
         requests.delete_group(catalog, change, ids.resolve(id))
 
-    return started(await asked.deploy(ask))
+    return started(await asked.deploy(ask, divides=True))
 
 
 # -- deployments and the queue --------------------------------------------------------

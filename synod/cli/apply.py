@@ -119,8 +119,8 @@ def apply(
         try:
             for step in steps:
                 if step.kind in _OF_MARATHON and not dry_run and not is_deployed:
-                    apply_apps(dry_run=False)  # all in one deployment
                     is_deployed = True
+                    apply_apps(dry_run=False)  # all at once
                 name = step.name if dry_run else _do(api, step, registered, warn)
                 changes = _changes(step, registered)
                 facts = {"kind": step.kind, "name": name, "action": step.action, "source": step.source}
@@ -135,6 +135,8 @@ def apply(
                 if is_partial
                 else UNCHANGED
             )
+            if is_deployed:  # many apps take several transactions
+                error.hint = "Some of the apps may have been changed. Apply the same files again to continue."
             raise
     emit(as_json, document, "" if any(step.action != KEEP for step in steps) else "nothing to change")
 

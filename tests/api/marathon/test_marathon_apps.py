@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -312,3 +313,11 @@ async def test_a_later_service_of_the_same_name_is_no_app_though_no_scheduler_ra
         await m.here.journal.offer(changing(view, replace(view.service, created_at=1e6)))
         assert (await m("GET", "apps"))["apps"] == [] == await m.settled()
         assert (await m.service("web")).status == "ACTIVE"
+
+
+async def test_tasks_are_text_only_for_a_client_that_takes_no_json(tmp_path, autojump_clock):
+    async with serving(tmp_path) as m:
+        await m("POST", "apps", app("/shop/web", ports=[80], healthChecks=[{}]))
+        await m.settled()
+        assert (await m.open("GET", "tasks", accept="text/plain")).body == b"shop_web\t80\n"
+        assert json.loads((await m.open("GET", "tasks", accept="application/json, text/plain")).body)["tasks"]

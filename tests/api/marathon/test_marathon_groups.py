@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from api.aws.errors import ApiError
+from api.marathon import change
 from api.marathon.order import levels
+from cluster.kinds import Kind
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import Refused, app, serving
+from tests.support.api.tenants import Refused as CommandRefused
+from tests.support.api.tenants import shared_cluster
 
 DB = app("db", healthChecks=[{"protocol": "TCP"}])
 SHOP = {
@@ -125,3 +131,38 @@ async def test_a_kill_with_scale_waits_for_no_dependency(tmp_path, autojump_cloc
         await m.deployed("PUT", "apps", [app("/db"), app("/web", dependencies=["/db"])])
         await m("POST", "tasks/delete?scale=true", {"ids": [*await m.tasks("db"), *await m.tasks("web")]})
         assert (await m.service("web")).desired_count == 0, "or the task would be replaced"
+
+
+async def test_a_file_too_large_for_one_deployment_takes_several_and_keeps_its_order(
+    tmp_path, autojump_clock
+):
+    async def apply(apps):
+        await it.command("admin", "ApplyApps", documents={"f": json.dumps({"id": "/g", "apps": apps})})
+        await it.app.api.live.latest()
+        return [at.record for at in it.state.records(Kind.APP_DEPLOYMENT, CLUSTER).values()]
+
+    many = [app(f"a{n}", instances=0, cmd="x" * 4000) for n in range(2 * change.CHANGED_MAX)]
+    async with shared_cluster(tmp_path, schedulers=0) as it:
+        with pytest.raises(CommandRefused, match=r"^a deployment .* has 121: these wait for each other"):
+            await apply([app("db"), *({**each, "dependencies": ["db"]} for each in many)])
+        assert not it.state.records(Kind.APP_GROUP, CLUSTER)
+
+        apps = [app("db"), *many, app("web", dependencies=["db"], ports=[10_000])]
+        for round in (apps, [{**each, "mem": 9} for each in reversed(apps)]):  # which replaces the first
+            deployments = await apply(round)
+            assert sum(len(each.actions) for each in deployments) == len(apps)
+            (waiting,) = (each for each in deployments if each.pending)
+            assert [each.app for each in waiting.pending] == ["/g/web"]
+            assert "/g/db" in [each.app for each in waiting.current]
+        versions = (it.state.records(Kind.APP_VERSION, CLUSTER, f"g--{each['id']}") for each in apps)
+        ports = {at.record.spec["portDefinitions"][0]["port"] for each in versions for at in each.values()}
+        assert len(ports) == len(apps)
+
+
+async def test_a_group_that_has_outgrown_one_deployment_can_be_deleted(tmp_path, autojump_clock):
+    async with serving(tmp_path) as m:
+        await m("POST", "groups", {"id": "g"})
+        for name in "ab":
+            await m("PUT", "apps", [app(f"/g/{name}{n}", instances=0) for n in range(change.CHANGED_MAX)])
+        await m.deployed("DELETE", "groups/g?force=true")
+        assert (await m("GET", "groups"))["groups"] == []

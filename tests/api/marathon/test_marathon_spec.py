@@ -129,6 +129,26 @@ def test_older_forms_and_defaults_pass_and_replace_the_newer_ones_in_an_update()
     assert update["container"] == spec["container"]
 
 
+def test_an_address_per_task_in_its_form_before_1_5():
+    port = {"name": "http", "protocol": "tcp"}
+    docker = {"image": "i", "portMappings": [{**port, "containerPort": 80}]}
+    newer = read_app(
+        {**PLAIN, "networks": [{"mode": "container", "name": "n"}], "container": {"docker": docker}}
+    )
+    address = {"networkName": "n", "groups": [], "labels": {}}
+    user = {"ipAddress": address, "container": {"docker": {**docker, "network": "USER"}}}
+    address = {**address, "discovery": {"ports": [{**port, "number": 80}]}}
+    for older in (user, {"ipAddress": address, "container": {"docker": {"image": "i"}}}):
+        assert read_app({**PLAIN, **older}) == newer == read_app(merged(read_app(PLAIN), Fields(older, "")))
+
+
+def test_a_check_of_a_required_port_a_cached_download_and_the_default_executor_pass():
+    app = {**PLAIN, "ports": [0, 81], "requirePorts": True, "healthChecks": [{"port": 81}]}
+    app |= {"executor": "//cmd", "fetch": [{"uri": "/a", "cache": True}]}
+    for more in ({}, {"container": {"docker": {"image": "i"}}}):
+        assert translated(app | more)[0].container_definitions[0].probed() == (1, 81)
+
+
 @pytest.mark.parametrize(
     ("fields", "path", "why"),
     [
@@ -154,6 +174,9 @@ def test_older_forms_and_defaults_pass_and_replace_the_newer_ones_in_an_update()
         ({"healthChecks": [{}, {}]}, "/healthChecks(1)", "one health check"),
         ({"healthChecks": [{"portIndex": 1}]}, "/healthChecks(0)/portIndex", "no TCP port"),
         ({"healthChecks": [{"path": "/a b"}]}, "/healthChecks(0)", "without spaces"),
+        ({"ports": [81], "healthChecks": [{"port": 81}]}, "/healthChecks(0)/port", "set requirePorts"),
+        ({"executor": "/bin/own"}, "/executor", "not supported"),
+        ({"ipAddress": {"groups": ["a"]}}, "/ipAddress/groups", "not supported"),
         ({"ports": [1], "portDefinitions": [{"port": 2}]}, "/ports", "differ"),
         ({"container": {"portMappings": [{}]}}, "/container/portMappings", "network mode"),
         (
@@ -237,6 +260,8 @@ def places(value):
 def test_any_json_is_refused_or_can_be_stored_and_sent_back():
     rng, accepted = random.Random(30), 0
     samples = [DOCKER, OF_MARATHON_1_4, read_app(DOCKER), read_app({**PLAIN, "healthChecks": [{}]})]
+    address = {"networkName": "n", "discovery": {"ports": [{"number": 80, "name": "a"}]}}
+    samples.append({**PLAIN, "ipAddress": address, "container": {"docker": {"image": "i"}}})
     for _ in range(4000):
         app = copy.deepcopy(rng.choice(samples))
         for _ in range(rng.randint(1, 2)):

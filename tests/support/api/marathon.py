@@ -42,10 +42,10 @@ class Marathon:
         self.events = []
         self.status = 0
 
-    async def open(self, method, target, body=None):
+    async def open(self, method, target, body=None, **headers):
         path, _, query = target.partition("?")
         sent = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
-        reply = await self.respond(Request(method, f"/v2/{path}", query, {}, sent))
+        reply = await self.respond(Request(method, f"/v2/{path}", query, headers, sent))
         self.status = reply.status
         if reply.status >= 300:
             raise Refused(reply.status, json.loads(reply.body))

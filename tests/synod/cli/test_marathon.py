@@ -152,6 +152,11 @@ def test_docker_apps_are_reached_at_their_ports_in_order(marathon, docker):
                 httpx.get(f"http://{task['host']}:{port}/", trust_env=False).text for port in task["ports"]
             ]
             assert pages == ["a\n", "b\n"]
+            lines = marathon.http.get(f"apps{app['id']}/tasks", headers={"accept": "text/plain"}).text
+            assert [line.split("\t")[1:] for line in lines.splitlines()] == [
+                [str(service), f"{task['host']}:{port}"]
+                for service, port in zip(task["servicePorts"], task["ports"], strict=True)
+            ]
         marathon.deployed("DELETE", "groups/boxed")
     finally:
         docker.remove_containers()
