@@ -1,4 +1,4 @@
-"""Divides a change that is too large for one deployment among several, which run side by side. PURE."""
+"""Divides a change that is too large for one deployment among several, which run side by side."""
 
 from __future__ import annotations
 
