@@ -14,7 +14,7 @@ import math
 import types
 import typing
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, dataclass, field, fields
+from dataclasses import MISSING, dataclass, field, fields, make_dataclass
 from enum import StrEnum
 from functools import cache
 from typing import Any, Self
@@ -90,12 +90,13 @@ class Record:
                 name, check = field_of
                 given[name] = check(item, where, wire)
         try:
-            record = cls(extra=rest, **given)
+            record: Self = _unfrozen(cls)(extra=rest, **given)
         except TypeError as error:
             missing = [
                 wire for name, wire, _ in _fields(cls) if name not in given and _default(cls, name) is MISSING
             ]
             raise RecordInvalid(where, f"{', '.join(missing)} missing") from error
+        record.__class__ = cls
         problem = record.problem()
         if problem:
             raise RecordInvalid(where, problem)
@@ -139,6 +140,21 @@ def _written(cls: type[Record]) -> tuple[tuple[str, str, Any], ...]:
     """Return (name, name on the wire, its default if that is empty, else None) of each field."""
     defaults = ((name, wire, _default(cls, name)) for name, wire, _ in _fields(cls))
     return tuple((name, wire, it if it in ("", (), {}) else None) for name, wire, it in defaults)
+
+
+@_per_class
+def _unfrozen(cls: type[Record]) -> Any:
+    """Return a subclass with plain assignments, whose instances can be turned into ``cls``.
+
+    A frozen dataclass sets each field by a call, which was the largest part of decoding a task.
+    """
+    same = [
+        (it.name, it.type, field(default=it.default, default_factory=it.default_factory))
+        for it in fields(cls)
+    ]
+    plain: Any = make_dataclass(cls.__name__, same, kw_only=True, repr=False, eq=False)
+    assigning = {"__setattr__": object.__setattr__, "__delattr__": object.__delattr__}
+    return type(cls.__name__, (cls,), {"__slots__": (), "__init__": plain.__init__, **assigning})
 
 
 def _default(cls: type[Record], name: str) -> Any:

@@ -37,6 +37,8 @@ PRIORITY_MAX = 9_999
 
 REMEMBERED_MAX = 20_000
 """Keys of instances that are not made anew for each task; the longest unused goes first."""
+PARSED_MAX = 2_048
+"""The keys of a commit are parsed by the state, and again by whoever listens to it."""
 
 _NAMES = re.compile(rb"[A-Za-z0-9_-]{1,255}(?:/[A-Za-z0-9_-]{1,255})*")
 _DEFINITION = re.compile(r"([A-Za-z0-9_-]{1,255}):([1-9][0-9]{0,9})")
@@ -404,6 +406,7 @@ FIELDS = {kind: tuple(expression.groupindex) for kind, expression in _EXPRESSION
 """The fields of ``Parsed`` that each kind uses, in the order of its key."""
 
 
+@lru_cache(maxsize=PARSED_MAX)
 def parse(key: bytes) -> Parsed | None:
     """Take a key apart. None unless it is of a replicated kind that this version knows."""
     if not _NAMES.fullmatch(key):

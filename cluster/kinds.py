@@ -363,9 +363,13 @@ class Kind(StrEnum):
         """The first segment of its keys, with the slash."""
         return f"{self.declared.pattern.partition('/')[0]}/".encode()
 
+    @cached_property
+    def _parts(self) -> list[str]:
+        return PLACEHOLDER.split(self.declared.pattern)
+
     def key(self, *names: str) -> bytes:
         """Return the key of these names; of fewer, the prefix up to the next. Raises ``NameInvalid``."""
-        parts = PLACEHOLDER.split(self.declared.pattern)[: 2 * len(names) + 1]
+        parts = self._parts[: 2 * len(names) + 1]
         parts[1::2] = (
             digest(name) if what == "digest" else check_name(name, _NOUNS.get(what, what))
             for name, what in zip(names, parts[1::2], strict=True)
