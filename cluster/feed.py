@@ -24,6 +24,8 @@ from journal.client import Journal, SnapshotPage, Tail, TailMessage
 from journal.commits import Commit
 from journal.types import Revision
 
+DECODED_AT_ONCE = 500
+
 
 class FeedLost(Exception):
     """The task that fed a shared state has ended: nothing new will be seen."""
@@ -41,8 +43,10 @@ class Feed(Protocol):
 class ClusterFeed:
     """A state and the tail that feeds it. For one task at a time."""
 
-    def __init__(self, tail: Tail[TailMessage | SnapshotPage], also: Sequence[bytes] = ()) -> None:
-        self.state = ClusterState()
+    def __init__(
+        self, tail: Tail[TailMessage | SnapshotPage], also: Sequence[bytes] = (), *, lazy: bool = False
+    ) -> None:
+        self.state = ClusterState(lazy=lazy)
         self.records: dict[bytes, tuple[bytes, Revision]] = {}
         """Value and revision of each record under the prefixes ``also``; as new as the state."""
         self.loaded = False
@@ -183,17 +187,28 @@ class SharedFeed:
             raise FeedLost(f"the cluster's state is no longer updated: {self._lost!r}") from self._lost
 
 
+async def decode_all(state: ClusterState) -> None:
+    """Let a lazy state catch up in steps. A question about all tasks would do that in one, while no other
+    task of the process runs."""
+    while state.decode_some(DECODED_AT_ONCE):
+        await trio.lowlevel.checkpoint()
+
+
 @asynccontextmanager
 async def follow(
-    journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES, *, also: Sequence[bytes] = ()
+    journal: Journal,
+    prefixes: Sequence[bytes] = keys.PREFIXES,
+    *,
+    also: Sequence[bytes] = (),
+    lazy: bool = False,
 ) -> AsyncIterator[ClusterFeed]:
     """Open a feed whose state is as new as everything that was answered before.
 
-    ``also``: the prefixes of ``ClusterFeed.records``.
+    ``also``: the prefixes of ``ClusterFeed.records``. ``lazy``: see ``ClusterState``.
     Waits for as long as the journal is away; limit it with ``trio.fail_after``.
     """
     async with journal.tail(None, (*prefixes, *also) if prefixes else (), snapshot=True) as tail:
-        feed = ClusterFeed(tail, also)
+        feed = ClusterFeed(tail, also, lazy=lazy)
         while not feed.loaded:
             await feed.step()
         yield feed
@@ -201,13 +216,17 @@ async def follow(
 
 @asynccontextmanager
 async def share(
-    journal: Journal, prefixes: Sequence[bytes] = keys.PREFIXES, *, also: Sequence[bytes] = ()
+    journal: Journal,
+    prefixes: Sequence[bytes] = keys.PREFIXES,
+    *,
+    also: Sequence[bytes] = (),
+    lazy: bool = False,
 ) -> AsyncIterator[SharedFeed]:
     """Open a shared feed, loaded as by ``follow``; it ends with the block.
 
     If the tail ends with an error, the block is cancelled and that error is raised from it.
     """
-    async with follow(journal, prefixes, also=also) as feed, trio.open_nursery() as nursery:
+    async with follow(journal, prefixes, also=also, lazy=lazy) as feed, trio.open_nursery() as nursery:
         shared = SharedFeed(feed)
         nursery.start_soon(shared.run)
         yield shared

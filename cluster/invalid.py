@@ -17,7 +17,7 @@ def logging_invalid(feed: SharedFeed, log: FilteringBoundLogger) -> Iterator[Non
     logged: dict[bytes, str] = {}
 
     def hear(commit: Commit | None) -> None:
-        invalid = feed.state.invalid
+        invalid = feed.state.invalid_so_far
         if invalid or logged:
             for key in [change.key for change in commit.changes] if commit else sorted({*invalid, *logged}):
                 if key not in invalid:

@@ -80,7 +80,7 @@ class Runtime:
             for worker in self.workers
             for key, reason in sorted(worker.queue.failing())
         ]
-        invalid = sorted(self.feed.state.invalid.items())
+        invalid = sorted(self.feed.state.invalid_so_far.items())
         return failing + [f"record {key.decode()} is set aside: {reason}" for key, reason in invalid]
 
     async def run(self, rounds_of: Callable[[str], Callable[[], None]] = lambda _name: lambda: None) -> None:

@@ -42,6 +42,7 @@ from cluster.records import (
 )
 from cluster.records.jobs import Job
 from cluster.records.shares import Amounts, Charge, Hold, Quota, Share
+from cluster.state.deferred import DEFERRABLE, OF_TASKS
 from cluster.state.fork import forked
 from cluster.state.indexes import Label, Page, page_of
 from cluster.state.jobs import JobView
@@ -77,7 +78,7 @@ class Loading:
 
     def __init__(self, state: ClusterState) -> None:
         self._state = state
-        self._tables = Tables()
+        self._tables = Tables(state._tables.deferred.kinds)
 
     def put(self, items: Iterable[tuple[bytes, bytes, Revision]]) -> None:
         """Take in (key, value, modification revision)."""
@@ -91,11 +92,15 @@ class Loading:
 
 
 class ClusterState:
-    """Every cluster and task definition of a journal, at one revision."""
+    """Every cluster and task definition of a journal, at one revision.
 
-    def __init__(self) -> None:
+    ``lazy``: decode tasks and jobs only when asked about them (``cluster.state.deferred``). The answers are
+    the same.
+    """
+
+    def __init__(self, *, lazy: bool = False) -> None:
         self.revision = Revision(0)
-        self._tables = Tables()
+        self._tables = Tables(DEFERRABLE if lazy else ())
 
     # -- feeding it ---------------------------------------------------------------
 
@@ -134,9 +139,25 @@ class ClusterState:
         """Nothing of the cluster changed up to ``revision``."""
         self.revision = max(self.revision, revision)
 
+    def decode_some(self, most: int) -> bool:
+        """Decode so many deferred records. False: none is left, and the state is lazy no more."""
+        self._tables.decode(self._tables.deferred.take_some(most))
+        return bool(self._tables.deferred.kinds)
+
+    def _decoded(self, kinds: Iterable[Kind] = DEFERRABLE) -> Tables:
+        tables = self._tables
+        if tables.deferred.kinds:
+            tables.decode(tables.deferred.take_kinds(kinds))
+        return tables
+
     @property
     def invalid(self) -> Mapping[bytes, str]:
         """Return the keys whose record breaks its form (and counts as absent), with the reason."""
+        return self._decoded().invalid
+
+    @property
+    def invalid_so_far(self) -> Mapping[bytes, str]:
+        """Return the same of what has been decoded: a lazy state stays lazy."""
         return self._tables.invalid
 
     def has_invalid(self, *kinds: Kind) -> bool:
@@ -165,10 +186,17 @@ class ClusterState:
 
         ``outer``: the names before that one, such as the cluster. The result changes with the state.
         """
+        if kind in self._tables.deferred.kinds:
+            self._decoded((kind,))
         found: Mapping[str, At[Any]] = self._tables.unindexed.get((kind, *outer), {})
         return found
 
     def _of(self, cluster: str) -> ClusterTables:
+        self._decoded(OF_TASKS)
+        return self._but_tasks(cluster)
+
+    def _but_tasks(self, cluster: str) -> ClusterTables:
+        """Return a cluster's tables, for what does not depend on its tasks."""
         found: ClusterTables = self._tables.clusters.get(cluster, _NO_TABLES)
         return found
 
@@ -181,13 +209,14 @@ class ClusterState:
 
     def cluster_names(self) -> list[str]:
         """Return the names of all clusters of which there is anything, in order."""
-        return list(self._tables.clusters)
+        return list(self._decoded().clusters)
 
     def cluster(self, name: str) -> At[Cluster] | None:
-        return self._of(name).record
+        return self._but_tasks(name).record
 
     def is_empty(self, cluster: str) -> bool:
         """Say whether a cluster holds no records besides its own."""
+        self._decoded()
         return self._of(cluster).is_empty
 
     def counts(
@@ -209,24 +238,24 @@ class ClusterState:
 
     def instance_count(self, cluster: str, status: InstanceStatus | None = None) -> int:
         """Return how many instances are registered (of one status; None: all but INACTIVE ones)."""
-        return self._of(cluster).instance_index.count(("status", status) if status else LIVE)
+        return self._but_tasks(cluster).instance_index.count(("status", status) if status else LIVE)
 
     def service_count(self, cluster: str, status: ServiceStatus = ServiceStatus.ACTIVE) -> int:
-        return self._of(cluster).service_index.count(("status", status))
+        return self._but_tasks(cluster).service_index.count(("status", status))
 
     # -- container instances --------------------------------------------------------
 
     def instances(self, cluster: str) -> list[InstanceView]:
         """Return every registered instance of a cluster, in the order of ids."""
-        of = self._of(cluster)
+        of = self._but_tasks(cluster)
         return [of.instances[member] for member in of.instance_index.members(ALL)]
 
     def instance_ids(self, cluster: str) -> Sequence[str]:
         """Return the ids of every registered instance, in order. It goes with the state."""
-        return self._of(cluster).instance_index.members(ALL)
+        return self._but_tasks(cluster).instance_index.members(ALL)
 
     def instance(self, cluster: str, instance: str) -> InstanceView | None:
-        view = self._of(cluster).instances.get(instance)
+        view = self._but_tasks(cluster).instances.get(instance)
         return view if view and view.registration else None
 
     def list_instances(
@@ -239,7 +268,7 @@ class ClusterState:
         limit: int = 100,
     ) -> Page[InstanceView]:
         """Return a page of instances, in the order of ids; ``status`` None: all but INACTIVE ones."""
-        of = self._of(cluster)
+        of = self._but_tasks(cluster)
 
         def make(member: str) -> InstanceView | None:
             view = of.instances[member]
@@ -251,7 +280,7 @@ class ClusterState:
     def instances_with(self, cluster: str, attribute: str, value: str | None = None) -> list[InstanceView]:
         """Return the instances that have an attribute (of that value; None: any), in the order of ids."""
         label: Label = ("attribute", attribute) if value is None else ("attribute", attribute, value)
-        of = self._of(cluster)
+        of = self._but_tasks(cluster)
         return [of.instances[member] for member in of.instance_index.members(label)]
 
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
@@ -337,7 +366,9 @@ class ClusterState:
         return of.task_index.page(labels or [ALL], place, limit, make)
 
     def task(self, cluster: str, task_id: str) -> TaskView | None:
-        of = self._of(cluster)
+        if self._tables.deferred.kinds:
+            self._tables.decode(self._tables.deferred.take_task(task_id))
+        of = self._but_tasks(cluster)
         where = of.where.get(task_id)
         return of.tasks[where] if where else None
 
@@ -376,7 +407,7 @@ class ClusterState:
 
     def next_revision(self, family: str) -> int:
         """Return a family's first number that was never used. An invalid record keeps its number."""
-        invalid = (keys.parse(key) for key in self.invalid if key.startswith(keys.family(family)))
+        invalid = (keys.parse(key) for key in self.invalid_so_far if key.startswith(keys.family(family)))
         numbers = [at.record.revision for at in self.family(family)[-1:]]
         return max([0, *numbers, *(parsed.revision for parsed in invalid if parsed)]) + 1
 
@@ -393,7 +424,8 @@ class ClusterState:
 
     def has_tasks_of(self, definition: str) -> bool:
         """Say whether any cluster has a task of ``family:revision``, stopped or not."""
-        return any(of.task_index.count(("definition", definition)) for of in self._tables.clusters.values())
+        clusters = self._decoded(OF_TASKS).clusters.values()
+        return any(of.task_index.count(("definition", definition)) for of in clusters)
 
     def family_names(self) -> list[str]:
         """Return all families, in order."""
@@ -440,11 +472,11 @@ class ClusterState:
 
     def services(self, cluster: str) -> list[ServiceView]:
         """Return the services of a cluster, INACTIVE ones too, in the order of names."""
-        of = self._of(cluster)
+        of = self._but_tasks(cluster)
         return [of.services[member] for member in of.service_index.members(ALL)]
 
     def service(self, cluster: str, name: str) -> ServiceView | None:
-        view = self._of(cluster).services.get(name)
+        view = self._but_tasks(cluster).services.get(name)
         return view if view and view.desired else None
 
     def list_services(
@@ -624,14 +656,14 @@ class ClusterState:
 
     def room_held(self, cluster: str) -> Mapping[str, Mapping[str, At[Hold]]]:
         """Return the holds on room, by instance and name."""
-        return self._of(cluster).held
+        return self._but_tasks(cluster).held
 
     def holds_on(self, cluster: str, instance: str) -> Mapping[str, At[Hold]]:
-        return self._of(cluster).held.get(instance, {})
+        return self._but_tasks(cluster).held.get(instance, {})
 
     def resource_offers(self, cluster: str) -> Mapping[str, Mapping[tuple[str, str], At[Hold]]]:
         """Return the holds that are offered to frameworks, by framework and (instance, name)."""
-        return self._of(cluster).offered
+        return self._but_tasks(cluster).offered
 
     def framework_tasks(self, cluster: str) -> Mapping[str, Mapping[tuple[str, str], TaskView]]:
         """Return the tasks that are neither stopped nor abandoned, by framework and (id, instance)."""

@@ -6,7 +6,7 @@ in ``invalid`` with the reason: one bad record must not stop a scheduler.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ from cluster.records import (
 from cluster.records.shares import Charge, Hold, charge_of
 from cluster.records.tasks import TAKEN_IN
 from cluster.state.cohorts import Cohorts, cohort_of, is_away
+from cluster.state.deferred import Deferred, Entry
 from cluster.state.indexes import Index, Label, put_in, put_within
 from cluster.state.names import NameTable
 from cluster.state.views import At, Counts, InstanceView, Phase, ScheduleView, ServiceView, TaskView
@@ -237,7 +238,9 @@ class ClusterTables:
 class Tables:
     """Every cluster, task definition and account setting of a journal."""
 
-    def __init__(self) -> None:
+    def __init__(self, deferred: Iterable[Kind] = ()) -> None:
+        self.deferred = Deferred(deferred)
+        """What is in no other table yet, or is newer than what is there."""
         self.invalid: dict[bytes, str] = {}
         """Keys whose record breaks its form, with the reason."""
         self.invalid_of_task: dict[tuple[str, str], dict[bytes, str]] = {}
@@ -257,8 +260,17 @@ class Tables:
     def put(self, key: bytes, value: bytes | None, revision: Revision) -> None:
         """Take in what a key holds now; None: nothing."""
         parsed = keys.parse(key)
-        if parsed is None:
-            return
+        if parsed is not None and not self.deferred.keep(key, parsed, value, revision):
+            self._decode(key, parsed, value, revision)
+
+    def decode(self, entries: Iterable[Entry]) -> None:
+        """Take in what was deferred."""
+        for key, value, revision in entries:
+            parsed = keys.parse(key)
+            assert parsed is not None
+            self._decode(key, parsed, value, revision)
+
+    def _decode(self, key: bytes, parsed: Parsed, value: bytes | None, revision: Revision) -> None:
         record: At[Any] | None = None
         reason = None
         if value is not None:
