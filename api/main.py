@@ -108,21 +108,29 @@ async def _listen(address: str) -> list[trio.SocketListener]:
 Serve = Callable[[Process], Awaitable[None]]
 
 
-def run(options: ApiOptions, name: str = "api", serve: Serve | None = None) -> int:
-    """Serve until SIGTERM or SIGINT; return the exit code. ``serve``: in place of AWS's services."""
+def run(options: ApiOptions, name: str = "api", serve: Serve | None = None, *, lazy: bool = False) -> int:
+    """Serve until SIGTERM or SIGINT; return the exit code. ``serve``: in place of AWS's services.
+
+    ``lazy``: see ``ClusterState``.
+    """
     return run_with(
-        name, options, partial(_run, name, serve or _serve, () if serve else SERVICES), expected=(OSError,)
+        name,
+        options,
+        partial(_run, name, serve or _serve, () if serve else SERVICES, lazy),
+        expected=(OSError,),
     )
 
 
-async def _run(name: str, serve: Serve, services: Sequence[Service[Any]], options: ApiOptions) -> None:
+async def _run(
+    name: str, serve: Serve, services: Sequence[Service[Any]], lazy: bool, options: ApiOptions
+) -> None:
     async with open_program(name, options) as program, program.connect() as journal:
         program.log.info("api.connects", pid=os.getpid(), endpoints=",".join(options.endpoints))
         watched, access, clock = program.watched, program.access, program.watched.clock
         await clock.compared.wait()
         followed = [prefix for service in services for prefix in service.follows]
         async with (
-            share(journal, also=followed) as feed,
+            share(journal, also=followed, lazy=lazy) as feed,
             _gate(options.settings, access, journal, clock) as gate,
             trio.open_nursery() as background,
         ):

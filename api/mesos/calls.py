@@ -30,6 +30,7 @@ from api.mesos.resources import held
 from api.mesos.streams import HEARTBEAT_S, Streams
 from api.mesos.tools import master_info
 from api.mesos.wire import Invalid, Json, Message, event, parse, value_of
+from cluster.feed import decode_all
 from cluster.kinds import Kind
 from cluster.offers import frameworks, together
 from cluster.offers.tasks import stopping
@@ -181,6 +182,7 @@ class Scheduler:
         )
         stream: AsyncIterator[bytes]
         try:
+            await _before_registering(visit, cluster, framework, info)
             _registered(visit, cluster, framework, info)  # before a lease is spent on it
             stream = await self._streams.open(
                 framework, stream_id, first, lambda lease: call_of(visit).commit(partial(decide, lease))
@@ -205,6 +207,15 @@ def _check_formats(request: Request) -> None:
     }
     if not accepted & {JSON, "application/*", "*/*", ""}:
         raise ApiError("Format", f"Expecting 'Accept' to allow {JSON}: protobuf is not supported", status=406)
+
+
+async def _before_registering(visit: Visit, cluster: str, framework: str, info: Info) -> None:
+    """Whether a framework may move to another team depends on a question about all tasks."""
+    state = visit.api.live.state
+    if before := frameworks.framework_of(state, cluster, framework):
+        rights.require_driving(visit, cluster, before.record)
+        if before.record.team != rights.payer_for(visit, cluster, info.role).team:
+            await decode_all(state)
 
 
 def _registered(visit: Visit, cluster: str, framework: str, info: Info) -> Framework:
@@ -232,6 +243,8 @@ async def _accept(call: Call) -> None:
     answer = _answer_of(call)
     tasks, refusals = launches.read(call.state, call.body, defaults, call.now())
     allowed = await _allowed(call, tasks, refusals)
+    if any(it.program.definition.placement_constraints or it.program.definition.volumes for it in allowed):
+        await decode_all(call.state)  # these may look at other tasks
     await _carry_out(call, replace(answer, tasks=allowed))
     await call.reply(refusals)
 
@@ -378,6 +391,7 @@ async def _update_framework(call: Call) -> None:
     if info.id not in ("", call.id):
         raise info.message.invalid("id", "differs from framework_id")
     suppressed = registration.is_suppressed(info, call.body)
+    await _before_registering(call.visit, call.cluster, call.id, info)
 
     def decide(state: ClusterState, cluster: str, framework: str) -> Offer:
         at = frameworks.subscription_of(state, cluster, framework)

@@ -23,6 +23,7 @@ from api.console.wire import viewer_of
 from api.core.ports import Call
 from api.core.routes import Visit
 from api.mesos.wire import dumps
+from cluster.feed import decode_all
 from cluster.mesos_paths import LATEST, Run, parse
 from cluster.records.logs import group_of
 from cluster.state import ClusterState, InstanceView, TaskView
@@ -43,6 +44,7 @@ def calls(cluster: str) -> list[Call]:
 async def _debug(cluster: str, visit: Visit) -> Reply:
     visit.require(viewer_of(visit, cluster).to_look_for("tasks", "*"))
     state = await visit.api.live.latest()
+    await decode_all(state)
     paths = {run.path: run.path for _, run in _readable(visit, state, state.tasks(cluster))}
     return Reply(dumps(paths).encode(), HTTPStatus.OK, JSON)
 
@@ -54,6 +56,8 @@ async def _in_sandbox(cluster: str, visit: Visit, operation: str) -> Reply:
         raise invalid("expected path=value in the query")
     state = await visit.api.live.latest()
     wanted, names = parse(path) or (None, [])
+    if wanted and wanted.container == LATEST:
+        await decode_all(state)
     run = wanted and wanted.among(_readable(visit, state, _candidates(state, cluster, wanted)))
     view = state.task(cluster, run.container) if run else None
     instance = state.instance(cluster, view.instance) if view else None

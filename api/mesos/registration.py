@@ -108,7 +108,8 @@ def registered(
         name="", info="", team=payer.team, confined=payer.confined, owner=owner, registered_at=now
     )
     record: Framework = at.record if at else first
-    if not (record.confined or payer.confined) and framework not in state.framework_tasks(cluster):
+    may_move = record.team != payer.team and not (record.confined or payer.confined)
+    if may_move and framework not in state.framework_tasks(cluster):
         record = replace(record, team=payer.team)  # its role may have got a share, or lost it
     return replace(
         record,

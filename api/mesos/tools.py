@@ -20,6 +20,7 @@ from api.ecs.arns import EcsArns
 from api.mesos import rights
 from api.mesos.listing import Listing, counted, resources_of, tasks_of
 from api.mesos.wire import VERSION, Json, dumps
+from cluster.feed import decode_all
 from cluster.offers import frameworks
 from journal.endpoints import endpoint_of, host_port
 from journal.http import Reply
@@ -109,7 +110,7 @@ def _by_life(visit: Visit, listing: Listing) -> Json:
 
 
 async def _read(read: Callable[[str, Visit], Reply], cluster: str, visit: Visit) -> Reply:
-    await visit.api.live.latest()
+    await decode_all(await visit.api.live.latest())
     return read(cluster, visit)
 
 

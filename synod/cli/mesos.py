@@ -41,4 +41,4 @@ def mesos(target: Target, cluster_name: str, **given: Any) -> int:
     with validating():
         check_name(cluster_name, "cluster")
     options = api_options(target, body_bytes_max=BODY_BYTES_MAX, requests_inflight_max=REQUESTS_MAX, **given)
-    return run(options, "mesos", partial(serve, cluster_name))
+    return run(options, "mesos", partial(serve, cluster_name), lazy=True)
