@@ -298,7 +298,7 @@ async def _offer(
         batch += steps
         parts += [[] for _ in steps[1:]] + [group]
     newest = 0
-    for part, verdict in zip(parts, await _verdicts(journal, batch), strict=True):
+    for part, verdict in zip(parts, await verdicts_of(journal, batch), strict=True):
         if isinstance(verdict, int):
             done.placed += [Placed(task_id, instance, Revision(verdict)) for task_id, instance in part]
             newest = max(newest, verdict)
@@ -324,7 +324,8 @@ def _news(verdict: Rejected, plan: Plan) -> Revision:
     return Revision(max(verdict.revision, since))
 
 
-async def _verdicts(journal: TakesOffers, batch: Sequence[Offer]) -> Sequence[Verdict | JournalError]:
+async def verdicts_of(journal: TakesOffers, batch: Sequence[Offer]) -> Sequence[Verdict | JournalError]:
+    """Submit offers; return each one's verdict, or why it has none."""
     try:
         return await journal.offer_many(batch)
     except OffersUnresolved as unresolved:

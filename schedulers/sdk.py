@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from itertools import accumulate
 from typing import Self
 
 import trio
@@ -29,16 +30,18 @@ from cluster.records import (
     PlacementStrategy,
     Slot,
     StopCode,
+    Task,
     TaskDefinition,
     task_of,
 )
 from cluster.state import At, ClusterState, TaskView
 from journal.client import ClientConfig, Journal, OfferRejected, connect
 from journal.errors import JournalError
-from journal.offers import Offer
+from journal.offers import Offer, Rejected
 from journal.types import Revision
 from schedulers.placement import Request
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
+from schedulers.run_task import verdicts_of
 from schedulers.service.bounds import SHORT_RUN_S, backoff_s
 from schedulers.service.view import FAILURES
 
@@ -148,31 +151,50 @@ class Scheduler:
         faster is a reason like any other: the next change shows what is left to do. Raises
         ``QueryInvalid`` or ``StrategyInvalid`` for what cannot be read.
         """
+        if not on:
+            whys = await self.fill_many([slot], definition, constraints=constraints, strategy=strategy)
+            return whys[slot]
         need = need_of(definition, group=self.group, constraints=constraints)
-        if on:
-            view, judge = self.state.instance(self.cluster, on), Judge(self.state, need)
-            refusal = judge.refusal(view) if view else None
-            freeing = rescinds(self.state, self.cluster, on, need, self._wall()) if refusal else ()
-            if view is None or (refusal is not None and not freeing):
-                return f"instance {on} {refusal.reason if refusal else 'is not registered'}"
-            volumes = judge.volume_conditions(self.cluster, on)
-            return await self._offer(slot, definition, on, judge.alone, volumes, freeing)
-        request = Request(cluster=self.cluster, need=need, strategy=tuple(strategy))
-        plan = place_over_offers(self.state, request, self._rng, self._wall())
-        if not plan.placements:
-            return plan.why
-        freeing = plan.rescinds.get(plan.placements[0], ())
-        return await self._offer(slot, definition, plan.placements[0], plan.alone, plan.volumes, freeing)
+        view, judge = self.state.instance(self.cluster, on), Judge(self.state, need)
+        refusal = judge.refusal(view) if view else None
+        freeing = rescinds(self.state, self.cluster, on, need, self._wall()) if refusal else ()
+        if view is None or (refusal is not None and not freeing):
+            return f"instance {on} {refusal.reason if refusal else 'is not registered'}"
+        volumes = judge.volume_conditions(self.cluster, on)
+        filling = self._filling(slot, self._task(definition), on, judge.alone, volumes)
+        [why] = await self._submit([with_rescinds(freeing, filling)])
+        return why
 
-    async def _offer(
+    async def fill_many(
         self,
-        slot: str,
+        slots: Iterable[str],
         definition: TaskDefinition,
-        instance: str,
-        alone: bool,
-        volumes: Sequence[Offer],
-        freeing: Sequence[Offer],
-    ) -> str:
+        *,
+        constraints: Sequence[PlacementConstraint] = (),
+        strategy: Sequence[PlacementStrategy] = (),
+    ) -> dict[str, str]:
+        """Fill free slots from one plan, in one round trip; return what ``fill`` would, by slot.
+
+        Each slot has an offer of its own, and fails alone. If there is room for some, the first get it.
+        """
+        if isinstance(slots, str):
+            raise TypeError(f"expected several slots, got the string {slots!r}")
+        names = list(dict.fromkeys(slots))
+        need = need_of(definition, group=self.group, constraints=constraints)
+        request = Request(cluster=self.cluster, need=need, count=len(names), strategy=tuple(strategy))
+        plan = place_over_offers(self.state, request, self._rng, self._wall())
+        task, freeing = self._task(definition), dict(plan.rescinds)
+        batch = [
+            with_rescinds(freeing.pop(on, ()), self._filling(slot, task, on, plan.alone, plan.volumes))
+            for slot, on in zip(names, plan.placements, strict=False)
+        ]
+        unplaced = [plan.why] * plan.unplaced if plan.unplaced else []
+        return dict(zip(names, await self._submit(batch) + unplaced, strict=True))
+
+    def _task(self, definition: TaskDefinition) -> Task:
+        return task_of(definition, created_at=self._wall(), group=self.group, started_by=self.name)
+
+    def _filling(self, slot: str, task: Task, instance: str, alone: bool, volumes: Sequence[Offer]) -> Offer:
         at = self.state.slots(self.cluster, self.name).get(slot)
         before = self.state.task(self.cluster, at.record.task) if at else None
         record = Slot(
@@ -180,7 +202,6 @@ class Scheduler:
             task=f"{self._rng.getrandbits(TASK_ID_BITS):032x}",
             failures=_failures(at, before) if at and before else 0,
         )
-        task = task_of(definition, created_at=self._wall(), group=self.group, started_by=self.name)
         offer = offers.fill_slot(
             self.cluster,
             self.name,
@@ -191,15 +212,21 @@ class Scheduler:
             at=self.state.revision,
             alone=alone,
         )
+        return offers.together(*volumes, offer, label=offer.label) if volumes else offer
+
+    async def _submit(self, steps: Sequence[Sequence[Offer]]) -> list[str]:
+        """Return for each list "" if its last offer was accepted, or why not, once the state shows that."""
+        batch = [offer for each in steps for offer in each]
         try:
-            for each in with_rescinds(freeing, offers.together(*volumes, offer, label=offer.label)):
-                await self._feed.reached(await self.journal.offer(each))
-        except OfferRejected as rejected:
-            await self._feed.reached(rejected.receipt.revision)
-            return str(rejected)
+            verdicts = await verdicts_of(self.journal, batch) if batch else []
         except JournalError as error:
-            return str(error)
-        return ""
+            return [str(error)] * len(steps)
+        revisions = (it.revision if isinstance(it, Rejected) else it for it in verdicts)
+        await self._feed.reached(max((it for it in revisions if isinstance(it, int)), default=0))
+        return [
+            "" if isinstance(it, int) else str(OfferRejected(it) if isinstance(it, Rejected) else it)
+            for it in (verdicts[end - 1] for end in accumulate(map(len, steps)))
+        ]
 
     async def stop(self, slot: str, reason: str) -> None:
         """Stop the task of a slot, if it has one."""
@@ -241,7 +268,7 @@ async def open_scheduler(
     Copies of one scheduler have the same ``name``.
     """
     config = ClientConfig(renews_identity=True)
-    async with connect(endpoints, config=config) as journal, follow(journal) as feed:
+    async with connect(endpoints, config=config) as journal, follow(journal, lazy=True) as feed:
         yield Scheduler(name, journal, feed, cluster=cluster)
 
 

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from trio.testing import MockClock
 from cluster.feed import follow
 from cluster.ops import stop_task
 from cluster.records import PlacementStrategy, StrategyType, TaskDefinition
+from cluster.state.deferred import DEFERRABLE
 from journal.client import connect
 from schedulers.run_task import define_command
 from schedulers.sdk import DefinitionMissing, Scheduler
@@ -52,7 +54,7 @@ class Copies:
         rng = random.Random(self.born)
         spread = PlacementStrategy(type=StrategyType.SPREAD, field="instanceId")
         with scope:
-            async with self.here.client() as journal, follow(journal) as feed:
+            async with self.here.client() as journal, follow(journal, lazy=True) as feed:
                 scheduler = Scheduler("mine", journal, feed, rng=rng, wall=trio.current_time)
                 async for _state in scheduler.changes():
                     for slot in self.slots:
@@ -129,6 +131,30 @@ async def test_what_cannot_be_done_is_said(tmp_path: Path, autojump_clock: MockC
             await feed.reached(await here.journal.revision())
             assert "has no agent connected" in await scheduler.fill("x", small, on="i-a")
             assert scheduler.instances() == ["i-a"], "what runs there goes on"
+
+
+async def test_many_slots_are_filled_in_one_round_trip_and_each_fails_alone(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with world(tmp_path) as here:
+        await here.start_agent(memory_runtime(), cpu=100)
+        await here.until_connected()
+        definition = await here.define(cpu=20)
+        async with follow(here.journal, lazy=True) as feed, follow(here.journal) as other:
+            assert not await Scheduler("mine", here.journal, other).fill("b", definition)
+            scheduler = Scheduler("mine", here.journal, feed, wall=trio.current_time)
+            submitted = Mock(wraps=here.journal.offer_many)
+            monkeypatch.setattr(here.journal, "offer_many", submitted)
+            whys = await scheduler.fill_many(["a", "b", "a", "c", "d", "e", "f"], definition)
+            assert submitted.call_count == 1
+            assert [slot for slot, why in whys.items() if not why] == ["a", "c", "d", "e"]
+            assert "slot/mine/b" in whys["b"], "another copy was faster"
+            assert "needs 20 CPU units" in whys["f"]
+            assert list(scheduler.tasks()) == ["a", "b", "c", "d", "e"]
+            assert feed.state._tables.deferred.kinds.keys() == set(DEFERRABLE), "it asked only about its own"
+            assert await scheduler.fill_many([], definition) == {}
+            with pytest.raises(TypeError, match="expected several slots"):
+                await scheduler.fill_many("one", definition)
 
 
 # -- the example ------------------------------------------------------------------------------
