@@ -50,6 +50,9 @@ class Mixed:
 async def mixed(bench: Bench) -> list[Result]:
     """Tasks a second from all four together, beside plain placement."""
     total = Result("mixed", "four kinds of scheduler at once", "tasks/s", GOAL, peer_name="placement")
+    cpu = Result(
+        "mixed", "CPU a task, all processes", "µs", None, more_is_better=False, peer_name="placement"
+    )
     parts = {source: Result("mixed", f"of these, {source}", "tasks/s", None) for source in SOURCES}
     for round_ in range(bench.rounds):
         async with _new_nodes(bench, f"plain-{round_}") as (side, journal):
@@ -58,13 +61,15 @@ async def mixed(bench: Bench) -> list[Result]:
             cell = await measure(side, journal)
         total.peer.append(plain.tasks_per_s)
         total.ours.append(together := sum(cell.tasks_per_s.values()))
-        total.details["cpu_us_a_task"] = {
+        used_us = total.details["cpu_us_a_task"] = {
             "mixed": {name: round(used / (together or 1) * 1e6) for name, used in cell.cores.items()},
             "placement": plain.details()["cpu_us_a_task"],
         }
+        cpu.ours.append(sum(used_us["mixed"].values()))
+        cpu.peer.append(sum(used_us["placement"].values()))
         for source, rate in cell.tasks_per_s.items():
             parts[source].ours.append(rate)
-    return [total, *parts.values()]
+    return [total, cpu, *parts.values()]
 
 
 @asynccontextmanager

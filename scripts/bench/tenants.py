@@ -26,7 +26,8 @@ from scripts.bench.placement import DEFINITION, READY_S
 CLUSTER = DEFAULT_CLUSTER
 TASKS, AT_ONCE = 100, 2
 """Of a service or a job, and how many of each wait: as for one scheduler of the row ``placement``."""
-TASKS_AN_ACCEPT = 10
+TASKS_A_CALL = 10
+"""Of the framework and of the SDK. With 100 the SDK, whose tasks cost least, places most of the mix."""
 PATH = "/api/v1/scheduler"
 RANDOM = (strategy_of("random"),)
 """As in the row ``placement``. A service would spread over zones."""
@@ -85,7 +86,7 @@ async def drive_framework(master: str, task_status: trio.TaskStatus[None]) -> No
         framework = (await stream.next())["subscribed"]["framework_id"]
         while True:
             for offer in (await stream.next()).get("offers", {}).get("offers", ()):
-                accept = _accept(offer, [f"t{next(numbers)}" for _ in range(TASKS_AN_ACCEPT)])
+                accept = _accept(offer, [f"t{next(numbers)}" for _ in range(TASKS_A_CALL)])
                 call = {"type": "ACCEPT", "framework_id": framework, "accept": accept}
                 (await http.post(PATH, json=call, headers=headers)).raise_for_status()
                 if is_first:
@@ -147,14 +148,16 @@ async def watch_sdk(process: trio.Process, task_status: trio.TaskStatus[None]) -
 
 
 async def fill_slots(endpoints: str) -> None:
-    """Fill one new slot after the other: the SDK has one offer in flight."""
+    """Fill new slots, one call at a time."""
     async with open_scheduler("bench", endpoints, cluster=CLUSTER) as scheduler:
         calm_the_collector()
         for number in count():
-            why_not = await scheduler.fill(f"s{number}", DEFINITION)
+            whys = await scheduler.fill_many(
+                [f"s{number}-{each}" for each in range(TASKS_A_CALL)], DEFINITION
+            )
             if number == 0:
-                if why_not:
-                    raise SystemExit(why_not)
+                if all(whys.values()):
+                    raise SystemExit(whys.popitem()[1])
                 print("placing", flush=True)
 
 
