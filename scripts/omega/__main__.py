@@ -5,18 +5,20 @@ from __future__ import annotations
 import argparse
 import gc
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
 from journal.collector import calm_the_collector
-from scripts.omega.experiment import WAYS, Point, run
+from scripts.omega.experiment import WAYS, Point, pooled, run
 from scripts.omega.plot import plot
-from scripts.omega.workload import DECISIONS_S, Scenario
+from scripts.omega.workload import DECISIONS_S, Scenario, title
 
 HEADER = (
-    f"{'':31}{' services ':-^30} {' batch jobs ':-^30}\n"
-    f"{'':22}{'decision':>8} " + f"{'wait':>10}{'conflicts':>10}{'unplaced':>10} " * 2 + f"{'on offer':>9}"
+    f"{'':30}{' services ':-^61} {' batch jobs ':-^40}\n"
+    f"{'':21}{'decision':>8} {'wait, s':>24}{'conflicts':>19}{'unplaced':>9}{'choices':>9} "
+    f"{'wait, s':>21}{'conflicts':>10}{'unplaced':>9}{'on offer':>10}"
 )
 
 
@@ -25,22 +27,36 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m scripts.omega", description=__doc__)
     parser.add_argument("--machines", type=_positive, default=5_000, help="simulated machines (5000)")
     parser.add_argument("--open", type=_positive, default=5, help="percent of them with free cores (5)")
-    parser.add_argument("--seconds", type=_positive, default=240, help="measure the jobs of this time (240)")
-    parser.add_argument("--seed", type=int, default=1, help="chooses the jobs and the free room (1)")
+    parser.add_argument("--seconds", type=_positive, default=150, help="measure the jobs of this time (150)")
+    parser.add_argument("--seed", type=int, default=1, help="the first; chooses jobs and free room (1)")
+    parser.add_argument("--seeds", type=_positive, default=3, help="how many seeds are pooled (3)")
+    parser.add_argument(
+        "--decisions",
+        type=_positive,
+        nargs="+",
+        default=DECISIONS_S,
+        metavar="SECONDS",
+        help=f"the services' decision times ({' '.join(map(str, DECISIONS_S))})",
+    )
     parser.add_argument("--plot", type=Path, help="write the picture to this SVG file")
     options = parser.parse_args(arguments)
     scenario = Scenario(
         machines=options.machines, open_part=options.open / 100, seconds=options.seconds, seed=options.seed
     )
-    print(f"Cluster {scenario.title}\n{HEADER}")
+    scenarios = [replace(scenario, seed=options.seed + number) for number in range(options.seeds)]
+    print(f"{title(scenarios)}; in brackets, the range of the seeds\n{HEADER}")
     points = []
-    for way, decision_s in product(WAYS, DECISIONS_S):
-        points.append(run(scenario, way, decision_s))
+    for way, decision_s in product(WAYS, sorted(set(options.decisions))):
+        runs = []
+        for each in scenarios:
+            runs.append(run(each, way, decision_s))
+            gc.collect()
+        points.append(pooled(runs))
         print(line(points[-1]), flush=True)
-        gc.collect()
+    print(f"Each line: {len(points[0].services.jobs)} services and {len(points[0].batch.jobs)} batch jobs")
     try:
         if options.plot:
-            options.plot.write_text(plot(scenario, points), encoding="utf-8")
+            options.plot.write_text(plot(scenarios, points), encoding="utf-8")
     except OSError as error:
         print(f"omega: {options.plot}: {error.strerror}", file=sys.stderr)
         return 2
@@ -48,10 +64,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def line(point: Point) -> str:
-    kinds = (
-        f"{it.wait_s:8.2f} s{it.conflicts:10.1%}{it.unplaced:10} " for it in (point.services, point.batch)
+    def ranged(of: Callable[[Point], float], form: str) -> str:
+        least, most = point.span(of)
+        return f"{of(point):{form}}" + (f" ({least:{form}}-{most:{form}})" if len(point.runs) > 1 else "")
+
+    services, batch = point.services, point.batch
+    return (
+        f"{point.way:21}{point.decision_s:6g} s {ranged(lambda it: it.services.wait_s, '.1f'):>24}"
+        f"{ranged(lambda it: it.services.conflicts, '.0%'):>19}{services.unplaced:9}{services.choices:9.0f} "
+        f"{ranged(lambda it: it.batch.wait_s, '.2f'):>21}{batch.conflicts:10.1%}{batch.unplaced:9}"
+        f"{point.offered:10.0%}"
     )
-    return f"{point.way:22}{point.decision_s:6g} s {''.join(kinds)}{point.offered:9.1%}"
 
 
 def _positive(text: str) -> int:

@@ -12,9 +12,11 @@ from scripts.omega.schedulers import Framework, Master, Scheduler, SharedState
 from scripts.omega.workload import BATCH, BATCH_DECISION_S, SERVICES, Job, Scenario
 from scripts.omega.world import CLUSTER, World
 
-OFFERS, SHARED, BINPACK = "resource offers", "shared state", "shared state, binpack"
+OFFERS, SUPPRESS = "offers", "offers, suppress"
+SHARED, BINPACK = "shared state", "shared state, binpack"
 WAYS: dict[str, Callable[[World], Callable[[float], Scheduler]]] = {
     OFFERS: lambda world: partial(Framework, world, master=Master(world)),
+    SUPPRESS: lambda world: partial(Framework, world, master=Master(world), suppresses=True),
     SHARED: lambda world: partial(SharedState, world),
     BINPACK: lambda world: partial(SharedState, world, strategy=(strategy_of("binpack:cpu"),)),
 }
@@ -24,14 +26,29 @@ SAMPLE_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of the measured jobs of one kind."""
+    """The measured jobs of one kind."""
 
-    jobs: int
-    unplaced: int
-    wait_s: float
-    """The mean time from arrival until the last task is placed, or the run ends."""
-    conflicts: float
-    """The fraction of decisions that lost a task."""
+    jobs: Sequence[Job]
+    waits_s: Sequence[float]
+    """From arrival until the last task is placed, or the run ends."""
+
+    @property
+    def unplaced(self) -> int:
+        return sum(job.placed_s is None for job in self.jobs)
+
+    @property
+    def wait_s(self) -> float:
+        return sum(self.waits_s) / (len(self.jobs) or 1)
+
+    @property
+    def conflicts(self) -> float:
+        """The fraction of decisions that lost a task."""
+        return sum(job.conflicts for job in self.jobs) / (sum(job.decisions for job in self.jobs) or 1)
+
+    @property
+    def choices(self) -> float:
+        """The mean number of machines that a first decision could choose from."""
+        return fmean([job.choices for job in self.jobs if job.choices] or [0])
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +59,24 @@ class Point:
     services: Outcome
     offered: float
     """The mean fraction of the unused CPU that stood in resource offers."""
+    runs: Sequence[Point] = ()
+    """Those that it pools."""
+
+    def span(self, of: Callable[[Point], float]) -> tuple[float, float]:
+        """Return the least and the greatest value of its runs."""
+        values = [of(each) for each in self.runs or [self]]
+        return min(values), max(values)
+
+
+def pooled(runs: Sequence[Point]) -> Point:
+    """Return one point for several seeds, in which each job counts the same."""
+
+    def joined(outcomes: Sequence[Outcome]) -> Outcome:
+        jobs = [job for it in outcomes for job in it.jobs]
+        return Outcome(jobs, [wait_s for it in outcomes for wait_s in it.waits_s])
+
+    batch, services = joined([it.batch for it in runs]), joined([it.services for it in runs])
+    return Point(runs[0].way, runs[0].decision_s, batch, services, fmean(it.offered for it in runs), runs)
 
 
 def run(scenario: Scenario, way: str, decision_s: float) -> Point:
@@ -78,9 +113,4 @@ def run(scenario: Scenario, way: str, decision_s: float) -> Point:
 
 
 def _outcome(jobs: Sequence[Job], end_s: float) -> Outcome:
-    return Outcome(
-        jobs=len(jobs),
-        unplaced=sum(job.placed_s is None for job in jobs),
-        wait_s=sum((job.placed_s or end_s) - job.arrives_s for job in jobs) / (len(jobs) or 1),
-        conflicts=sum(job.conflicts for job in jobs) / (sum(job.decisions for job in jobs) or 1),
-    )
+    return Outcome(jobs, [(job.placed_s or end_s) - job.arrives_s for job in jobs])

@@ -7,16 +7,17 @@ from dataclasses import dataclass
 from math import log10
 
 from scripts.omega.experiment import WAYS, Point
-from scripts.omega.workload import DECISIONS_S, Scenario
+from scripts.omega.workload import Scenario, title
 from scripts.replay.plot import grid_line, legend, svg
 from synod.soak.plot import COLOURS, label
 
 LEFT, TOP = 56, 110
-PANEL_WIDTH, PANEL_HEIGHT, COLUMN = 180, 200, 244
-WAITS_S = (0.1, 1, 10, 100, 1000)
+PANEL_WIDTH, PANEL_HEIGHT, COLUMN = 170, 200, 244
+WAITS_S, BATCH_WAITS_S = (1, 10, 100, 1000), (0.1, 1, 10, 100)
 FRACTIONS = (0, 0.25, 0.5, 0.75, 1)
-STYLES = dict(zip(WAYS, ((COLOURS[2], 5.5), (COLOURS[0], 3.8), (COLOURS[1], 2.2)), strict=True))
-"""A colour and a radius. Later ones are smaller, so that equal points do not hide each other."""
+STYLES = dict(zip(WAYS, (COLOURS[2], COLOURS[3], COLOURS[0], COLOURS[1]), strict=True))
+APART = 5
+"""The ways are drawn so far beside each other, so that equal points do not hide each other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,25 +31,25 @@ class Quantity:
 QUANTITIES = (
     Quantity("Services: mean wait", WAITS_S, lambda it: it.services.wait_s, lambda it: it.services.unplaced),
     Quantity("Services: decisions in conflict", FRACTIONS, lambda it: it.services.conflicts),
-    Quantity("Batch jobs: mean wait", WAITS_S, lambda it: it.batch.wait_s, lambda it: it.batch.unplaced),
+    Quantity(
+        "Batch jobs: mean wait", BATCH_WAITS_S, lambda it: it.batch.wait_s, lambda it: it.batch.unplaced
+    ),
     Quantity("Unused CPU that is on offer", FRACTIONS, lambda it: it.offered),
 )
 
 
-def plot(scenario: Scenario, points: Sequence[Point]) -> str:
+def plot(scenarios: Sequence[Scenario], points: Sequence[Point]) -> str:
     """Return the file's text."""
     subtitle = (
-        f"{scenario.machines:,} simulated machines, {scenario.title}; {points[0].batch.jobs} batch jobs"
-        f" and {points[0].services.jobs} services in {scenario.seconds:g} s; seed {scenario.seed}"
+        f"{title(scenarios)}; {len(points[0].batch.jobs)} batch jobs and {len(points[0].services.jobs)}"
+        " services. Bars: the range of the seeds"
     )
     shapes = [label(LEFT, 24, "Resource offers and shared state, by a service's decision time", size=17)]
     shapes.append(label(LEFT, 44, subtitle))
-    for column, (way, (colour, _)) in enumerate(STYLES.items()):
-        shapes += legend(LEFT + 150 * column, 56, way, colour)
+    for column, (way, colour) in enumerate(STYLES.items()):
+        shapes += legend(LEFT + 130 * column, 56, way, colour)
     if any(it.services.unplaced or it.batch.unplaced for it in points):
-        shapes.append(
-            label(LEFT + 2 * COLUMN, 66, "Hollow: some still waited at the end, so the mean is higher")
-        )
+        shapes.append(label(LEFT + 580, 66, "Hollow: some jobs still waited at the end"))
     for column, quantity in enumerate(QUANTITIES):
         shapes += _panel(quantity, points, LEFT + column * COLUMN, TOP)
     return svg(TOP + PANEL_HEIGHT + 46, shapes)
@@ -56,9 +57,10 @@ def plot(scenario: Scenario, points: Sequence[Point]) -> str:
 
 def _panel(quantity: Quantity, points: Sequence[Point], left: int, top: int) -> list[str]:
     bottom, ticks = top + PANEL_HEIGHT, quantity.ticks
+    times = sorted({it.decision_s for it in points})
 
     def x_of(seconds: float) -> int:
-        return round(left + PANEL_WIDTH * _along(DECISIONS_S, seconds))
+        return round(left + PANEL_WIDTH * (_along(times, seconds) if len(times) > 1 else 0.5))
 
     def y_of(value: float) -> int:
         return round(bottom - PANEL_HEIGHT * _along(ticks, value))
@@ -66,18 +68,19 @@ def _panel(quantity: Quantity, points: Sequence[Point], left: int, top: int) -> 
     shapes = [label(left, top - 11, quantity.title)]
     for tick in ticks:
         name = f"{tick:.0%}" if ticks is FRACTIONS else f"{tick:g} s"
-        shapes += grid_line(left - 6, y_of(tick), PANEL_WIDTH + 12, name)
-    shapes += [label(x_of(tick), bottom + 19, f"{tick:g} s", anchor="middle") for tick in DECISIONS_S]
+        shapes += grid_line(left - 10, y_of(tick), PANEL_WIDTH + 20, name)
+    shapes += [label(x_of(tick), bottom + 19, f"{tick:g} s", anchor="middle") for tick in times]
     shapes.append(label(left + PANEL_WIDTH / 2, bottom + 34, "decision time", anchor="middle", size=11))
-    for way, (colour, radius) in STYLES.items():
-        spots = [(x_of(it.decision_s), y_of(quantity.of(it)), it) for it in points if it.way == way]
+    for number, (way, colour) in enumerate(STYLES.items()):
+        shift = round(APART * (number - (len(STYLES) - 1) / 2))
+        spots = [(x_of(it.decision_s) + shift, y_of(quantity.of(it)), it) for it in points if it.way == way]
         line = " ".join(f"{x},{y}" for x, y, _ in spots)
-        shapes.append(
-            f"<polyline points='{line}' fill='none' stroke='{colour}' stroke-width='{radius / 2}'/>"
-        )
+        shapes.append(f"<polyline points='{line}' fill='none' stroke='{colour}' stroke-width='1.5'/>")
         for x, y, point in spots:
+            least, most = map(y_of, point.span(quantity.of))
             fill = "#fff" if quantity.is_lower_bound(point) else colour
-            shapes.append(f"<circle cx='{x}' cy='{y}' r='{radius}' fill='{fill}' stroke='{colour}'/>")
+            shapes.append(f"<path d='M{x - 2} {least}h4h-2V{most}h-2h4' fill='none' stroke='{colour}'/>")
+            shapes.append(f"<circle cx='{x}' cy='{y}' r='2.8' fill='{fill}' stroke='{colour}'/>")
     return shapes
 
 

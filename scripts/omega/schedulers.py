@@ -25,7 +25,7 @@ from journal.commits import Commit
 from journal.offers import Offer
 from schedulers.mesos.controller import FrameworkController
 from schedulers.placement import Plan, Request, need_of, place
-from scripts.omega.workload import CORE_MIB, TASK_DECISION_S, Job
+from scripts.omega.workload import CORE_CPU, CORE_MIB, SERVICES, TASK_DECISION_S, Job
 from scripts.omega.world import CLUSTER, World
 from scripts.replay.virtual import GRACE_S, Copy
 
@@ -51,8 +51,10 @@ class Scheduler(ABC):
 
     def look(self) -> None:
         if self.queue and not self._is_deciding and (decision := self.decide(self.queue[0])):
-            self._is_deciding = True
-            takes_s = self._decision_s + TASK_DECISION_S * self.queue[0].unplaced
+            self._is_deciding, job = True, self.queue[0]
+            if job.mix is SERVICES and not job.decisions:
+                job.choices = self.choices(job)
+            takes_s = self._decision_s + TASK_DECISION_S * job.unplaced
             self.world.at(self.world.now + takes_s, partial(self._finish, *decision))
 
     def _finish(self, planned: int, commit: Callable[[], list[str]]) -> None:
@@ -65,7 +67,15 @@ class Scheduler(ABC):
         if not job.unplaced:
             self.queue.popleft().placed_s = self.world.now
         self._is_deciding = False
+        self.go_on()
+
+    def go_on(self) -> None:
+        """A decision has ended."""
         self.look()
+
+    @abstractmethod
+    def choices(self, job: Job) -> int:
+        """Return on how many machines it sees room for a task."""
 
     @abstractmethod
     def decide(self, job: Job) -> Decision | None:
@@ -78,6 +88,10 @@ class SharedState(Scheduler):
     def __init__(self, world: World, decision_s: float, strategy: tuple[PlacementStrategy, ...] = ()) -> None:
         super().__init__(world, decision_s)
         self._strategy = strategy
+
+    def choices(self, job: Job) -> int:
+        capacities = (view.capacity for view in self.world.state.instances(CLUSTER))
+        return sum(at.record.cpu >= job.mix.cores * CORE_CPU for at in capacities if at)
 
     def decide(self, job: Job) -> Decision | None:
         world = self.world
@@ -132,13 +146,19 @@ class Master:
 
 
 class Framework(Scheduler):
-    """A considerate one: it takes offers only while it has work, and returns those that are too small."""
+    """Takes offers only while it has work. It returns those that are too small at once, and the unused ones
+    after each decision: they would expire during the next.
 
-    def __init__(self, world: World, decision_s: float, master: Master) -> None:
+    ``suppresses``: it also takes no further offers while it decides.
+    """
+
+    def __init__(self, world: World, decision_s: float, master: Master, *, suppresses: bool = False) -> None:
         super().__init__(world, decision_s)
+        self._suppresses = suppresses
         self._id = f"f{len(master.frameworks)}"
         self._offered: dict[str, int] = {}
         """Whole cores, by the offer's id."""
+        self._machines: dict[str, str] = {}
         info = registration.info_of(Message({"name": self._id, "user": "root"}))
         record = registration.registered(world.state, CLUSTER, self._id, info, Payer(), "", world.now)
         subscription = Subscription(stream=self._id, suppressed=True)
@@ -148,7 +168,7 @@ class Framework(Scheduler):
 
     def submit(self, job: Job) -> None:
         if not self.queue:
-            self._call(frameworks.revive(self.world.state, CLUSTER, self._id, self.world.now))
+            self._revive()
         super().submit(job)
 
     def read(self) -> None:
@@ -159,21 +179,37 @@ class Framework(Scheduler):
             for offer in event["offers"]["offers"] if event["type"] == "OFFERS" else ():
                 amounts = {it["name"]: it["scalar"]["value"] for it in offer["resources"] if "scalar" in it}
                 self._offered[offer["id"]["value"]] = int(min(amounts["cpus"], amounts["mem"] / CORE_MIB))
-        if self.queue:
-            small = [it for it, cores in self._offered.items() if cores < self.queue[0].mix.cores]
-            self._answer(small, refuse_s=answers.REFUSE_S_DEFAULT)
+                self._machines[offer["id"]["value"]] = offer["agent_id"]["value"]
+        if not self.queue:
+            self._answer(list(self._offered))
+            return
+        small = [it for it, cores in self._offered.items() if cores < self.queue[0].mix.cores]
+        self._answer(small, refuse_s=answers.REFUSE_S_DEFAULT)
         self.look()
 
-    def look(self) -> None:
-        if not self.queue:
-            self._call(frameworks.suppress(self.world.state, CLUSTER, self._id))
-            self._answer(list(self._offered))
-        super().look()
+    def go_on(self) -> None:
+        self._answer(list(self._offered))
+        self._machines.clear()
+        if self.queue:
+            self._revive()
+        else:
+            self._suppress()
+
+    def choices(self, job: Job) -> int:
+        return len({self._machines[it] for it in self._offered})
 
     def decide(self, job: Job) -> Decision | None:
         places = [it for it, cores in self._offered.items() for _ in range(cores // job.mix.cores)]
         chosen = Counter(self.world.rng.sample(places, min(job.unplaced, len(places))))
+        if chosen and self._suppresses:
+            self._suppress()
         return (chosen.total(), partial(self._commit, job, chosen)) if chosen else None
+
+    def _revive(self) -> None:
+        self._call(frameworks.revive(self.world.state, CLUSTER, self._id, self.world.now))
+
+    def _suppress(self) -> None:
+        self._call(frameworks.suppress(self.world.state, CLUSTER, self._id))
 
     def _commit(self, job: Job, chosen: Counter[str]) -> list[str]:
         world, placed = self.world, []

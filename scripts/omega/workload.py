@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 
@@ -14,7 +14,7 @@ TASKS_MAX = 50
 """Of one job."""
 BATCH_DECISION_S, TASK_DECISION_S = 0.1, 0.005
 """The paper's t_job of batch jobs, and its t_task."""
-DECISIONS_S = (0.1, 1, 10, 30)
+DECISIONS_S = (1, 10, 30, 100)
 """The t_job of services: one run for each."""
 
 
@@ -44,7 +44,7 @@ class Scenario:
 
     @property
     def deadline_s(self) -> float:
-        """When a run ends although measured jobs still wait. Batch jobs arrive until then."""
+        """When a run ends although measured jobs still wait. Jobs of both kinds arrive until then."""
         return 2 * self.seconds
 
     def free_cores(self) -> list[int]:
@@ -52,18 +52,22 @@ class Scenario:
         is_open = (rng.random() < self.open_part for _ in range(self.machines))
         return [rng.randint(1, FREE_CORES_MAX) if each else 0 for each in is_open]
 
-    @property
-    def title(self) -> str:
-        return f"{1 - sum(self.free_cores()) / (self.machines * CORES):.0%} full"
-
     def jobs(self) -> list[Job]:
-        return [*self._jobs(BATCH, self.deadline_s), *self._jobs(SERVICES, self.seconds)]
+        return [*self._jobs(BATCH), *self._jobs(SERVICES)]
 
-    def _jobs(self, mix: Mix, until_s: float) -> Iterator[Job]:
+    def _jobs(self, mix: Mix) -> Iterator[Job]:
         rng, at = random.Random(f"{self.seed} {mix.name}"), 0.0
-        while (at := at + rng.expovariate(1 / mix.interval_s)) < until_s:
+        while (at := at + rng.expovariate(1 / mix.interval_s)) < self.deadline_s:
             tasks = min(TASKS_MAX, max(1, round(rng.expovariate(1 / mix.tasks))))
             yield Job(mix, at, tasks, mix.duration_s * (0.01 + rng.expovariate(1)))
+
+
+def title(scenarios: Sequence[Scenario]) -> str:
+    """Describe scenarios that differ only in their seeds."""
+    first, last = scenarios[0], scenarios[-1]
+    free = sum(sum(each.free_cores()) for each in scenarios) / len(scenarios)
+    seeds = f"seed {first.seed}" if first is last else f"seeds {first.seed} to {last.seed}"
+    return f"{first.machines:,} simulated machines, {1 - free / (first.machines * CORES):.0%} full; {seeds}"
 
 
 @dataclass(slots=True, eq=False)
@@ -79,3 +83,5 @@ class Job:
     decisions: int = 0
     conflicts: int = 0
     """Decisions that lost a task or more."""
+    choices: int = 0
+    """The machines that its first decision could choose from. Counted only for services."""
