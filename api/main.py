@@ -43,8 +43,6 @@ from journal.security.audit import PLACE
 HEAD_BYTES_MAX = 64 * 1024
 BURST_S = 5
 """So many seconds' worth of a user's requests may come at once."""
-USER_SHARE = 4
-"""One user has at most one in so many of the requests that are served at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +175,7 @@ async def _gate(
         yield OPEN
         return
     per_s = settings.user_requests_per_s
-    shares = Shares(per_s, max(1, int(per_s * BURST_S)), max(1, settings.requests_inflight_max // USER_SHARE))
+    shares = Shares(per_s, max(1, int(per_s * BURST_S)), settings.user_inflight_max)
     async with follow_users(journal, journal.open_sealed, BUILTIN, log) as users:
         yield Gate(mode, users, shares, clock.now, journal)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from urllib.parse import unquote
 
@@ -16,6 +17,7 @@ import trio
 from api.aws.errors import ApiError
 from api.core.app import App
 from api.core.routes import Route, Visit
+from api.core.turns import Turns
 from journal.http import Reply, Request, text
 from journal.http.messages import Respond
 
@@ -55,7 +57,7 @@ class Dialect:
     reads_latest: bool = True
     """Whether ``visit.api.live.state`` is brought up to date before a handler runs."""
     delay_max_s: float = 0.0
-    """How long a request above the user's rate is delayed rather than refused, if clients never retry."""
+    """How long a request past a user's limits is delayed rather than refused, if clients never retry."""
     unavailable_delay_s: float = 0.0
     """If set, every failure of the server is a 503, and is sent after this long."""
     is_owed: Callable[[Visit], bool] = lambda _visit: False
@@ -98,13 +100,15 @@ def port(app: App, dialect: Dialect) -> Respond:
     probes = replace(app, services=(), routes=())
     by_key = replace(probes, routes=[guarded])
     to_anybody = replace(probes, routes=[replace(guarded, is_public=True)])
+    turns = Turns(app.api.settings.user_inflight_max, dialect.delay_max_s) if dialect.delay_max_s else None
 
     async def respond(request: Request) -> Reply:
         if request.path in PROBES:
             return await probes.respond(Request(path=request.path))
         if not request.path.startswith(dialect.base):
             return dialect.refusal(404, dialect.not_found)
-        reply = await (to_anybody if request.path in dialect.public else by_key).respond(request)
+        async with turns.of(request.headers.get("authorization", "")) if turns else nullcontext():
+            reply = await (to_anybody if request.path in dialect.public else by_key).respond(request)
         if dialect.unavailable_delay_s and reply.status in (500, 503):
             await trio.sleep(dialect.unavailable_delay_s)
             reply = replace(reply, status=503)

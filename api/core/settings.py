@@ -14,6 +14,7 @@ REGION_DEFAULT = "us-east-1"
 
 _REGION = re.compile(r"[a-z0-9-]{1,32}")
 
+USER_SHARE = 4
 CONNECTIONS_SHARE, EVENT_READERS_SHARE = 0.25, 0.5
 """Of the process's budget of connections (``journal.open_files``)."""
 
@@ -65,6 +66,11 @@ class ApiSettings:
     """How long a deleted service, instance or cluster can still be described once nothing refers to it."""
     sweep_interval_s: float = 60.0
     """How often expired records are deleted."""
+
+    @property
+    def user_inflight_max(self) -> int:
+        """How many of the requests that are served at once may be one user's."""
+        return max(1, self.requests_inflight_max // USER_SHARE)
 
     def validate(self) -> None:
         """Raise ValueError that names the setting that is wrong."""

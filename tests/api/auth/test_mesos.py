@@ -174,6 +174,20 @@ async def test_answers_that_a_framework_owes_do_not_count_against_its_users_rate
             assert [(await it.call("admin", framework, kind, body)).status for _ in "12"] == [202, 429], kind
 
 
+async def test_a_burst_of_calls_waits_for_its_turn_instead_of_being_refused(tmp_path, autojump_clock):
+    async with master(tmp_path) as it:
+        framework, answers = await it.subscribe("admin"), []
+        it.shared.app.gate._shares = Shares(1e6, 10**6, it.shared.app.api.settings.user_inflight_max)
+
+        async def reconcile():
+            answers.append((await it.call("admin", framework, "RECONCILE", {"tasks": []})).status)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(300):
+                nursery.start_soon(reconcile)
+        assert answers == [202] * 300
+
+
 async def test_heartbeats_and_the_limit_of_streams(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr(streams, "STREAMS_MAX", 1)
     async with master(tmp_path) as it:
