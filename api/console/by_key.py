@@ -36,6 +36,8 @@ from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.http import Reply
 
+TASK_NAME_MAX = 520
+"""A Mesos task is named FRAMEWORK/TASK-ID, and both are free text."""
 OPEN_MAX = 128
 OPEN_OF_USER_MAX = 16
 """Commands and logs together."""
@@ -145,7 +147,9 @@ class Inside:
 
 def _task(visit: Visit, state: ClusterState) -> TaskView:
     """Return the task that a request names. Rights come first: a refusal must not complete an id."""
-    viewer, start = wire.viewer_of(visit), wire.name(visit, "id")
+    viewer, start = wire.viewer_of(visit), visit.request.query.get("id", "")
+    if not (0 < len(start) <= TASK_NAME_MAX and start.isprintable()):
+        raise invalid(f"id must be 1 to {TASK_NAME_MAX} printable characters.")
     visit.require(viewer.to_look_for("tasks", start))
     with translate(ClusterError, invalid):
         keep = viewer.sees("tasks") if visit.who.tenant_of(viewer.cluster) else None

@@ -16,8 +16,8 @@ LIFETIME_S = 60.0
 SAFE_FOR_S = 3.0
 """A framework that answers within this time loses its offer only to work that ranks ahead."""
 SLOW_SAFE_FOR_S = 15.0
-"""The same against other frameworks, for one that has answered too late. Otherwise busy frameworks take each
-other's offers just before they are accepted, and one that always takes longer never launches a task."""
+"""The same against other frameworks, for one that is behind or has answered too late. Otherwise busy
+frameworks take each other's offers just before they are accepted, and a slow one never launches a task."""
 RESCINDED_FILTER_S = 5.0
 """After a rescinded offer, the framework gets no other of that instance for this long."""
 

@@ -18,6 +18,7 @@ from cluster.records.shares import TASKS, Hold, charge_of
 from cluster.state import ClusterState, InstanceView
 from schedulers.job.appetite import SMALLEST
 from schedulers.job.demand import Demand, Source
+from schedulers.job.frameworks import unacknowledged
 from schedulers.job.ledger import Held, Ledger, NextRound
 
 RESCINDS_MAX = 150
@@ -134,9 +135,12 @@ class Rescinding(Source):
         return is_stale(hold, self._now, self._safe_for_s(hold, demand))
 
     def _safe_for_s(self, hold: Hold, demand: Demand) -> float:
-        at = subscription_of(self._state, self._cluster, hold.offered_to)
-        is_spared = at and at.record.is_slow and demand.source.startswith(FRAMEWORK)
-        return SLOW_SAFE_FOR_S if is_spared else SAFE_FOR_S
+        if not demand.source.startswith(FRAMEWORK):
+            return SAFE_FOR_S
+        whose = self._state, self._cluster, hold.offered_to
+        at = subscription_of(*whose)
+        is_behind = unacknowledged(*whose) > 0  # then the offer waits behind updates in its stream
+        return SLOW_SAFE_FOR_S if is_behind or (at and at.record.is_slow) else SAFE_FOR_S
 
     def _is_outranked(self, hold: Hold, demand: Demand) -> bool:
         if hold.team == demand.team:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from botocore.awsrequest import AWSRequest
 
 from api.console import rows
+from api.core.settings import LOGS_PATH
 from cluster import offers
 from cluster.kinds import Kind
 from cluster.ops import find_task
@@ -12,6 +14,7 @@ from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold
 from synod.cli import events, framework, tasks
 from tests.agent.world import CLUSTER
+from tests.support.api.callers import signed_by
 from tests.support.api.mesos import task_info
 from tests.support.api.mesos_master import DOCKER, master
 from tests.support.api.tenants import Refused
@@ -69,6 +72,11 @@ async def test_a_task_is_found_as_it_is_shown_and_a_short_id_is_not_taken_for_a_
         other = find_task(it.shared.state, CLUSTER, "of-data/t")
         assert other.task.team == "data" and find_task(it.shared.state, CLUSTER, other.id) == other
         assert find_task(it.shared.state, CLUSTER, f"{driver[0]}/t").task.team == "zebra"
+        for caller, why in (("data", b"no container"), ("zebra", b"has no task")):
+            asked = AWSRequest(
+                "GET", f"http://api.example{LOGS_PATH}?cluster={CLUSTER}&container=x&id=of-data%2Ft"
+            )
+            assert why in (await it.shared.app.respond(signed_by(caller, "synod", asked))).body
         await it.launch("zebra", driver, task_info(other.id[:8], container=DOCKER))
         with pytest.raises(Refused, match=r"2 tasks .* have the Mesos id"):
             await it.shared.command("admin", "StopTasks", tasks=[other.id[:8]], reason="")

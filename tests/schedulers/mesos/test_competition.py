@@ -136,6 +136,18 @@ def test_a_framework_that_is_known_to_be_slow_has_time_to_answer_beside_an_idle_
     assert slow.launched == is_slow
 
 
+def test_a_framework_that_is_behind_with_its_updates_has_time_to_answer():
+    world = MesosWorld(4)
+    world.script = lambda _task: (1, 0)
+    busy = world.framework("busy", wanted=4, refuse_s=0)
+    world.run(0.5)
+    busy.acknowledges, busy.wanted, busy.answer_s = False, 1, SAFE_FOR_S + 1
+    world.run(1)
+    world.framework("idle")
+    world.run(SAFE_FOR_S + 2)
+    assert busy.launched == 5
+
+
 def test_a_slow_hoarder_delays_other_frameworks_for_a_time_and_jobs_no_more_than_others_do():
     world, hoarder = hoarded(4, 4)
     hoarder.subscribe(is_slow=True)
