@@ -49,7 +49,9 @@ class FrameworkController(Controller):
         if kind is Kind.OFFER_FILTER:
             return [(cluster, changed.framework, FILTERS)]
         if kind is Kind.FRAMEWORK or kind is Kind.SUBSCRIPTION:
-            return [(cluster,), *((cluster, changed.framework, what) for what in (LIFE, OFFERS))]
+            own: list[Key] = [(cluster, changed.framework, what) for what in (LIFE, OFFERS)]
+            # Every SUPPRESS and REVIVE changes the subscription: that must not cost a look at all instances.
+            return [(cluster,), *own] if kind is Kind.FRAMEWORK else own
         holds = state.holds_on(cluster, changed.instance)
         offered = [(cluster, at.record.offered_to, OFFERS) for at in holds.values() if at.record.offered_to]
         if kind is Kind.HOLD:
