@@ -7,6 +7,7 @@ From the bottom up (``pyproject.toml`` enforces the order):
 * ``core``: what a service is, and the way from a request to its response. It names no service.
 * One package for each AWS service: ``ec2``, ``ecs``, ``elbv2``, ``events``, ``logs``, ``scheduler``,
   ``secretsmanager``, ``servicediscovery``, ``sqs``, ``ssm``, ``sts``.
+* ``files`` reads JSON and YAML as people write them; ``compose`` translates Compose files.
 * Routes that belong to no AWS service: ``stream`` (events), ``console``, ``commands`` (the command line).
 * ``services`` lists the services and routes; ``main`` is the program, with its ``metrics``.
 * ``blox``: the same program, serving Blox's API instead.

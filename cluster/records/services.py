@@ -87,6 +87,30 @@ class LoadBalancer(Record):
     container_port: int | None = None
 
 
+class Condition(StrEnum):
+    """What all tasks of a service must be, before one that depends on it starts."""
+
+    STARTED = "STARTED"
+    HEALTHY = "HEALTHY"
+    SUCCEEDED = "SUCCEEDED"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dependency(Record):
+    service: str
+    condition: Condition = Condition.STARTED
+    required: bool = True
+    """False: it is not waited for if it does not exist, or has failed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restart(Record):
+    """A task that exits with 0 is not replaced. One that exits with an error is, this often."""
+
+    retries: int | None = 0
+    """For each desired task of a deployment. None: always."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deployment(Record):
     """One version of a service. The newest is PRIMARY, older ones ACTIVE while they have tasks."""
@@ -141,6 +165,12 @@ class Service(Record):
     """Who its tasks are charged to; empty: the operator."""
     confined: bool = False
     """Whether a tenant submitted it: see ``cluster.confinement``."""
+    project: str = ""
+    """Not ECS's. The Compose project that it belongs to."""
+    starts_after: tuple[Dependency, ...] = ()
+    """Not ECS's. What each deployment waits for before its first task: see ``cluster.lifecycle``."""
+    restart: Restart | None = None
+    """Not ECS's, and not for a daemon. None: a task is replaced however it ends."""
 
     @property
     def primary(self) -> Deployment | None:
@@ -209,6 +239,15 @@ class DeploymentRollout(Record):
     """Whether a task of it was ever healthy."""
     pins_images: bool = False
     """Whether its first task fixes its image digests. Not so if an earlier version began it."""
+    is_released: bool = False
+    """Whether what the service starts after has been ready. It is not waited for again."""
+    succeeded: int = 0
+    given_up: int = 0
+    """Tasks that ``Service.restart`` does not replace: those that exited with 0, and with an error."""
+    exit_code: int = 0
+    """Of the last that was given up."""
+    retried: int = 0
+    """Tasks that exited with an error and were replaced, if ``Restart.retries`` limits that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

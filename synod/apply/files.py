@@ -14,17 +14,17 @@ from typing import Any
 
 from api.aws import model, shapes
 from api.aws.errors import ApiError
+from api.compose.compose import Project, convert
 from api.ecs.definitions import CONTAINERS_MAX, cpu_units, memory_mib
 from api.ecs.errors import invalid
 from api.ecs.expressions import check_constraint
+from api.files.json_text import InputInvalid
+from api.files.read import read
+from api.files.shape import Unfit, as_map, integer, join, said, structure, text
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from cluster.records import TaskDefinition
 from journal.text import printable
-from synod.apply.compose import Project, convert
-from synod.apply.read import read
-from synod.apply.shape import Unfit, as_map, integer, join, said, structure, text
-from synod.json_text import InputInvalid
 
 UNDERSTOOD = (
     "a task definition (containerDefinitions), a service (serviceName), a Marathon app or group (id)"

@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from api.compose.compose import service_name
 from cluster.keys import DEFAULT_CLUSTER
-from synod.apply.compose import service_name
 from synod.apply.files import Described, Service
 
 Json = Mapping[str, Any]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def load_job(file: str) -> Submission:
     """Return the job in a file ("-": standard input), or raise a usage error with its line."""
-    from synod.apply.read import FILE_BYTES_MAX
+    from api.files.read import FILE_BYTES_MAX
     from synod.jobs.file import read_job
 
     data, source = read_input(file, FILE_BYTES_MAX + 1)

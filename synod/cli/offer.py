@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from api.files.json_text import decode
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.connection import NotTrusted
 from journal.errors import InvalidRequest, JournalError, PermissionDenied, Unavailable
@@ -18,7 +19,6 @@ from synod.cli.offer_json import parse_offers
 from synod.cli.options import examples
 from synod.cli.output import json_list
 from synod.cli.values import to_json
-from synod.json_text import decode
 
 TOGETHER_MAX = 1_000
 """Offers whose verdicts are waited for, and printed, at once."""

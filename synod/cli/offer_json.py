@@ -28,6 +28,7 @@ import json
 from collections.abc import Collection
 from typing import Any, TypeVar
 
+from api.files.json_text import InputInvalid, read_json
 from journal.offers import (
     Adjust,
     Delete,
@@ -42,7 +43,6 @@ from journal.offers import (
     prefix_range,
 )
 from synod.cli.values import from_json
-from synod.json_text import InputInvalid, read_json
 
 T = TypeVar("T")
 

@@ -47,7 +47,7 @@ def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[
 
 def _with_unit(name: str, value: str) -> str:
     """Return the number of ``2G`` or ``2 vCPU``, as in a job file."""
-    from synod.apply.shape import Unfit
+    from api.files.shape import Unfit
     from synod.jobs.values import cpu, mib
 
     try:

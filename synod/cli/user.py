@@ -17,6 +17,7 @@ import click
 from api.auth.policy.builtin import ADMIN, READ_ONLY, TEAM
 from api.auth.policy.principals import POLICIES_MAX, Attached
 from api.core.settings import REGION_DEFAULT
+from api.files.json_text import unique_names
 from cluster.iam import documents
 from cluster.task_keys import is_name
 from journal.security.credentials import TRUSTED, Credentials
@@ -27,7 +28,6 @@ from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import examples, option, options
 from synod.cli.output import clock, emit, emit_json, emit_table, warn
-from synod.json_text import unique_names
 
 POLICY_BYTES_MAX = 32 * 1024
 TEAMS_MAX = 50

@@ -10,13 +10,13 @@ import posixpath
 from dataclasses import replace
 from typing import Any
 
+from api.compose.compose_values import pairs
+from api.files.shape import Unfit, as_map, flag, items, join, said, structure
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
 from cluster.records.sandboxes import RANGES
 from cluster.sandbox import MEMORY_MIB_DEFAULT
 from cluster.submission import MAIN
-from synod.apply.compose_values import pairs
-from synod.apply.shape import Unfit, as_map, flag, items, join, said, structure
 from synod.jobs import launch, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string

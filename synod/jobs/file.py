@@ -11,15 +11,15 @@ from functools import partial
 from graphlib import CycleError
 from typing import Any
 
+from api.files.json_text import InputInvalid
+from api.files.read import lines_of, read, text_of
+from api.files.shape import Unfit, as_map, join, said
 from cluster.records.jobs import DEPENDENCIES_MAX, KEEP_S_DEFAULT, STEPS_MAX
 from cluster.submission import NAME_CHARACTERS_MAX, Submission, SubmittedStep
 from journal.text import printable
-from synod.apply.read import lines_of, read, text_of
-from synod.apply.shape import Unfit, as_map, join, said
 from synod.jobs import step, values
 from synod.jobs.script import is_script, read_script
 from synod.jobs.values import Fields
-from synod.json_text import InputInvalid
 
 KEYS = ("name", "team", "priority", "keep")
 CYCLE_SHOWN = 12

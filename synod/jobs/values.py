@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from api.files.shape import Unfit, as_map, integer, items, join, said, text, unknown
 from cluster.submission import DURATION_S_MAX
-from synod.apply.shape import Unfit, as_map, integer, items, join, said, text, unknown
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)

@@ -17,10 +17,10 @@ from agent.decide.volumes import INVENTORY_VOLUMES_MAX, may_replace, surveyed
 from agent.volumes import archive
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.store import Send, VolumeError
+from api.compose.compose import Project, convert
 from cluster.records import TaskDefinition, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.pins import Pinned, pinned_volumes
 from journal.limits import Limits
-from synod.apply.compose import Project, convert
 
 
 def tar_of(*entries: tuple[str, bytes, str]) -> bytes:

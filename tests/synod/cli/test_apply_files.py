@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from synod.apply.compose import Project
-from synod.apply.compose_values import shell_words
+from api.compose.compose import Project
+from api.compose.compose_values import shell_words
+from api.files.json_text import InputInvalid
+from api.files.read import DEPTH_MAX, VALUES_MAX, read
 from synod.apply.difference import changes
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import PlanInvalid, There, lost_volumes, needed, plan
-from synod.apply.read import DEPTH_MAX, VALUES_MAX, read
-from synod.json_text import InputInvalid
 
 CONTAINER = {"name": "web", "image": "nginx:1.27", "memory": 128}
 PASTED: dict[str, Any] = {

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 import pytest
 
-from synod.apply.compose import Project, convert
-from synod.apply.compose_variables import Interpolation
-from synod.apply.shape import Unfit
+from api.compose.compose import Project, convert
+from api.compose.compose_variables import Interpolation
+from api.files.shape import Unfit
 
 SHELL = {"SET": "v", "EMPTY": "", "DOLLAR": "$SET"}
 

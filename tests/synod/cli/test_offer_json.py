@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from api.files.json_text import InputInvalid, decode
 from journal.offers import (
     Adjust,
     Delete,
@@ -19,7 +20,6 @@ from journal.offers import (
     SetRemove,
 )
 from synod.cli.offer_json import parse_offers
-from synod.json_text import InputInvalid, decode
 
 WHOLE = {
     "label": "deploy 7",

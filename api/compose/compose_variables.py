@@ -7,9 +7,9 @@ from collections import ChainMap
 from collections.abc import Mapping
 from typing import Any
 
+from api.files.read import CHARACTERS_MAX
+from api.files.shape import Unfit, join, said
 from journal.text import printable
-from synod.apply.read import CHARACTERS_MAX
-from synod.apply.shape import Unfit, join, said
 
 NESTING_MAX = 32
 

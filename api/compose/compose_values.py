@@ -6,7 +6,7 @@ import math
 import re
 from typing import Any
 
-from synod.apply.shape import Unfit, as_map, join, said, text
+from api.files.shape import Unfit, as_map, join, said, text
 
 PORTS_MAX = 100
 """Of one range. ECS has a mapping for each."""

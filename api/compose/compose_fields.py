@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from synod.apply.shape import Unfit, items, join, said, unknown, unsupported
+from api.files.shape import Unfit, items, join, said, unknown, unsupported
 
 _FIELDS = {
     "deploy": (

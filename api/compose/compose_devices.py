@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from synod.apply.compose_values import mib
-from synod.apply.shape import Unfit, as_map, integer, join, said, text, texts
+from api.compose.compose_values import mib
+from api.files.shape import Unfit, as_map, integer, join, said, text, texts
 
 TMPFS_MIB = 64
 """Of a folder in memory that says nothing of its size: ECS wants a number, Compose does not."""

@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from synod.apply.compose_devices import devices_of, gpus_of, tmpfs_of
-from synod.apply.compose_values import cpu_units, mib, ports, seconds, settings, shell_words
-from synod.apply.shape import Unfit, as_map, flag, integer, items, join, said, text, unknown, unsupported
+from api.compose.compose_devices import devices_of, gpus_of, tmpfs_of
+from api.compose.compose_values import cpu_units, mib, ports, seconds, settings, shell_words
+from api.files.shape import Unfit, as_map, flag, integer, items, join, said, text, unknown, unsupported
 
 MEMORY_MIB = 256
 """Reserved for a container that says nothing of its memory: ECS wants a number, Compose does not."""

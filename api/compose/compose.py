@@ -15,14 +15,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
-from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
-from synod.apply.compose_container import MEMORY_MIB, container_of
-from synod.apply.compose_devices import mounted_tmpfs
-from synod.apply.compose_fields import ignored_in
-from synod.apply.compose_values import pairs, settings
-from synod.apply.compose_variables import Interpolation
-from synod.apply.shape import (
+from api.compose.compose_container import MEMORY_MIB, container_of
+from api.compose.compose_devices import mounted_tmpfs
+from api.compose.compose_fields import ignored_in
+from api.compose.compose_values import pairs, settings
+from api.compose.compose_variables import Interpolation
+from api.files.shape import (
     Unfit,
     as_map,
     flag,
@@ -35,6 +33,8 @@ from synod.apply.shape import (
     unknown,
     unsupported,
 )
+from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
+from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
 
 _CONDITIONS = {
     "service_started": "START",

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple, cast
 
 import yaml
 
+from api.files.json_text import InputInvalid, decode, read_json
+from api.files.shape import join
 from journal.text import printable
-from synod.apply.shape import join
-from synod.json_text import InputInvalid, decode, read_json
 
 FILE_BYTES_MAX = 1 << 20
 DEPTH_MAX = 60

@@ -1,0 +1,1 @@
+"""Compose files, translated to services and task definitions. PURE."""

@@ -1,0 +1,37 @@
+"""A Compose project as the cluster is to run it: what ``translate`` makes, and ApplyProject takes. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from cluster.codec import Record
+from cluster.records.services import Dependency, Restart
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member(Record):
+    """One service of a Compose file."""
+
+    name: str
+    """As in the file."""
+    definition: Mapping[str, Any] = field(hash=False)
+    """Parameters of RegisterTaskDefinition."""
+    service: Mapping[str, Any] = field(hash=False)
+    """Parameters of CreateService."""
+    starts_after: tuple[Dependency, ...] = ()
+    """By the names of the cluster's services, such as ``shop-db``."""
+    restart: Restart | None = None
+    """None: a task is replaced however it ends."""
+    restarts_with: tuple[str, ...] = ()
+    """Services whose update restarts this one: ``depends_on`` with ``restart: true``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectSpec(Record):
+    name: str
+    members: tuple[Member, ...]
+    """Each after those that it depends on."""
+    inactive: tuple[str, ...] = ()
+    """Services that the file has in profiles that are not active. As in Compose, they are left alone."""
