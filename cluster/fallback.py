@@ -27,7 +27,7 @@ class Trust(IntEnum):
 
 
 def trust_in(progress: DeploymentRollout | None, desired: int) -> Trust:
-    if progress is None or progress.rollout_state is RolloutState.FAILED:
+    if progress is None or progress.rollout_state is RolloutState.FAILED or progress.given_up:
         return Trust.NONE
     if progress.rollout_state is RolloutState.COMPLETED:
         return Trust.GOOD

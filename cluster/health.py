@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cluster import targets
+from cluster.lifecycle import awaited, left_to_run
 from cluster.records import HealthStatus, LastStatus, RolloutState, ServiceStatus, TargetState
 from cluster.records.services import FAILED_HEALTH_CHECKS, STUCK, UNABLE, DeploymentRollout
 from cluster.state import ClusterState, InstanceView, Phase, ServiceView, TaskView
@@ -35,6 +36,8 @@ class State(StrEnum):
     WAITING = "waiting"
     DEGRADED = "degraded"
     FAILING = "failing"
+    FINISHED = "finished"
+    EXITED = "exited"
     DRAINING = "draining"
     DELETED = "deleted"
 
@@ -135,8 +138,14 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
     if service.status is not ServiceStatus.ACTIVE or service.primary is None:
         return Health(State.DELETED if service.status is ServiceStatus.INACTIVE else State.DRAINING)
     rollout = view.rollout.deployment(service.primary.id) or DeploymentRollout(id=service.primary.id)
+    if rollout.given_up:
+        reason = f"{_tasks(rollout.given_up)} exited with code {rollout.exit_code}, and will not be restarted"
+        return Health(State.EXITED, reason)
     if rollout.rollout_state is RolloutState.FAILED:
         return Health(State.FAILED, rollout.rollout_state_reason)
+    if wait := awaited(state, view) if desired else None:
+        return Health(State.WAITING, wait.reason)
+    desired = left_to_run(desired, rollout)
 
     cohorts = state.cohorts(view.cluster, service.group)
     sizes = [size for _, size in cohorts]
@@ -158,7 +167,7 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
         return Health(State.DEPLOYING, unready.reason if unready else "")
     if unready or sum(sizes) != desired:
         return Health(State.SCALING, unready.reason if unready else "")
-    return Health(State.STEADY)
+    return Health(State.FINISHED if rollout.succeeded and not desired else State.STEADY)
 
 
 def last_failed(state: ClusterState, view: ServiceView) -> TaskView | None:

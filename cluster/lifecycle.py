@@ -12,11 +12,11 @@ from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutStat
 from cluster.records.services import Condition, Dependency, DeploymentRollout
 from cluster.state import ClusterState, ServiceView
 
+WAITS = "waits for service"
 _GOALS = {Condition.STARTED: "start", Condition.HEALTHY: "be healthy", Condition.SUCCEEDED: "succeed"}
 
 
 class Wait(NamedTuple):
-    service: str
     reason: str
     """Goes on from the name of the service that waits."""
     is_hopeless: bool = False
@@ -54,8 +54,8 @@ def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait
     name, condition = dependency.service, dependency.condition
 
     def wait(trouble: str = "") -> Wait:
-        reason = f"waits for service {name} to {_GOALS[condition]}"
-        return Wait(name, f"{reason}, but {trouble}" if trouble else reason, bool(trouble))
+        reason = f"{WAITS} {name} to {_GOALS[condition]}"
+        return Wait(f"{reason}, but {trouble}" if trouble else reason, bool(trouble))
 
     view = state.service(cluster, name)
     if view is None or view.service.status is not ServiceStatus.ACTIVE:

@@ -9,6 +9,7 @@ from typing import Any
 from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from cluster.health import service_health
+from cluster.lifecycle import left_to_run
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
@@ -179,7 +180,7 @@ def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> b
     return (
         progress is not None
         and progress.rollout_state is RolloutState.COMPLETED
-        and len(tasks) == desired_count(state, view)
+        and len(tasks) == left_to_run(desired_count(state, view), progress)
         and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
     )
 

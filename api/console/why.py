@@ -7,6 +7,7 @@ import random
 from api.console.rows import Json
 from cluster.feasible import Need, Refusal, need_of
 from cluster.health import State, last_failed, service_health
+from cluster.lifecycle import awaited, left_to_run, progress_of
 from cluster.query import QueryInvalid
 from cluster.records import QueuedRun
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
@@ -26,14 +27,16 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
         return None
     counts = state.counts(cluster, started_by=service.primary.id)
     health = service_health(state, view, desired_count(state, view))
-    if health.state in (State.FAILING, State.FAILED) and (last := last_failed(state, view)):
+    if health.state in (State.FAILING, State.FAILED, State.EXITED) and (last := last_failed(state, view)):
         return {
             "reasons": ["Its tasks fail. The last one:", *_ends(last)],
             "help": ["a corrected task definition, or a rollback"],
             "task": last.id,
         }
-    if counts.running + counts.pending >= desired_count(state, view):
+    if counts.running + counts.pending >= left_to_run(desired_count(state, view), progress_of(view)):
         return None
+    if wait := awaited(state, view):
+        return {"reasons": [f"It {wait.reason}."], "help": []}
     at = state.definition(service.task_definition)
     if at is None:
         return _no_definition(service.task_definition)

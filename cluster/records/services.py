@@ -107,8 +107,11 @@ class Dependency(Record):
 class Restart(Record):
     """A task that exits with 0 is not replaced. One that exits with an error is, this often."""
 
-    retries: int | None = 0
-    """For each desired task of a deployment. None: always."""
+    retries: int | None = None
+    """For each desired task of a deployment. 0 is Compose's ``no``, None its plain ``on-failure``."""
+
+    def problem(self) -> str | None:
+        return "retries must not be negative" if (self.retries or 0) < 0 else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

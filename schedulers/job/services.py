@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from cluster import keys
 from cluster.feasible import need_of
+from cluster.lifecycle import progress_of, wanted_count
 from cluster.records import RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
@@ -21,8 +22,10 @@ class ServiceDraft(Source):
     def __init__(self, state: ClusterState, view: ServiceView, now: float, lacking_since: float) -> None:
         super().__init__()
         service, primary = view.service, view.service.primary
-        missing = service.desired_count - len(state.service_index(view.cluster, view.name))
+        missing = wanted_count(view) - len(state.service_index(view.cluster, view.name))
         if missing <= 0 or not service.is_replica or service.status is not ServiceStatus.ACTIVE:
+            return
+        if service.starts_after and not progress_of(view).is_released:
             return
         rollout = view.rollout.deployment(primary.id) if primary else None
         definition = state.definition(service.task_definition)

@@ -2,6 +2,7 @@
 
 A change of a service, of its index or of one of its tasks concerns that service; of an instance, or of a
 task on one that is draining, all of its cluster's; of what is left somewhere, those that wait for room.
+What concerns a service also concerns those that wait to start after it.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ class ServiceController(Controller):
         """Monotonic; -inf: an instance has changed since ``_losses`` looked."""
         self._waiting: set[Key] = set()
         """Services with a task that has no room."""
+        self._dependents: dict[Key, set[Key]] = {}
+        """By service, those that wait for it to be ready."""
 
     def keys(self, context: Context) -> Iterable[Key]:
         self._next_loss_at = -inf
@@ -47,19 +50,22 @@ class ServiceController(Controller):
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         state, kind, cluster = context.state, changed.kind, changed.cluster
         if kind in _OWN:
-            return [(cluster, changed.service)]
+            return self._and_dependents((cluster, changed.service))
         if kind in _TASK:
             task = state.task(cluster, changed.task)
             instance = state.instance(cluster, task.instance) if task else None
             if instance is not None and instance.status is InstanceStatus.DRAINING:
                 return _services(state, cluster)  # daemons leave when all others have
-            return [(cluster, task.task.service)] if task and task.task.service else []
+            return self._and_dependents((cluster, task.task.service)) if task and task.task.service else []
         if kind in _ROOM:
             waiting, self._waiting = self._waiting, set()
             return waiting
         if kind in _INSTANCE:
             self._next_loss_at = -inf
         return _services(state, cluster) if kind in (*_INSTANCE, *_VOLUME) else [ALL]
+
+    def _and_dependents(self, key: Key) -> list[Key]:
+        return [key, *self._dependents.pop(key, ())]
 
     def rank(self, context: Context, key: Key) -> tuple[bool, Key]:
         """Daemons first: a task that belongs on every instance must not find it full."""
@@ -86,6 +92,8 @@ class ServiceController(Controller):
             return Result()
         if step.why:
             self._waiting.add(key)
+        for dependency in step.service.starts_after if step.awaits else ():
+            self._dependents.setdefault((cluster, dependency.service), set()).add(key)
         wake_at = min(step.wake_at or inf, context.now + self._next_loss_at - monotonic)
         return Result([] if step.empty else with_rescinds(step.rescinds, offer_of(step)), wake_at)
 

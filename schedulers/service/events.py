@@ -44,6 +44,10 @@ def rolling_back(service: str, deployment: str) -> str:
     return f"(service {service}) rolling back to deployment {deployment}."
 
 
+def not_restarted(service: str, task: str, exit_code: int) -> str:
+    return f"(service {service}) (task {task}) exited with code {exit_code}, and is not restarted."
+
+
 def inconsistent(service: str, reason: str) -> str:
     """Say that tasks keep failing; ``reason`` is the last one's."""
     last = f" The last one: {reason}" if reason else ""

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from cluster.lifecycle import WAITS, awaited
 from cluster.offers import Placing, release_hold
 from cluster.records import (
     Deployment,
@@ -83,6 +84,8 @@ class Step:
     """When to ask again though nothing changed (seconds since the epoch)."""
     why: str = ""
     """Why a task that is wanted has no place."""
+    awaits: bool = False
+    """Whether it waits for the services that it starts after."""
 
     @property
     def empty(self) -> bool:
@@ -113,6 +116,7 @@ class _Making:
     rescinds: list[Offer] = field(default_factory=list)
     wake_at: float | None = None
     why: str = ""
+    awaits: bool = False
 
     @property
     def service(self) -> Service:
@@ -179,7 +183,9 @@ def reconcile(
     else:
         progress.observe(tasks.members)
         _look_at_health(making)
+        progress.fail_on_exit(tasks.members)
         progress.break_circuit()
+        _await_others(making)
         progress.drop_superseded({member.deployment for member in tasks.members})
         if view.service.is_replica:
             _replicas(making)
@@ -215,6 +221,7 @@ def _step(making: _Making) -> Step:
         now=making.now,
         wake_at=making.wake_at,
         why=making.why,
+        awaits=making.awaits,
     )
 
 
@@ -281,7 +288,7 @@ def _missing(making: _Making) -> int:
         return 0
     if not service.is_replica:
         return len(making.tasks.lost)
-    goal = _goal(making, service.desired_count)
+    goal = _goal(making, making.progress.wanted)
     stopping = {stop.view.id for stop in making.stops}
     kept = sum(keeps(member, goal) and member.id not in stopping for member in members)
     started = Counter(start.task.started_by for start in making.starts)
@@ -303,6 +310,8 @@ def _count_ends(state: ClusterState, cluster: str, progress: Progress, healthy_a
     """Take note of tasks that ended by themselves, each once: the rollout says up to which revision."""
     service = progress.service
     ends, progress.counted_to = ends_of(state, cluster, service, progress.counted_to, healthy_after_s)
+    ends = [end for end in ends if not progress.ends_for_good(end.deployment, end.task, end.exit_code)]
+    progress.forget_ends()
     for end in ends:
         progress.ended(end.deployment, end.ran_s)
         if not end.failed:
@@ -330,9 +339,20 @@ def _by_illness(members: Sequence[Member]) -> dict[str, list[Member]]:
     return found
 
 
+def _await_others(making: _Making) -> None:
+    """Hold the primary back until the services that it starts after are ready; from then on, never."""
+    if not making.service.starts_after or making.progress.current.is_released or making.progress.broke:
+        return
+    if wait := awaited(making.state, making.before):
+        making.awaits = True
+        making.wake(making.progress.tell_again(f"(service {making.name}) {wait.reason}.", WAITS))
+    else:
+        making.progress.release()
+
+
 def _held(making: _Making) -> bool:
-    """Say whether no task may be started now: the rollout was given up, or failures hold it back."""
-    return _backs_off(making, making.progress.primary) or making.progress.stalled
+    """Say whether no task may be started now: the rollout waits, was given up, or failures hold it back."""
+    return _backs_off(making, making.progress.primary) or making.progress.stalled or making.awaits
 
 
 def _backs_off(making: _Making, deployment: Deployment) -> bool:
@@ -352,7 +372,8 @@ def _definition(making: _Making, deployment: Deployment) -> TaskDefinition | Non
 def _goal(making: _Making, desired: int) -> Goal:
     fallback = making.progress.fallback
     is_there = fallback is not None and _definition(making, fallback) is not None
-    goal = goal_of(making.service, desired, fallback.id if fallback and is_there else "")
+    may_run = fallback is not None and making.progress.may_run_again(fallback.id, making.tasks.members)
+    goal = goal_of(making.service, desired, fallback.id if fallback and is_there and may_run else "")
     if any(volume.writes for volume in volumes_of_service(making.state, making.before)):
         # A task stops before its successor starts: two databases must not have one directory.
         goal = replace(
@@ -365,7 +386,7 @@ def _goal(making: _Making, desired: int) -> Goal:
 
 def _replicas(making: _Making) -> None:
     members, progress = making.tasks.members, making.progress
-    goal = _goal(making, making.service.desired_count)
+    goal = _goal(making, making.progress.wanted)
     wanted = starts(members, goal)
     if wanted.again and progress.fallback is not None and not _backs_off(making, progress.fallback):
         _start(making, progress.fallback, wanted.again)
@@ -422,7 +443,7 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
 
 def _way_out(making: _Making, definition: TaskDefinition) -> str:
     """Return what would let an update go on that can neither start a task, for quota, nor stop one."""
-    goal, members = _goal(making, making.service.desired_count), making.tasks.members
+    goal, members = _goal(making, making.progress.wanted), making.tasks.members
     is_updating = any(not keeps(member, goal) for member in members)
     if not is_updating or making.starts or goal.minimum < len(members):
         return ""
@@ -446,7 +467,7 @@ def _awaits_first_task(
 
 def _leaving(making: _Making) -> Counter[str]:
     """Count by instance the tasks that should run as far as their records say, and are about to go."""
-    goal = _goal(making, making.service.desired_count)
+    goal = _goal(making, making.progress.wanted)
     going = [member.instance for member in making.tasks.members if member.active and not keeps(member, goal)]
     lost = [v.instance for v in making.tasks.lost if v.task.desired_status is DesiredStatus.RUNNING]
     return Counter(going + lost)

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from cluster.fallback import Trust, best_fallback, trust_in, worth_keeping
+from cluster.lifecycle import left_to_run
 from cluster.records import (
     Deployment,
     DeploymentRollout,
@@ -35,6 +36,7 @@ STARTED = "ECS deployment {id} in progress."
 DONE = "ECS deployment {id} completed."
 FAILED = "ECS deployment circuit breaker: tasks failed to start."
 BACK = "ECS deployment circuit breaker: rolling back to deploymentId {id}."
+EXITED = "a task exited with code {code}, and is not restarted"
 RETIRED_MAX = 5
 
 
@@ -181,6 +183,61 @@ class Progress:
             for one in self.service.deployments
         )
         self.service = replace(self.service, deployments=deployments)
+
+    # -- Compose's order and restarts ---------------------------------------------------
+
+    def release(self) -> None:
+        """What the primary starts after is ready."""
+        self._update(self.primary.id, is_released=True)
+
+    def ends_for_good(self, deployment: str, task: str, exit_code: int | None) -> bool:
+        """Take note of a task that ended by itself; say whether the restart rule leaves it at that."""
+        rule, known = self.service.restart, self._deployments.get(deployment)
+        if rule is None or known is None or exit_code is None or not self.service.is_replica:
+            return False
+        if exit_code == 0:
+            self._update(deployment, succeeded=known.succeeded + 1, failed_tasks=0, next_attempt_at=0.0)
+        elif rule.retries is None:
+            return False
+        elif known.retried < rule.retries * self.service.desired_count:
+            self._update(deployment, retried=known.retried + 1)
+            return False
+        else:
+            self._update(deployment, given_up=known.given_up + 1, exit_code=exit_code)
+        self.tell(events.not_restarted(self.service.service_name, task, exit_code))
+        return True
+
+    def forget_ends(self) -> None:
+        """Count no more ends than tasks are desired, so that scaling up starts some; none without a rule."""
+        known, most = self.current, self.service.desired_count if self.service.restart else 0
+        if known.succeeded + known.given_up > most:
+            succeeded = min(known.succeeded, most)
+            self._update(known.id, succeeded=succeeded, given_up=most - succeeded)
+
+    def fail_on_exit(self, members: Sequence[Member]) -> None:
+        """Give the primary up if a task of it was, and it would replace others or has nothing left to run."""
+        known = self.current
+        if not known.given_up or known.rollout_state is not RolloutState.IN_PROGRESS:
+            return
+        replaces = any(member.active and member.deployment != known.id for member in members)
+        if replaces or not left_to_run(self.service.desired_count, known):
+            breaker = self.service.deployment_configuration.deployment_circuit_breaker
+            reason = FAILED if breaker and breaker.enable else EXITED.format(code=known.exit_code)
+            self._set(known.id, RolloutState.FAILED, reason)
+            self.tell(events.failed(self.service.service_name, known.id))
+
+    @property
+    def wanted(self) -> int:
+        """How many tasks a replica service should have. A failed release takes none from the one before."""
+        known = replace(self.current, given_up=0) if self.stalled else self.current
+        return left_to_run(self.service.desired_count, known)
+
+    def may_run_again(self, deployment: str, members: Sequence[Member]) -> bool:
+        """Say whether an older deployment may get new tasks. Under a restart rule, only while it still has
+        some and none has ended for good: the migration of an earlier release must not run again."""
+        known = self._deployments[deployment]
+        has_tasks = any(member.active and member.deployment == deployment for member in members)
+        return self.service.restart is None or (has_tasks and not known.succeeded + known.given_up)
 
     # -- failures -------------------------------------------------------------------
 

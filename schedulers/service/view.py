@@ -177,6 +177,8 @@ class End:
     failed: bool
     reason: str
     ran_s: float = 0.0
+    exit_code: int | None = None
+    """None: it never started, or nobody saw how it ended."""
 
 
 def ends_of(
@@ -201,7 +203,9 @@ def ends_of(
         ran_s = (status.stopped_at or 0.0) - status.started_at if status.started_at is not None else 0.0
         was_well = status.health_status is HealthStatus.HEALTHY or not is_checked(state, view)
         failed = ran_s < max(SHORT_RUN_S, healthy_after_s) or not was_well
-        found.append(End(view.id, view.task.started_by, failed, status.stopped_reason or "", max(0.0, ran_s)))
+        code = status.exit_code if status.stop_code is StopCode.ESSENTIAL_CONTAINER_EXITED else None
+        reason = status.stopped_reason or ""
+        found.append(End(view.id, view.task.started_by, failed, reason, max(0.0, ran_s), code))
     return found, newest
 
 

@@ -100,6 +100,8 @@ class ServiceWorld:
         self.copies = [Copy(random.Random(f"{seed}/{n}"), ClusterState()) for n in range(copies)]
         self.instances: dict[str, Instance] = {}
         self.doom: Callable[[TaskView], float | None] = lambda _task: None
+        self.exit_code: Callable[[TaskView], int | None] = lambda _task: None
+        """Of a task that ends by itself."""
         self.behind_s = 0.0
         """How far the clocks of the instances are behind."""
         self.well: Callable[[TaskView], bool | None] = lambda _task: True
@@ -305,6 +307,9 @@ class ServiceWorld:
             code = view.task.stop_code if asked else failed_code
             why = view.task.stopped_reason if asked else "it ended"
             status = replace(status, stop_code=code, stopped_reason=why, stopped_at=self.now)
+            if not asked and (exit_code := self.exit_code(view)) is not None:
+                container = ContainerStatus(name="main", last_status=last, exit_code=exit_code)
+                status = replace(status, containers=(container,))
             if not asked:
                 self.failures[view.task.started_by] = self.failures.get(view.task.started_by, 0) + 1
         assert view.desired is not None
@@ -362,6 +367,7 @@ class ServiceWorld:
         breaker: tuple[bool, bool] | DeploymentCircuitBreaker | None = None,
         daemon: bool = False,
         health_grace_s: int | None = None,
+        **fields: Any,
     ) -> str:
         definition = definition or self.define(name)
         deployment = self._deployment(definition)
@@ -380,6 +386,7 @@ class ServiceWorld:
             health_check_grace_period_seconds=health_grace_s,
             deployments=(deployment,),
             created_at=self.now,
+            **fields,
         )
         self.must(offers.create_service(self.cluster, service, at=self.truth.revision))
         return deployment.id

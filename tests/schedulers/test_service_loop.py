@@ -26,6 +26,7 @@ from cluster.records import (
     TaskDefinition,
     deployment_id,
 )
+from cluster.records.services import Condition, Dependency, Restart
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal, OfferRejected
 from schedulers.main import controllers
@@ -65,6 +66,7 @@ async def create(
     desired: int,
     name: str = "web",
     percents: tuple[int, int] = (100, 200),
+    **fields,
 ) -> str:
     deployment = Deployment(
         id=deployment_id(random.Random(name).getrandbits(63)),
@@ -79,6 +81,7 @@ async def create(
             minimum_healthy_percent=percents[0], maximum_percent=percents[1]
         ),
         deployments=(deployment,),
+        **fields,
     )
     state = await here.now()
     await here.journal.offer(offers.create_service(CLUSTER, service, at=state.revision))
@@ -265,3 +268,22 @@ async def test_a_task_stopped_by_hand_is_replaced(tmp_path: Path, autojump_clock
         victim = running(state)[0]
         await stop_task(here.journal, victim, now=trio.current_time())
         await here.until(lambda state: is_steady(state) and victim.id not in {v.id for v in running(state)})
+
+
+async def test_a_service_starts_as_soon_as_the_one_before_it_has_succeeded(tmp_path, autojump_clock):
+    async with world(tmp_path) as here:
+        await here.start_agent(runtime := memory_runtime())
+        await here.until_connected()
+        Copies(here).start(0)
+        definition = await here.define()
+        after = Dependency(service="seed", condition=Condition.SUCCEEDED)
+        await create(here, definition, 1, "seed", restart=Restart(retries=0))
+        await create(here, definition, 1, starts_after=(after,), restart=Restart(retries=0))
+        last = Dependency(service="web", condition=Condition.STARTED)  # no room is freed for this one
+        await create(here, definition, 1, "proxy", starts_after=(last,))
+        await here.until(lambda state: is_steady(state, "seed"))
+        assert len(runtime.starts) == 1
+        began = trio.current_time()
+        runtime.finish(*runtime.starts[0])
+        await here.until(lambda state: is_steady(state, "proxy"))
+        assert len(runtime.starts) == 3 and trio.current_time() - began < 10  # virtual seconds
