@@ -19,7 +19,7 @@ from api.compose.compose_container import MEMORY_MIB, container_of
 from api.compose.compose_devices import mounted_tmpfs
 from api.compose.compose_fields import ignored_in
 from api.compose.compose_values import pairs, settings
-from api.compose.compose_variables import Interpolation
+from api.compose.load.variables import Interpolation
 from api.files.shape import (
     Unfit,
     as_map,

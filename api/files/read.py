@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import operator
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
@@ -36,21 +36,38 @@ _FENCE = re.compile(r"^```.*$", re.MULTILINE)
 _COMMENT = re.compile(r"^[ \t]*//.*$", re.MULTILINE)
 
 
-def read(data: bytes, source: str) -> list[Any]:
-    """Return the documents of a file: maps, lists, text, true or false, None. Raises ``InputInvalid``."""
+class Plain(str):
+    """A string that was written without quotes, which other readers may take for a number."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Tagged:
+    """A value with a tag, such as ``!reset``."""
+
+    tag: str
+    value: Any
+
+
+def read(data: bytes, source: str, *, tags: Collection[str] = ()) -> list[Any]:
+    """Return the documents of a file: maps, lists, text, true or false, None. Raises ``InputInvalid``.
+
+    For a format with ``tags`` of its own, values may also be ``Tagged`` and ``Plain``.
+    """
     text = text_of(data, source)
     if not text.strip():
         raise InputInvalid(f"{source}: it is empty")
     text = _FENCE.sub("", text)
     without = _COMMENT.sub("", text)
     if without.lstrip()[:1] not in ("{", "["):
-        return _yaml(text, source)
+        return _yaml(text, source, tags)
     text = without
     try:
-        documents = [document for _line, document in read_json(text, source, number=str)]
+        documents = [document for _line, document in read_json(text, source, number=Plain if tags else str)]
     except json.JSONDecodeError as error:
         try:
-            return _yaml(text, source)  # which may have comments, and a comma after the last item
+            return _yaml(text, source, tags)  # which may have comments, and a comma after the last item
         except InputInvalid:
             found = text[error.pos : error.pos + 1]
             said = f", not {printable(found)!r}" if found else ": the file ends too early"
@@ -144,16 +161,17 @@ class _Open:
     anchor: str | None
     before: _Size
     """What was counted when it began."""
+    tag: str | None
     key: str | None = None
     merges: bool = False
     """Its next value is that of a ``<<``."""
     merged: dict[str, Any] = field(default_factory=dict)
 
 
-def _yaml(text: str, source: str) -> list[Any]:
+def _yaml(text: str, source: str, tags: Collection[str]) -> list[Any]:
     """Return the YAML documents. The parser's events are put together here, for its own values follow
     YAML 1.1, and its composer ends the process where a text is nested deeply enough."""
-    builder = _Builder(source)
+    builder = _Builder(source, tags)
     try:
         for event in yaml.parse(text, Loader=_LOADER):
             builder.take(event)
@@ -176,8 +194,9 @@ def _yaml(text: str, source: str) -> list[Any]:
 class _Builder:
     """Makes values of the parser's events."""
 
-    def __init__(self, source: str) -> None:
+    def __init__(self, source: str, tags: Collection[str]) -> None:
         self.documents: list[Any] = []
+        self._tags = tags
         self._source = source
         self._open: list[_Open] = []
         self._anchors: dict[str, tuple[Any, _Size]] = {}
@@ -191,6 +210,9 @@ class _Builder:
                 self._check_tag(event)
                 plain = event.style in (None, "")
                 value = None if plain and event.value in _NULLS else event.value
+                if value and plain and self._tags and event.tag != f"{_STANDARD_TAG}str":
+                    value = Plain(value)
+                value = self._tagged(event.tag, value)
                 size = _Size(1, len(event.value))
                 self._counted(size, event)
                 self._keep(event.anchor, value, size)
@@ -200,11 +222,12 @@ class _Builder:
                 if len(self._open) == DEPTH_MAX:
                     raise self._error(event, "it is nested too deeply")
                 empty: dict[str, Any] | list[Any] = {} if isinstance(event, yaml.MappingStartEvent) else []
-                self._open.append(_Open(empty, event.anchor, self._count))
+                self._open.append(_Open(empty, event.anchor, self._count, event.tag))
                 self._counted(_Size(1), event)
             case yaml.MappingEndEvent() | yaml.SequenceEndEvent():
                 done = self._open.pop()
                 value = {**done.merged, **done.value} if isinstance(done.value, dict) else done.value
+                value = self._tagged(done.tag, value)
                 self._keep(done.anchor, value, _Size(*map(operator.sub, self._count, done.before)))
                 self._add(value, event)
             case yaml.AliasEvent():
@@ -226,7 +249,7 @@ class _Builder:
                 raise self._error(event, "expected a name before the colon")
             if value in top.value:
                 raise self._error(event, f"{printable(value)!r} appears twice")
-            top.key, top.merges = value, merges
+            top.key, top.merges = str(value), merges
         elif top.merges:
             self._merge(top, value, event)
             top.key, top.merges = None, False
@@ -254,9 +277,12 @@ class _Builder:
         if self._count.values > VALUES_MAX:
             raise self._error(event, f"it has more than {VALUES_MAX} values")
 
+    def _tagged(self, tag: str | None, value: Any) -> Any:
+        return Tagged(tag, value) if tag and tag in self._tags else value
+
     def _check_tag(self, event: Any) -> None:
         tag = event.tag
-        if tag and tag != "!" and not tag.startswith(_STANDARD_TAG):
+        if tag and tag != "!" and tag not in self._tags and not tag.startswith(_STANDARD_TAG):
             raise self._error(event, f"the tag {printable(tag)} is not supported")
 
     def _error(self, event: Any, why: str) -> InputInvalid:

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from api.compose.compose import Project, convert
-from api.compose.compose_variables import Interpolation
+from api.compose.load.variables import Interpolation
 from api.files.shape import Unfit
 
 SHELL = {"SET": "v", "EMPTY": "", "DOLLAR": "$SET"}

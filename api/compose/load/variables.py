@@ -7,7 +7,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from typing import Any
 
-from api.files.read import CHARACTERS_MAX
+from api.files.read import CHARACTERS_MAX, Tagged
 from api.files.shape import Unfit, join, said
 from journal.text import printable
 
@@ -23,7 +23,7 @@ _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$$"}
 
 
 class Interpolation:
-    """Of one Compose file and its env files. All methods raise ``Unfit``."""
+    """Of one project's files and env files. All methods raise ``Unfit``."""
 
     def __init__(self) -> None:
         self.unset: set[str] = set()
@@ -45,6 +45,8 @@ class Interpolation:
             return {key: self.fill(item, variables, join(where, key)) for key, item in value.items()}
         if isinstance(value, list):
             return [self.fill(item, variables, f"{where}[{index}]") for index, item in enumerate(value)]
+        if isinstance(value, Tagged):
+            return Tagged(value.tag, self.fill(value.value, variables, where))
         if isinstance(value, str) and "$" in value:
             return self._expand(value, 0, variables, where, depth=0, is_used=True)[0]
         return value
