@@ -224,6 +224,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         program.on_stop = nursery.cancel_scope.cancel  # so that what is on the stack is cleaned up
         if isinstance(runtime, DockerRuntime):
             nursery.start_soon(runtime.images.run, options.images, clock)
+            nursery.start_soon(runtime.bridges.run, log)
         refused = partial(log.error, "machine.refused", action="checkpoint")
         nursery.start_soon(repeat, partial(_checkpoint, folder), CHECKPOINT_S, OSError, refused)
         nursery.start_soon(_end_when_adopted, agent, journal, folder, access, log)

@@ -13,6 +13,7 @@ from structlog.typing import FilteringBoundLogger
 from agent.control.presence import AgentError
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi, DockerError
+from agent.docker.bridges import Bridges, engine_id
 from agent.docker.credentials import Credentials
 from agent.docker.gpus import GPU
 from agent.docker.log_driver import LOCAL, LogDefaults
@@ -27,6 +28,7 @@ from agent.process.spec import LogLimits
 from agent.runtime import Runtime
 from agent.sandbox.process import probe
 from cluster.demands import LINUX
+from cluster.networks import REACH
 
 
 async def open_runtime(
@@ -101,6 +103,7 @@ async def open_runtime(
         credentials=Credentials(log),
         file_systems=options.task_file_systems,
         network=network,
+        bridges=Bridges(api, options.cluster, engine_id(info)),
         gpus_total=options.resources.get(GPU, 0),
         is_confined=options.confine,
         logs=LogDefaults(
@@ -113,6 +116,7 @@ async def open_runtime(
     able = docker_capabilities(
         engine, info, has_file_systems=bool(options.task_file_systems), is_confined=options.confine
     )
+    known[REACH] = at_docker.bridges.reach
     known |= await at_docker.sandboxes.probe(info, instance)
     if reason := at_docker.sandboxes.gvisor_error:
         log.warning("sandbox.no_gvisor", reason=reason, why="sandboxes use the engine's default runtime")

@@ -102,7 +102,7 @@ class Hazards:
 
 
 def hazards_of(definition: TaskDefinition, tenant: str = "", tenants: Iterable[str] = ()) -> Hazards:
-    """``tenant``: the team of a confined task, which gets only its own volumes and log groups.
+    """``tenant``: the team of a confined task, which gets only its own volumes, networks and log groups.
 
     ``tenants``: the other teams, whose names may begin with that one's.
     """
@@ -144,6 +144,9 @@ def _foreign(definition: TaskDefinition, team: str, teams: tuple[str, ...]) -> I
         for kind, name in names:
             if owner_of(name, teams, "-_") != team:  # Compose names them PROJECT_VOLUME
                 yield f"{kind} {_quoted(name)}, which is not named {team}, {team}-* or {team}_*"
+    for network in sorted(definition.networks):
+        if owner_of(network, teams, "-_") != team:
+            yield f"network {_quoted(network)}, which is not named {team}, {team}-* or {team}_*"
     for group in filter(None, map(group_of, definition.container_definitions)):
         if owner_of(re.sub("^(/aws)?/ecs/", "", group), teams) != team:
             yield f"log group {_quoted(group)}, which is not named {team}, {team}-* or /ecs/{team}-*"

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
+from cluster.networks import REACH
 from cluster.records import TaskDefinition
 from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
 from cluster.volumes import DOCKER, PROCESS, RUNTIME
@@ -54,6 +55,7 @@ JOB_DIRECTORIES = Demand(
 MESOS_SANDBOXES = Demand(
     "synod.mesos-sandboxes", None, reason="cannot provide a Mesos sandbox: its agent is too old"
 )
+NETWORKS = Demand(REACH, None, reason="cannot provide networks: it has no Docker, or its agent is too old")
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
 
@@ -148,6 +150,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield MESOS_SANDBOXES
     if any(it.health_check and not it.health_check.is_of_ecs for it in definition.container_definitions):
         yield PROBES
+    if definition.networks:
+        yield NETWORKS
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from cluster.demands import Demand, demands_of
 from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, compiled, facts_of
+from cluster.reach import Reach
 from cluster.records import (
     Claim,
     ConstraintType,
@@ -33,6 +34,7 @@ from journal.offers import Offer
 MEMBER_OF = "MemberOf placement constraint unsatisfied"
 DISTINCT_INSTANCE = "DistinctInstance placement constraint unsatisfied"
 VOLUME = "VOLUME"
+NETWORK = "NETWORK"
 QUOTA = "QUOTA"
 MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
@@ -57,6 +59,9 @@ class Need:
     """Whose maximum limits how many tasks a plan has (``over_quota``)."""
     avoid: frozenset[str] = frozenset()
     """Instances that it must not go to."""
+    networks: frozenset[str] = frozenset()
+    """It must reach their other members."""
+    daemon: bool = False
 
 
 def need_of(
@@ -82,6 +87,8 @@ def need_of(
         demands=demands_of(definition, tenant=team if confined else ""),
         volumes=pinned_volumes(definition, daemon=daemon),
         team=team,
+        networks=definition.networks,
+        daemon=daemon,
     )
 
 
@@ -129,7 +136,7 @@ class Judge:
     """One need, read once, asked of any number of instances of one state.
 
     ``taken`` is how many tasks of this need were given to the instance since the state was. ``first`` is
-    the instance that the first of them got: pinned volumes that had no home are there from then on.
+    the instance that the first of them got: volumes and networks without a home are there from then on.
     All patterns share one budget; an instance that it does not suffice for is refused, with that reason.
     Raises ``cluster.query.QueryInvalid`` for a constraint that cannot be read.
     """
@@ -138,6 +145,7 @@ class Judge:
         self.state = state
         self._first = first
         self._whereabouts: dict[str, Whereabouts] = {}
+        self._reaches: dict[str, Reach] = {}
         self.need = need
         of_type = {kind: [c for c in need.constraints if c.type is kind] for kind in ConstraintType}
         self.queries: tuple[Query, ...] = tuple(
@@ -154,6 +162,7 @@ class Judge:
             *((_demands,) if need.demands else ()),
             *((_member_of,) if self.queries else ()),
             *((_has_volumes, _mounts_volumes) if need.volumes else ()),
+            *((_in_reach,) if need.networks else ()),
             *((_distinct,) if self.distinct else ()),
         )
         """The filters that this need gives something to do, but for those of amounts."""
@@ -169,9 +178,17 @@ class Judge:
             self._whereabouts[cluster] = Whereabouts(self.state, cluster, self.need.volumes, self._first)
         return self._whereabouts[cluster]
 
+    def reach(self, cluster: str) -> Reach:
+        """Return where the need's networks are, if it has any."""
+        if cluster not in self._reaches:
+            need = self.need
+            self._reaches[cluster] = Reach(self.state, cluster, need.networks, self._first, need.daemon)
+        return self._reaches[cluster]
+
     def volume_conditions(self, cluster: str, instance: str) -> tuple[Offer, ...]:
-        """Return what to offer together with tasks for an instance, for the sake of their pinned volumes."""
-        return self.whereabouts(cluster).conditions(instance)
+        """Return what to offer together with tasks for an instance, for their pinned volumes and networks."""
+        of_networks = self.reach(cluster).conditions() if self.need.networks else ()
+        return (*self.whereabouts(cluster).conditions(instance), *of_networks)
 
     def refusal(self, view: InstanceView, taken: int = 0) -> Refusal | None:
         """Return the first reason why an instance does not take one task more; None if it does."""
@@ -306,6 +323,11 @@ def _mounts_volumes(judge: Judge, view: InstanceView, taken: int) -> Iterator[Re
             yield Refusal(VOLUME, reason, needs)
 
 
+def _in_reach(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
+    if judge.need.networks and (reason := judge.reach(view.cluster).refusal(view)):
+        yield Refusal(NETWORK, reason, "routes to the other machines' tasks")
+
+
 def _distinct(judge: Judge, view: InstanceView, taken: int) -> Iterator[Refusal]:
     if judge.distinct:
         group = judge.need.group
@@ -372,6 +394,7 @@ _FILTERS: tuple[Filter, ...] = (
     _member_of,
     _has_volumes,
     _mounts_volumes,
+    _in_reach,
     _distinct,
     _resources,
 )

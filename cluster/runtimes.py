@@ -11,7 +11,8 @@ RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 
 
 def needs_container(definition: TaskDefinition) -> bool:
-    return any(it.docker_labels.get(RUNTIME_LABEL) == CONTAINER for it in definition.container_definitions)
+    labels = (it.docker_labels.get(RUNTIME_LABEL) for it in definition.container_definitions)
+    return CONTAINER in labels or bool(definition.networks)
 
 
 def no_docker(state: ClusterState, cluster: str) -> str:

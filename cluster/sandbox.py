@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from cluster.codec import RecordInvalid
+from cluster.networks import NETWORKS_LABEL
 from cluster.records import (
     ConstraintType,
     ContainerDefinition,
@@ -128,6 +129,8 @@ def _contradictions(definition: TaskDefinition, overrides: TaskOverride | None) 
 
 def _of_container(container: ContainerDefinition) -> Iterator[str]:
     yield from _others(container, _OF_CONTAINER)
+    if container.docker_labels.get(NETWORKS_LABEL):
+        yield f"networks (label {NETWORKS_LABEL})"
     if container.readonly_root_filesystem is False:
         yield "readonlyRootFilesystem false"
     if set(container.docker_security_options) - {MARK}:

@@ -23,6 +23,7 @@ from typing import Any
 import trio
 
 from agent.docker.api import DockerApi, DockerAway, DockerError
+from agent.docker.bridges import NETWORK
 
 IMAGE = "synod-test:1"
 START_S_MAX = 60.0
@@ -97,6 +98,8 @@ class Dockerd:
         async def clear(api: DockerApi) -> None:
             for container in await api.containers([]):
                 await api.remove(container["Id"], force=True)
+            for network in await api.networks([NETWORK]):  # their bridges would outlive the engine
+                await api.remove_network(network["Id"])
 
         self.call(clear)
 
@@ -131,11 +134,12 @@ class Dockerd:
 
 
 @contextmanager
-def dockerd(inside: Sequence[str] = (), bridge: str = "") -> Iterator[Dockerd]:
+def dockerd(inside: Sequence[str] = (), bridge: str = "", options: Sequence[str] = ()) -> Iterator[Dockerd]:
     """Start an engine with its image; stop it, with all in it, at the end. Arguments as ``Dockerd``."""
     # Not under pytest's folder: the path of a socket has at most 107 characters.
     folder = Path(tempfile.mkdtemp(prefix="synod-docker-", dir="/tmp"))
     engine = Dockerd(folder, inside, bridge)
+    engine.options += tuple(options)
     if not bridge:
         engine.make_bridge()
     try:

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
+from typing import NamedTuple
 
 from cluster import keys
 from cluster.codec import RecordInvalid
@@ -20,9 +21,19 @@ from journal.versions import Record
 
 BITS_MIN, BITS_MAX = 16, 29
 """The largest subnet (65,533 tasks) and the smallest (5)."""
-UNTOLD = IPv4Network("10.213.0.0/16")
-"""Where an agent finds a subnet for its tasks if it was told none."""
-UNTOLD_BITS = 24
+
+
+class Pool(NamedTuple):
+    """Subnets of one size."""
+
+    within: IPv4Network
+    bits: int
+
+
+UNTOLD = Pool(IPv4Network("10.213.0.0/16"), 24)
+"""For the tasks of an agent that was told no subnet."""
+SPARE = Pool(IPv4Network("10.214.0.0/16"), 24)
+"""For containers' networks, once the engine's own pools are used up."""
 
 
 def parse_subnet(text: str) -> IPv4Network:
@@ -40,8 +51,13 @@ def parse_subnet(text: str) -> IPv4Network:
 
 def untold_subnet(instance: str, taken: Iterable[IPv4Network]) -> IPv4Network | None:
     """Return a subnet for an agent that was told none, clear of those ``taken``; None where there is none."""
-    taken, all_of_them = list(taken), list(UNTOLD.subnets(new_prefix=UNTOLD_BITS))
-    first = int(hashlib.sha256(instance.encode()).hexdigest(), 16) % len(all_of_them)
+    return free_subnet(UNTOLD, instance, taken)
+
+
+def free_subnet(pool: Pool, owner: str, taken: Iterable[IPv4Network]) -> IPv4Network | None:
+    """Return a subnet that is clear of those ``taken``, or None. Owners who look at once seldom collide."""
+    taken, all_of_them = list(taken), list(pool.within.subnets(new_prefix=pool.bits))
+    first = int(hashlib.sha256(owner.encode()).hexdigest(), 16) % len(all_of_them)
     in_turn = all_of_them[first:] + all_of_them[:first]
     return next((each for each in in_turn if not any(each.overlaps(other) for other in taken)), None)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 
@@ -47,7 +47,10 @@ class Shares:
 
 
 class DnsServer:
-    """``names`` returns None until the journal was heard. ``local``: see ``Listening``."""
+    """``names`` returns None until the journal was heard. ``local``: see ``Listening``.
+
+    ``gateways`` returns the same for containers' networks, which come and go.
+    """
 
     def __init__(
         self,
@@ -55,11 +58,13 @@ class DnsServer:
         cluster: str,
         upstream: Upstream,
         local: Sequence[IPv4Interface | IPv6Interface],
+        gateways: Callable[[], Iterable[IPv4Interface]] = tuple,
     ) -> None:
         self._names = names
         self._cluster = cluster
         self._upstream = upstream
         self._local = local
+        self._gateways = gateways
         self._rng = random.Random()
         self._forwards = Shares(allowed(FORWARDS_MAX, 0.2))
         self._connections = Shares(allowed(CONNECTIONS_MAX, 0.1))
@@ -100,7 +105,7 @@ class DnsServer:
         if query is None:
             return None
         names, address = self._names(), ip_address(client)
-        own = next((each.ip for each in self._local if address in each.network), None)
+        own = next((each.ip for each in (*self._local, *self._gateways()) if address in each.network), None)
         is_local, here = own is not None, str(own) if own is not None and own.version == 4 else ""
         answer = Answer(query.problem) if query.problem else None
         if answer is None and names is not None:

@@ -12,6 +12,7 @@ from agent.control.surroundings import Surroundings
 from agent.dns.listening import Listening, parse_server
 from agent.dns.server import DnsServer
 from agent.dns.upstream import Upstream
+from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
 from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
@@ -46,4 +47,7 @@ async def serve_names(
             "dns.listening", at=",".join(endpoint_of(*address) for address in sorted(listening.addresses))
         )
         task_status.started()
-        await DnsServer(surroundings.names, agent.cluster, upstream, listening.local).serve(listening.sockets)
+        runtime = agent.machine.runtime
+        gateways = runtime.bridges.gateways if isinstance(runtime, DockerRuntime) else tuple
+        server = DnsServer(surroundings.names, agent.cluster, upstream, listening.local, gateways)
+        await server.serve(listening.sockets)

@@ -213,8 +213,35 @@ class DockerApi(trio.abc.AsyncResource):
         params = {"stream": "false", "one-shot": "true"}
         return dict(await self._get(f"/containers/{container}/stats", params=params))
 
+    # -- networks ---------------------------------------------------------------------------
+
     async def network(self, name: str) -> dict[str, Any] | None:
         return await self._find(f"/networks/{name}")
+
+    async def networks(self, labels: Sequence[str]) -> list[dict[str, Any]]:
+        return list(await self._get("/networks", params={"filters": json.dumps({"label": list(labels)})}))
+
+    async def create_network(self, config: Mapping[str, Any]) -> None:
+        await self._create("/networks/create", json={**config, "CheckDuplicate": True}, limit_s=CREATE_S_MAX)
+
+    async def remove_network(self, name: str) -> None:
+        """Refused while a container runs in it."""
+        await self._send("DELETE", f"/networks/{name}", absent_ok=True)
+
+    async def is_network_used(self, name: str) -> bool:
+        """Say whether a container runs in a network, or was created to."""
+        filters = {"network": [name], "status": ["created", "running", "paused", "restarting"]}
+        return bool(
+            await self._get("/containers/json", params={"all": "true", "filters": json.dumps(filters)})
+        )
+
+    async def connect(self, network: str, container: str, aliases: Sequence[str]) -> None:
+        body = {"Container": container, "EndpointConfig": {"Aliases": list(aliases)}}
+        await self._send("POST", f"/networks/{network}/connect", json=body)
+
+    async def disconnect(self, network: str, container: str) -> None:
+        body = {"Container": container, "Force": True}
+        await self._send("POST", f"/networks/{network}/disconnect", json=body)
 
     # -- commands in a container ------------------------------------------------------------
 

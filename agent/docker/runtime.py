@@ -20,6 +20,7 @@ from agent.decide.network import has_own_network
 from agent.docker import spec
 from agent.docker.answers import network_interfaces, state_of
 from agent.docker.api import DockerApi, DockerRefused
+from agent.docker.bridges import Bridges
 from agent.docker.creation import Creator
 from agent.docker.credentials import Credentials
 from agent.docker.events import RETRY_S, Events
@@ -70,6 +71,7 @@ class DockerRuntime:
         gpus_total: int = 0,
         is_confined: bool = False,
         logs: LogDefaults | None = None,
+        bridges: Bridges | None = None,
     ) -> None:
         """``network``: gives tasks with a network of their own their addresses; None: the engine does.
         ``gpus_total``: how many the machine has for tasks."""
@@ -84,6 +86,7 @@ class DockerRuntime:
         self.on_trouble: Callable[[str], None] = lambda _: None
         """Hears why no container can be started at present; "" when they can again."""
         self.images = Images(api, self._folder, wall=wall, log=log)
+        self.bridges = bridges or Bridges(api, "", instance)
         self.sandboxes = Sandboxes(api, cgroups)
         self.address = ""
         """Where the cluster reaches this machine, if that is known."""
@@ -113,6 +116,7 @@ class DockerRuntime:
             file_systems=dict(file_systems or {}),
             cgroups=cgroups,
             network=network,
+            bridges=self.bridges,
             logs=logs,
             is_confined=is_confined,
             gpus_total=gpus_total,

@@ -110,6 +110,8 @@ class Starter:
                     made = await self._make(local, name, held)
                 await held.enter_async_context(self._turns.turn())
                 await self.announce(local, name)
+                if made is not None:
+                    await self.creator.bridges.join(made, local.container(name).docker_labels)
                 if made is not None and local.definition.sandbox is not None:
                     await self.sandboxes.guard(local, container_folder(self.folder, local.id, name), made)
             except Unfit as unfit:

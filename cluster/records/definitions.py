@@ -10,6 +10,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.keys import NameInvalid, check_name
+from cluster.networks import NETWORKS_LABEL, names_in
 from cluster.records.common import (
     ALL_THERE_IS,
     Claim,
@@ -209,6 +210,11 @@ class TaskDefinition(Record):
                 if mapping.protocol is protocol:
                     yield from mapping.claimed(mode)
 
+    @property
+    def networks(self) -> frozenset[str]:
+        """Those that any of its containers is in (``cluster.networks``)."""
+        return frozenset(it for each in self.container_definitions for it in names_in(each.docker_labels))
+
     def problem(self) -> str | None:
         try:
             check_name(self.family, "family")
@@ -233,6 +239,7 @@ class TaskDefinition(Record):
             or _volume_problem(self)
             or _dependency_problem(self)
             or _mesos_problem(self)
+            or _networks_problem(self)
         )
 
 
@@ -246,6 +253,21 @@ def _limits_problem(definition: TaskDefinition) -> str | None:
                 )
     if definition.cpu is not None and sum(container.cpu for container in containers) > definition.cpu:
         return f"the containers ask for more cpu than the task's {definition.cpu} units"
+    return None
+
+
+def _networks_problem(definition: TaskDefinition) -> str | None:
+    for container in definition.container_definitions:
+        where = f"container {container.name}: label {NETWORKS_LABEL}"
+        try:
+            if not names_in(container.docker_labels):
+                continue
+        except ValueError as error:
+            return f"{where}: {error}"
+        if definition.network_mode not in (None, NetworkMode.BRIDGE):
+            return f"{where} needs networkMode bridge, not {definition.network_mode}"
+        if container.disable_networking or container.links:
+            return f"{where} cannot be combined with {'links' if container.links else 'disableNetworking'}"
     return None
 
 

@@ -6,22 +6,19 @@ taken. Every agent reads these records, so they hold addresses and ports and not
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from cluster.codec import Record, empty_map
+from cluster.dns_names import LABEL
+from cluster.dns_names import name_problem as name_problem
 from cluster.keys import uuid_of
 from cluster.records.common import HealthStatus, Tag
 
-DNS_NAME_CHARS_MAX = 189
-"""Of DNS's 253, 64 are left for an endpoint's label in front."""
 TTL_S_MAX = 2**31 - 1
 PORT_MAX = 65_535
 ALIAS_NUMBERS = 1 << 22
-
-_LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,16 +147,7 @@ def registry_id(namespace: str, name: str) -> str:
 
 def endpoint_label(endpoint: str) -> str:
     """Return what stands for an endpoint's id in keys and in DNS."""
-    return endpoint.lower() if _LABEL.fullmatch(endpoint) else _digest(endpoint)
-
-
-def name_problem(name: str) -> str | None:
-    """Return why a text is no DNS name of ours, None where it is one."""
-    if len(name) > DNS_NAME_CHARS_MAX:
-        return f"the DNS name {name[:60]!r}… is longer than {DNS_NAME_CHARS_MAX} characters"
-    if not all(map(_LABEL.fullmatch, name.split("."))):
-        return f"{name!r} is not a DNS name: labels of 1 to 63 letters, digits, '-' and '_', joined by dots"
-    return None
+    return endpoint.lower() if LABEL.fullmatch(endpoint) else _digest(endpoint)
 
 
 def is_ipv4(text: str) -> bool:

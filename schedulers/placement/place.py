@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from cluster.feasible import MEMBER_OF, QUOTA, Judge, Need, Refusal, allowance, over_quota
+from cluster.feasible import MEMBER_OF, NETWORK, QUOTA, Judge, Need, Refusal, allowance, over_quota
 from cluster.records import InstanceStatus, PlacementStrategy, StrategyType
 from cluster.state import ClusterState, InstanceView
 from cluster.volumes import named
@@ -40,7 +40,7 @@ class StrategyInvalid(ValueError):
     """A placement strategy that there is none of; the text says which."""
 
 
-_UNFIT = ("ATTRIBUTE", MEMBER_OF)
+_UNFIT = ("ATTRIBUTE", MEMBER_OF, NETWORK)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +72,7 @@ class Plan:
     alone: bool = False
     """Whether a constraint looks at the instance's tasks: ``offers.place`` must stand on them."""
     volumes: tuple[Offer, ...] = ()
-    """For tasks with pinned volumes: what every offer of these placements includes (``offers.together``)."""
+    """For pinned volumes and networks: what every offer of these placements includes (``together``)."""
     rescinds: Mapping[str, tuple[Offer, ...]] = field(default_factory=dict)
     """Only from ``place_over_offers``: by instance, what its first task needs (``with_rescinds``)."""
 
@@ -107,7 +107,10 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
         raise ValueError(problem or f"count {request.count} must not be negative")
     levels = levels_of(request.strategy)
     judge = Judge(state, request.need)
-    take = _ordered(state, request, levels, judge, rng) if levels else _at_random(state, request, judge, rng)
+    take = _taking(state, request, levels, judge, rng)
+    if request.need.networks and not request.need.volumes and judge.reach(request.cluster).is_open:
+        judge = Judge(state, request.need, first=take() or "")  # all go where they reach the first one
+        take = _taking(state, request, levels, judge, rng)
     placements: list[str] = []
     count = min(request.count, allowance(state, request.cluster, request.need))
     while len(placements) < count:
@@ -142,6 +145,12 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
 
 Take = Callable[[], str | None]
 """Gives one task to an instance and returns it; None where none has room."""
+
+
+def _taking(
+    state: ClusterState, request: Request, levels: Sequence[Level], judge: Judge, rng: random.Random
+) -> Take:
+    return _ordered(state, request, levels, judge, rng) if levels else _at_random(state, request, judge, rng)
 
 
 def _at_random(state: ClusterState, request: Request, judge: Judge, rng: random.Random) -> Take:

@@ -78,7 +78,7 @@ def _label(step: Step) -> str:
         )
         if number
     ]
-    if any(offer.mutations for offer in step.volumes):
+    if any(offer.expect for offer in step.volumes):
         did.append("pin volumes")
     if step.service.status is ServiceStatus.INACTIVE:
         did.append("close")

@@ -1,0 +1,165 @@
+"""The label of networks, and that placement never puts members where they cannot reach each other."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from cluster import offers
+from cluster.codec import RecordInvalid
+from cluster.confinement import tenant_refusal
+from cluster.feasible import need_of
+from cluster.networks import NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
+from cluster.offers.tasks import stopping
+from cluster.records import (
+    Attribute,
+    ContainerDefinition,
+    InstanceSettings,
+    InstanceStatus,
+    NetworkMode,
+    StopCode,
+    TaskDefinition,
+)
+from cluster.runtimes import needs_container
+from cluster.sandbox import refusal
+from journal.offers import Rejected
+from schedulers.placement import Request, place
+from tests.schedulers.service_world import CLUSTER
+from tests.support.volumes import definition as with_volume
+from tests.volumes.test_placement import World as VolumeWorld
+
+
+def member(label: str, family: str = "web", **fields) -> TaskDefinition:
+    labels = {NETWORKS_LABEL: label}
+    main = ContainerDefinition(name="main", image="i", memory=8, docker_labels=labels, **fields)
+    return TaskDefinition(family=family, revision=1, container_definitions=(main,))
+
+
+def test_a_label_is_read_as_it_was_written() -> None:
+    names = {"back": (), "shop_default": ("web", "WWW.shop")}
+    assert names_in({NETWORKS_LABEL: networks_label(names)}) == names
+    assert names_in({NETWORKS_LABEL: " back ; shop_default = web, WWW.shop,web"}) == names
+    assert needs_container(member("a=b"))
+
+
+@pytest.mark.parametrize(
+    ("defined", "words"),
+    [
+        (member("=web"), "'' is not a network"),
+        (member("a/b=web"), "'a/b' is not a network"),
+        (member("a=web;a=db"), "network a is listed twice"),
+        (member("a=web,,db"), "network a: '' is not a DNS name"),
+        (member(";".join(f"n{n}=a" for n in range(17))), "more than 16 networks"),
+        (member("a=" + ",".join(f"n{n}" for n in range(33))), "more than 32 names"),
+        (member("a=web", disable_networking=True), "cannot be combined with disableNetworking"),
+        (replace(member("a=web"), network_mode=NetworkMode.HOST), "needs networkMode bridge, not host"),
+    ],
+)
+def test_a_bad_label_is_refused(defined: TaskDefinition, words: str) -> None:
+    with pytest.raises(RecordInvalid, match=f"container main: label io.synod.networks.*{words}"):
+        TaskDefinition.from_map(defined.to_map())
+
+
+def test_any_text_is_a_label_or_a_clear_error() -> None:
+    rng = random.Random(0)
+    for _ in range(3_000):
+        text = "".join(
+            rng.choices("ab=;,. \n\0é-_", (9, 9, 3, 2, 2, 1, 1, 1, 1, 1, 1, 1), k=rng.randrange(9))
+        )
+        try:
+            names = names_in({NETWORKS_LABEL: text})
+        except ValueError as error:
+            assert "network" in str(error)
+        else:
+            assert names_in({NETWORKS_LABEL: networks_label(names)}) == names
+
+
+def test_a_tenant_joins_only_its_own_networks_and_a_sandbox_none() -> None:
+    assert tenant_refusal(member("shop_default=a;shop-x_back=a"), "shop") is None
+    assert "network 'bank_default'" in (tenant_refusal(member("shop=a;bank_default=a"), "shop") or "")
+    assert tenant_refusal(member("shop-x_back=a"), "shop", ["shop-x"])
+    assert refusal(member("a=b")) == "a sandbox cannot have networks (label io.synod.networks)"
+
+
+class World(VolumeWorld):
+    """``reaches``: of the instances a, b and c; "" for an agent that knows no networks."""
+
+    def __init__(self, *reaches: str, seed: int = 0, copies: int = 1) -> None:
+        super().__init__(seed, copies=copies)
+        for name, reach in zip("abc", reaches, strict=True):
+            view = self.truth.instance(CLUSTER, name)
+            assert view and view.settings and view.registration
+            more = (Attribute(name=REACH, value=reach),) if reach else ()
+            settings = InstanceSettings(attributes=(*view.settings.record.attributes, *more))
+            at = view.registration.revision
+            self.must(
+                offers.change_settings(CLUSTER, name, settings, view.settings.revision, registration=at)
+            )
+
+    def drain(self, name: str) -> None:
+        view = self.truth.instance(CLUSTER, name)
+        assert view and view.registration
+        at = view.registration
+        self.must(offers.set_instance_status(CLUSTER, name, at.record, at.revision, InstanceStatus.DRAINING))
+
+    def live(self) -> list[str]:
+        return [view.instance for view in self.truth.tasks(CLUSTER) if not view.stopped]
+
+
+@pytest.mark.parametrize(("reaches", "used"), [((ROUTED,) * 3, "abc"), (("e", "e", ""), "ab")])
+def test_members_spread_over_what_they_reach(reaches: tuple[str, ...], used: str) -> None:
+    world, defined = World(*reaches), member("n=web")
+    world.register(defined)
+    assert world.placing(defined, 0, count=30)[0] == set(used)
+
+
+def test_two_schedulers_cannot_put_members_on_two_engines() -> None:
+    world, defined = World("x", "y", "z"), member("n=web")
+    world.register(defined)
+    plans = [world.placing(defined, seed, count=3) for seed in range(8)]
+    assert all(len(where) == 1 for where, _ in plans)
+    assert len({min(where) for where, _ in plans}) > 1
+    world.must(plans[0][1])
+    assert all(isinstance(world.offer(offer), Rejected) for _, offer in plans[1:])
+    assert {min(world.placing(defined, seed)[0]) for seed in range(8)} == plans[0][0]
+
+    # Nor does one follow members that leave meanwhile.
+    _, late = world.placing(defined, 9)
+    for view in world.truth.tasks(CLUSTER):
+        world.must(stopping(view, StopCode.USER_INITIATED, "", 0))
+    assert isinstance(world.offer(late), Rejected)
+    assert len({min(world.placing(defined, seed)[0]) for seed in range(8)}) > 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_networks_that_a_service_joins_stay_together_and_move_together(seed: int) -> None:
+    world = World("x", "y", "z", seed=seed, copies=2)
+    for name, label, count in (("app", "front=a;back=a", 0), ("web", "front=w", 2), ("db", "back=d", 2)):
+        world.serve(member(label, name), count, name=name)
+    world.run_until(lambda: len(world.live()) == 4, 120)
+    (first,) = world.used()
+    world.drain(first)
+    world.run_until(lambda: first not in world.live(), 600)
+    assert len(set(world.live())) == 1
+
+
+def test_members_go_where_the_volume_of_one_is_or_say_why_not() -> None:
+    world, web, db = World("x", "y", "z"), member("n=web", "front"), with_volume()
+    (main,) = db.container_definitions
+    db = replace(db, container_definitions=(replace(main, docker_labels={NETWORKS_LABEL: "n=db"}),))
+    world.pin("b")
+    world.serve(db, 0)
+    world.register(web)
+    assert {min(world.placing(web, seed)[0]) for seed in range(8)} == {"b"}
+    world.drain("b")
+    plan = place(world.truth, Request(cluster=CLUSTER, need=need_of(web)), random.Random(0))
+    assert "cannot reach network n, which is with volume" in plan.why and "--task-subnet" in plan.why
+
+
+def test_a_daemon_runs_in_the_largest_reach() -> None:
+    world = World("x", ROUTED, ROUTED)
+    world.serve(member("n=web"), 0, daemon=True)
+    world.run_until(lambda: len(world.live()) == 2 and world.says("cannot reach network n"), 120)
+    assert world.used() == {"b", "c"}
