@@ -1,13 +1,13 @@
 """Runs tasks on one machine and reports what became of them. From the top; each imports only what is below:
 
-* ``main``: the program. ``runtimes`` sets up the runtime that its ``options`` name.
+* ``main``: the program. ``runtimes`` sets up the runtimes that its ``options`` name.
 * ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
 * ``executors``: the API for Mesos executors, and the tasks inside them.
 * ``client``: what calls an agent, for logs, commands in containers and volumes.
 * ``dns``: the DNS server. ``serve``: the other listeners, for tasks, this machine and the cluster.
 * ``control``: the control loop, registration and lease.
 * ``logs``, ``volumes``, ``sessions``: what containers wrote, their data, and commands in them.
-* ``docker``, ``process``: the runtimes. ``mesos``: the directories of Mesos's tasks, and their fetcher.
+* ``docker``, ``process``, ``both``: runtimes. ``mesos``: the directories of Mesos's tasks, and their fetcher.
 * ``net``: addresses, ports and firewall rules. ``host``: size, control groups, the agent's directory.
 * ``supervisor`` with ``supervision``: the parent process of containers. Running tasks know its path.
 * ``runtime``: the interface of a runtime, and one in memory for tests. ``repeat``: periodic chores.

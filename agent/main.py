@@ -12,13 +12,14 @@ import socket
 import time
 import uuid
 from collections.abc import Callable, Mapping
-from contextlib import AsyncExitStack, closing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
 from dataclasses import replace
 from functools import partial
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.both import BothRuntimes
 from agent.control.loop import Agent
 from agent.control.neighbours import keep_routes, leave_network, open_network, own_address
 from agent.control.presence import AgentError, Foreign
@@ -30,7 +31,6 @@ from agent.directories.model import SHARED
 from agent.directories.start import keep_directories
 from agent.dns.listening import ROUTED
 from agent.dns.start import serve_names
-from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
 from agent.docker.trash import replace_with_file
 from agent.executors.start import executor_attributes, in_executors, keep_executors, with_executors_logs
@@ -49,9 +49,9 @@ from agent.mesos import sandbox
 from agent.net.firewall import keep_rules, report_blocks
 from agent.net.network import TaskNetwork
 from agent.options import AgentOptions, RuntimeKind
-from agent.process import ProcessRuntime
 from agent.repeat import repeat
-from agent.runtimes import open_runtime
+from agent.runtime import Runtime
+from agent.runtimes import open_runtimes
 from agent.serve.files import Files
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Port
@@ -66,18 +66,22 @@ from agent.serve.task_metadata import (
     serve_tasks,
 )
 from agent.serve.usage import with_usage
+from agent.sessions import command
 from agent.sessions.beside import beside_processes
 from agent.sessions.in_docker import in_containers
 from agent.supervision.redo import CHECKPOINT_S
+from agent.volumes.both import BothStores
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
 from agent.volumes.keeper import VolumeKeeper
+from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
 from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES, PROBES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
 from journal.client import Journal
 from journal.collector import calm_the_collector
 from journal.endpoints import host_port
@@ -156,47 +160,58 @@ async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool)
 
 async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> None:
     log, watched, access = program.log, program.watched, program.access
-    is_docker = options.runtime is RuntimeKind.DOCKER
-    folder.update(engine=str(options.docker_socket.resolve()) if is_docker else "")
+    runtimes = options.runtime.each
+    has_docker, only_docker = DOCKER in runtimes, PROCESS not in runtimes
+    folder.update(engine=str(options.docker_socket.resolve()) if has_docker else "")
     async with AsyncExitStack() as stack:
-        engine = await stack.enter_async_context(DockerApi(options.docker_socket)) if is_docker else None
+        engine = await stack.enter_async_context(DockerApi(options.docker_socket)) if has_docker else None
         if engine is not None and os.geteuid() != 0:
             by_engine = partial(replace_with_file, engine, folder.identity.instance, log)
             folder.replace_with_file = partial(trio.from_thread.run, by_engine)
-        reached_at = await gateway(engine) if engine is not None else "127.0.0.1"
-        for_tasks, told = await listen_for_tasks(folder.path, reached_at, log)
+        for_tasks: list[trio.SocketListener] = []
+        told: dict[str, dict[str, str]] = {}
+        for name in runtimes:
+            reached_at = await gateway(engine) if engine is not None and name == DOCKER else "127.0.0.1"
+            listeners, told[name] = await listen_for_tasks(folder.path, reached_at, log)
+            for_tasks += listeners
         network: TaskNetwork | None = None
-        if options.task_subnet != OFF and not (is_docker and not options.task_subnet):  # else the engine's
+        if options.task_subnet != OFF and not (only_docker and not options.task_subnet):  # else the engine's
             network = await trio.to_thread.run_sync(open_network, folder, options.task_subnet, log)
         if network is not None:
             own, network.told = await listen_for_tasks(folder.path, network.gateway, log, OWN_PORT_FILE)
             for_tasks += own
             services = (ROUTED, FOR_CONTAINERS) if options.dns != OFF else ()
             network.allow(own[0].socket.getsockname()[1] if own else 0, services)
-        runtime, size, known = await open_runtime(options, folder, stack, log, told, network)
-        known |= prepare(folder, options.confinement, log) | prepare_for_tenants(folder, log)
+        opened = await open_runtimes(options, folder, stack, log, told, network)
+        store = _volume_store(options, folder, engine)
+        runtime: Runtime = opened.each[0]
+        if opened.processes and opened.docker and isinstance(store, BothStores):
+            runtime = BothRuntimes(opened.processes, opened.docker, store, lambda: agent.local)
+        known = (
+            opened.attributes | prepare(folder, options.confinement, log) | prepare_for_tenants(folder, log)
+        )
         known |= sandbox.attributes(folder.path)
-        known |= executor_attributes(is_docker=is_docker)
+        known |= executor_attributes(is_docker=only_docker)
         cluster = folder.identity.history or folder.identity.journal
         journal = await stack.enter_async_context(program.connect(cluster))
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
         registration = replace(
-            registration_of(options, size, known),
+            registration_of(options, opened.size, known),
             logs=address,
             ec2_instance_id=f"i-{uuid_of(folder.identity.instance).replace('-', '')[:17]}",
             address=await trio.to_thread.run_sync(own_address, options.endpoints),
             task_subnet=network.subnet if network is not None else "",
         )
         registration = registration.with_host_attributes()
-        if isinstance(runtime, DockerRuntime | ProcessRuntime):
-            runtime.address = registration.address or (host_port(address)[0] if address else "")
+        for each in opened.each:
+            each.address = registration.address or (host_port(address)[0] if address else "")
         if registration.task_subnet and not registration.address:
             log.warning(
                 "network.unreachable",
                 why="other machines have no route to its tasks: --endpoints has only loopback",
             )
         clock = watched.clock
-        agent = Agent(
+        agent: Agent = Agent(
             journal,
             folder,
             runtime,
@@ -212,19 +227,20 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         )
         agent.confinement, agent.confines = options.confinement, known.get(CONFINES, "")
         agent.is_time_certain, agent.machine_wall = clock.certain.is_set, time.time
-        if isinstance(runtime, DockerRuntime):
-            runtime.is_over = partial(_is_over, agent)
-            runtime.on_trouble = agent.presence.set_trouble
-            runtime.pauses.is_reserved = agent.traffic.may_reach
+        agent.runtimes = runtimes
+        if opened.docker is not None:
+            opened.docker.is_over = partial(_is_over, agent)
+            opened.docker.on_trouble = agent.presence.set_trouble
+            opened.docker.pauses.is_reserved = agent.traffic.may_reach
         if network is not None:
             network.reserved = agent.traffic.addresses
             stack.push_async_callback(leave_network, agent, log)
         log.info("agent.started", pid=os.getpid(), folder=str(folder.path), cluster=options.cluster)
         nursery = await stack.enter_async_context(trio.open_nursery())
         program.on_stop = nursery.cancel_scope.cancel  # so that what is on the stack is cleaned up
-        if isinstance(runtime, DockerRuntime):
-            nursery.start_soon(runtime.images.run, options.images, clock)
-            nursery.start_soon(runtime.bridges.run, log)
+        if opened.docker is not None:
+            nursery.start_soon(opened.docker.images.run, options.images, clock)
+            nursery.start_soon(opened.docker.bridges.run, log)
         refused = partial(log.error, "machine.refused", action="checkpoint")
         nursery.start_soon(repeat, partial(_checkpoint, folder), CHECKPOINT_S, OSError, refused)
         nursery.start_soon(_end_when_adopted, agent, journal, folder, access, log)
@@ -235,8 +251,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         for_keys, _ = await listen_for_tasks(folder.path, HOST, log, CREDENTIALS_PORT_FILE)
         if for_keys:
             credentials = TaskCredentials(agent, journal, for_keys, engine, nursery, log)
-            if isinstance(runtime, DockerRuntime | ProcessRuntime):
-                runtime.before_start = credentials.open_in
+            for each in opened.each:
+                each.before_start = credentials.open_in
             nursery.start_soon(credentials.serve)
         zone = next((each.value for each in registration.attributes if each.name == ZONE), None)
         nursery.start_soon(serve_tasks, for_tasks, agent, options.names, stats, zone, log)
@@ -253,16 +269,22 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             nursery.start_soon(keep_routes, around, agent.instance, network, log)
         if options.dns != OFF:
             await nursery.start(
-                serve_names, options.dns, options.dns_upstreams, agent, around, engine, network, log
+                serve_names,
+                options.dns,
+                options.dns_upstreams,
+                agent,
+                around,
+                engine,
+                opened,
+                network,
+                log,
             )
         keeper = await _log_keeper(options, folder, agent, engine, clock.earliest, log)
         await nursery.start(keeper.run, partial(_log_rules, journal, clock))
         logs = answering(with_executors_logs(agent, keeper.read), partial(_knows, agent, keeper), keeper.kept)
         volumes = VolumeKeeper(
             journal,
-            EngineStore(engine, options.cluster, agent.instance)
-            if engine
-            else DirectoryStore(folder.path, agent.instance),
+            store,
             folder.path,
             options.cluster,
             agent.instance,
@@ -285,7 +307,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         )
         port = Port(
             with_usage(files.respond, partial(_containers, agent), stats),
-            in_executors(agent, beside_processes(folder.path) if engine is None else in_containers(engine)),
+            in_executors(agent, _sessions(agent, folder, engine)),
             partial(_knows, agent, keeper),
             access,
             folder.path,
@@ -302,6 +324,29 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             await clock.compared.wait()
         calm_the_collector()
         await agent.run()
+
+
+def _volume_store(options: AgentOptions, folder: AgentFolder, engine: DockerApi | None) -> Store:
+    instance = folder.identity.instance
+    if engine is None:
+        return DirectoryStore(folder.path, instance)
+    if options.runtime is RuntimeKind.DOCKER:
+        return EngineStore(engine, options.cluster, instance)
+    return BothStores(engine, folder.path, options.cluster, instance, is_confined=options.confine)
+
+
+def _sessions(agent: Agent, folder: AgentFolder, engine: DockerApi | None) -> command.Start:
+    """Return what runs a command in a task, whichever its runtime is."""
+    beside = beside_processes(folder.path)
+    if engine is None:
+        return beside
+    inside = in_containers(engine)
+
+    def start(wanted: command.Wanted) -> AbstractAsyncContextManager[command.Command]:
+        local = agent.local.get(wanted.task)
+        return (beside if local is not None and local.is_process else inside)(wanted)
+
+    return start
 
 
 async def _checkpoint(folder: AgentFolder) -> None:
@@ -385,7 +430,8 @@ def registration_of(
     given = {
         **(machine_attributes() if known is None else known),
         "os": "linux",
-        "runtime": str(options.runtime),
+        RUNTIME: options.runtime.each[0],
+        **({RUNTIMES: str(options.runtime)} if len(options.runtime.each) > 1 else {}),
         JOB_DIRECTORIES.attribute: SHARED if options.shared_jobs else "",
         PROBES.attribute: "",
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},

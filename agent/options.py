@@ -40,6 +40,13 @@ class RuntimeKind(StrEnum):
 
     PROCESS = "process"
     DOCKER = "docker"
+    PROCESS_DOCKER = "process,docker"
+    DOCKER_PROCESS = "docker,process"
+
+    @property
+    def each(self) -> tuple[str, ...]:
+        """Return its runtimes, the preferred one first."""
+        return tuple(self.split(","))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +167,7 @@ class AgentOptions(ProgramOptions):
                 raise ValueError(f"directory {folder!r} of file system {name} must be an absolute path")
 
     def _validate_confinement(self) -> None:
-        confines_processes = self.confine and self.runtime is RuntimeKind.PROCESS
+        confines_processes = self.confine and RuntimeKind.PROCESS in self.runtime.each
         if confines_processes and os.geteuid() != 0:
             raise ValueError(
                 "--confine runs processes as other users, which requires root: run the agent as root, or with"

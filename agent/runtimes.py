@@ -1,11 +1,11 @@
-"""Sets up the runtime that an agent's options name, and finds out what its machine can do."""
+"""Sets up the runtimes that an agent's options name, and finds out what its machine can do."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -22,66 +22,124 @@ from agent.host.cgroups import Cgroups
 from agent.host.folder import AgentFolder
 from agent.host.size import CPU_UNITS_A_CORE, Size, measure
 from agent.net.network import TaskNetwork
-from agent.options import AgentOptions, RuntimeKind
+from agent.options import AgentOptions
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
-from agent.runtime import Runtime
 from agent.sandbox.process import probe
 from cluster.demands import LINUX
 from cluster.networks import REACH
+from cluster.runtimes import DOCKER, PROCESS
+from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
 
 
-async def open_runtime(
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """What runs an agent's tasks, how much room it has, and the attributes of its machine."""
+
+    size: Size
+    attributes: dict[str, str] = field(default_factory=dict)
+    processes: ProcessRuntime | None = None
+    docker: DockerRuntime | None = None
+
+    @property
+    def each(self) -> list[ProcessRuntime | DockerRuntime]:
+        return [it for it in (self.processes, self.docker) if it is not None]
+
+
+async def open_runtimes(
     options: AgentOptions,
     folder: AgentFolder,
     stack: AsyncExitStack,
     log: FilteringBoundLogger,
-    told: Mapping[str, str],
+    told: Mapping[str, Mapping[str, str]],
     network: TaskNetwork | None,
-) -> tuple[Runtime, Size, dict[str, str]]:
-    """Return what runs containers, how much room it has, and the attributes of its machine.
-
-    ``told``: what the environment of each container has besides.
+) -> Opened:
+    """``told``: by runtime, what the environment of each container has besides.
 
     Raises ``AgentError`` where there is no Docker to ask.
     """
-    instance = folder.identity.instance
-    environment = {"SYNOD_CLUSTER": options.cluster, "SYNOD_INSTANCE": instance, **told}
-    logs = LogLimits(options.log_bytes_max, options.log_files_max, options.log_buffer_bytes_max)
+    instance, runtimes = folder.identity.instance, options.runtime.each
     groups: Cgroups | str = "they are turned off"
     if options.cgroup_parent:
         groups = Cgroups.find(instance, options.cgroup_parent)
-    if isinstance(groups, str) and options.runtime is RuntimeKind.PROCESS:
-        log.warning("cgroups.unavailable", reason=groups, why="memory and cpu of tasks are not limited")
+    if isinstance(groups, str) and PROCESS in runtimes:
+        log.warning("cgroups.unavailable", reason=groups, why="memory and cpu of processes are not limited")
     cgroups = groups if isinstance(groups, Cgroups) else None
     if cgroups is not None:
         stack.callback(cgroups.close)
-    if options.runtime is RuntimeKind.PROCESS:
-        runtime = ProcessRuntime(
-            folder.path,
-            environment=environment,
-            # What is collected is deleted from a spool, so it can be as large as the store at no cost.
-            logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
-            cgroups=cgroups,
-            file_systems=options.task_file_systems,
-            network=network,
-            is_confined=options.confine,
-        )
-        able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
-        return (
-            runtime,
-            measure(own_group=cgroups is None or cgroups.is_delegated),
-            {
-                **machine_attributes(),
-                **dict.fromkeys(able, ""),
-                **await trio.to_thread.run_sync(probe, cgroups),
-            },
-        )
-    api = await stack.enter_async_context(DockerApi(options.docker_socket))
+    opened: dict[str, Opened] = {}
+    for name in runtimes:
+        environment = {"SYNOD_CLUSTER": options.cluster, "SYNOD_INSTANCE": instance, **told.get(name, {})}
+        if name == PROCESS:
+            opened[name] = await _processes(options, folder, environment, cgroups, network)
+        else:
+            api = await stack.enter_async_context(DockerApi(options.docker_socket))
+            own = network if options.task_subnet else None  # else the engine gives addresses
+            opened[name] = await _docker(options, folder, environment, cgroups, own, api, log)
+    first = opened[runtimes[0]]
+    if len(opened) == 1:
+        return first
+    attributes = joined({name: each.attributes for name, each in opened.items()})
+    return Opened(first.size, attributes, opened[PROCESS].processes, opened[DOCKER].docker)
+
+
+def joined(by_runtime: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+    """Return the attributes of an agent with these runtimes; where they differ, those of the first."""
+    found: dict[str, str] = {}
+    for runtime, attributes in by_runtime.items():
+        found = {**attributes, **found}
+        if UNAVAILABLE in attributes:
+            found[f"{UNAVAILABLE}.{runtime}"] = attributes[UNAVAILABLE]
+    if ATTRIBUTE in found:
+        found.pop(UNAVAILABLE, None)
+    return found
+
+
+def _log_limits(options: AgentOptions) -> LogLimits:
+    return LogLimits(options.log_bytes_max, options.log_files_max, options.log_buffer_bytes_max)
+
+
+async def _processes(
+    options: AgentOptions,
+    folder: AgentFolder,
+    environment: Mapping[str, str],
+    cgroups: Cgroups | None,
+    network: TaskNetwork | None,
+) -> Opened:
+    logs = _log_limits(options)
+    runtime = ProcessRuntime(
+        folder.path,
+        environment=environment,
+        # What is collected is deleted from a spool, so it can be as large as the store at no cost.
+        logs=replace(logs, buffer_bytes_max=max(logs.buffer_bytes_max, options.kept_logs_bytes_max)),
+        cgroups=cgroups,
+        file_systems=options.task_file_systems,
+        network=network,
+        is_confined=options.confine,
+    )
+    able = process_capabilities(has_limits=cgroups is not None, has_network=network is not None)
+    known = {
+        **machine_attributes(),
+        **dict.fromkeys(able, ""),
+        **await trio.to_thread.run_sync(probe, cgroups),
+    }
+    return Opened(measure(own_group=cgroups is None or cgroups.is_delegated), known, processes=runtime)
+
+
+async def _docker(
+    options: AgentOptions,
+    folder: AgentFolder,
+    environment: Mapping[str, str],
+    cgroups: Cgroups | None,
+    network: TaskNetwork | None,
+    api: DockerApi,
+    log: FilteringBoundLogger,
+) -> Opened:
+    instance, logs = folder.identity.instance, _log_limits(options)
     try:
         engine, info = await api.version(), await api.info()
     except DockerError as error:
-        raise AgentError(f"--runtime docker needs a Docker engine: {error}") from error
+        raise AgentError(f"--runtime {options.runtime} needs a Docker engine: {error}") from error
     driver = info["CgroupDriver"]
     log.info("docker.found", version=engine["Version"], cgroup_driver=driver)
     if not info.get("LiveRestoreEnabled"):
@@ -120,4 +178,4 @@ async def open_runtime(
     known |= await at_docker.sandboxes.probe(info, instance)
     if reason := at_docker.sandboxes.gvisor_error:
         log.warning("sandbox.no_gvisor", reason=reason, why="sandboxes use the engine's default runtime")
-    return at_docker, size, {**known, **dict.fromkeys(able, "")}
+    return Opened(size, {**known, **dict.fromkeys(able, "")}, docker=at_docker)

@@ -11,22 +11,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cluster.records import ContainerDefinition, NetworkMode, TaskDefinition, Volume
 from cluster.records.logs import group_of
+from cluster.runtimes import DOCKER, PROCESS
 from cluster.sandbox import MARK
 
 CONFINED = "synod.confined"
-"""The attribute of a confined instance. Its value is the runtime."""
+"""The attribute of a confined instance. Its value is that of ``--runtime``."""
 USERS = "synod.confined.users"
 """The values of ``user`` that its operator allows processes besides ``NOBODY``, separated by spaces."""
 SINCE = "synod.confined.since"
 """Seconds since the epoch, by the agent's clock. Tasks that started earlier are not confined."""
 CONFINES = "synod.confines-tasks"
-"""The attribute of an instance whose agent can confine single tasks. Its value is the runtime."""
+"""The attribute of an instance whose agent can confine single tasks: the runtimes in which it can."""
 
-DOCKER = "docker"
 NOBODY = frozenset({"nobody", "nobody:nobody", "nobody:nogroup", "65534", "65534:65534"})
 CAPABILITIES = frozenset(
     {
@@ -54,6 +54,7 @@ class Confinement:
     """The rules of one confined agent, or of one confined task."""
 
     runtime: str
+    """An agent's may be both: ``under`` picks the task's."""
     users: frozenset[str] = frozenset()
     is_of_task: bool = False
     """Then a process gets no ``user`` at all: two teams that ran as nobody could read each other's memory."""
@@ -64,6 +65,10 @@ class Confinement:
         if CONFINED not in attributes:
             return None
         return cls(attributes[CONFINED], frozenset(attributes.get(USERS, "").split()))
+
+    def under(self, runtime: str) -> Confinement:
+        """Return the rules for a task of that runtime; "": the agent has only one."""
+        return replace(self, runtime=runtime) if runtime else self
 
     def attributes(self, since: float) -> dict[str, str]:
         users = {USERS: " ".join(sorted(self.users))} if self.users else {}
@@ -124,7 +129,7 @@ def tenant_refusal(definition: TaskDefinition, team: str, tenants: Iterable[str]
 
     A definition with images is judged as Docker would run it, and one without as processes.
     """
-    runtime = DOCKER if all(each.image for each in definition.container_definitions) else "process"
+    runtime = DOCKER if all(each.image for each in definition.container_definitions) else PROCESS
     return next(
         iter(Confinement(runtime, is_of_task=True).refused(hazards_of(definition, team, tenants))), None
     )

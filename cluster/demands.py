@@ -12,9 +12,18 @@ from dataclasses import dataclass
 
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.networks import REACH
-from cluster.records import TaskDefinition
+from cluster.records import TaskDefinition, TaskOverride
+from cluster.runtimes import (
+    DOCKER,
+    PROCESS,
+    RUNTIME,
+    RUNTIMES,
+    needs_container,
+    needs_processes,
+    runtime_for,
+    runtimes_of,
+)
 from cluster.sandbox import ATTRIBUTE, UNAVAILABLE
-from cluster.volumes import DOCKER, PROCESS, RUNTIME
 
 FILE_SYSTEM = "volume."
 """Before the id of a file system, as the attribute of an instance that has it; its value is the folder."""
@@ -61,28 +70,41 @@ PROBES = Demand("synod.health-probes", None, reason="cannot make this health che
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _NotRefused(Demand):
+class _OfRuntime(Demand):
+    """A demand on the runtime that the task would get."""
+
+    gets: tuple[str, str]
+    """On an agent with both: if its first is ``process``, and if that is ``docker``."""
+
+    def runtime(self, attributes: Mapping[str, str]) -> str:
+        """Return "" for an instance that has only one."""
+        return self.gets[runtimes_of(attributes)[0] == DOCKER] if RUNTIMES in attributes else ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _NotRefused(_OfRuntime):
     """An instance that is not confined, or whose confinement allows what the definition asks for."""
 
     hazards: Hazards
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
         confinement = Confinement.of(attributes)
-        return confinement.refusal(self.hazards) if confinement else None
+        return confinement.under(self.runtime(attributes)).refusal(self.hazards) if confinement else None
 
     @property
     def needs(self) -> str:
         return "an agent without --confine"
 
 
-@dataclass(frozen=True, slots=True)
-class _Sandboxes(Demand):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Sandboxes(_OfRuntime):
     """An instance whose agent provides sandboxes."""
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
-        if ATTRIBUTE in attributes and UNAVAILABLE not in attributes:
+        why = attributes.get(f"{UNAVAILABLE}.{self.runtime(attributes)}", attributes.get(UNAVAILABLE))
+        if ATTRIBUTE in attributes and why is None:
             return None
-        return f"cannot provide a sandbox: {attributes.get(UNAVAILABLE) or 'its agent is too old'}"
+        return f"cannot provide a sandbox: {why or 'its agent is too old'}"
 
     @property
     def needs(self) -> str:
@@ -90,15 +112,16 @@ class _Sandboxes(Demand):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Confines(Demand):
+class _Confines(_OfRuntime):
     """An instance whose agent confines tenants' tasks, and allows them what the definition asks for."""
 
     hazards: Hazards
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
-        if CONFINES not in attributes:
+        runtime = self.runtime(attributes)
+        if CONFINES not in attributes or runtime not in ("", *attributes[CONFINES].split(",")):
             return "cannot confine a team's task: its agent is too old, or runs processes without being root"
-        return Confinement(attributes[CONFINES], is_of_task=True).refusal(self.hazards)
+        return Confinement(attributes[CONFINES], is_of_task=True).under(runtime).refusal(self.hazards)
 
     @property
     def needs(self) -> str:
@@ -110,7 +133,8 @@ class _NotDocker(Demand):
     """An instance that can run a container without an image."""
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
-        return "runs Docker, and the task has no image" if attributes.get(RUNTIME) == DOCKER else None
+        only_docker = RUNTIME in attributes and runtimes_of(attributes) == (DOCKER,)
+        return "runs Docker, and the task has no image" if only_docker else None
 
     @property
     def needs(self) -> str:
@@ -122,25 +146,30 @@ class _NotProcesses(Demand):
     """An instance that does not ignore a container's image."""
 
     def refusal(self, attributes: Mapping[str, str]) -> str | None:
-        return "runs processes, and the task has an image" if attributes.get(RUNTIME) == PROCESS else None
+        return "runs processes, and the task has an image" if runtimes_of(attributes) == (PROCESS,) else None
 
     @property
     def needs(self) -> str:
         return "an agent with --runtime docker"
 
 
-def demands_of(definition: TaskDefinition, tenant: str = "") -> tuple[Demand, ...]:
+def demands_of(
+    definition: TaskDefinition, tenant: str = "", overrides: TaskOverride | None = None
+) -> tuple[Demand, ...]:
     """Return what a definition demands of each instance. ``tenant``: the team, if the task is confined."""
     hazards = hazards_of(definition, tenant)
-    privileges: tuple[Demand, ...] = (_NotRefused(CONFINED, None, hazards=hazards),) if hazards else ()
+    gets = runtime_for(definition, (PROCESS, DOCKER), overrides), runtime_for(definition, (DOCKER, PROCESS))
+    privileges: tuple[Demand, ...] = (
+        (_NotRefused(CONFINED, None, gets=gets, hazards=hazards),) if hazards else ()
+    )
     if tenant:  # which is stricter
-        privileges = (_Confines(CONFINES, None, hazards=hazards),)
+        privileges = (_Confines(CONFINES, None, gets=gets, hazards=hazards),)
     return (
         *_runtime(definition),
         *_file_systems(definition),
         *_platform(definition),
         *privileges,
-        *_sandbox(definition),
+        *_sandbox(definition, gets),
         *_newer(definition),
     )
 
@@ -155,15 +184,15 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:
-    if not all(each.image for each in definition.container_definitions):
+    if needs_processes(definition):
         yield _NotDocker(RUNTIME, None)
-    elif definition.mesos_sandbox is not None:  # ECS requires an image; in Mesos and Marathon it is a choice
+    if needs_container(definition):
         yield _NotProcesses(RUNTIME, None)
 
 
-def _sandbox(definition: TaskDefinition) -> Iterator[Demand]:
+def _sandbox(definition: TaskDefinition, gets: tuple[str, str]) -> Iterator[Demand]:
     if definition.sandbox is not None:
-        yield _Sandboxes(ATTRIBUTE, None)
+        yield _Sandboxes(ATTRIBUTE, None, gets=gets)
     # No agent registers this attribute: a task that asks for ECS's isolation must not run without it.
     given = definition.extra.get("trustedExecutionConfiguration")
     mode = given.get("isolationMode") if isinstance(given, Mapping) else None

@@ -84,7 +84,7 @@ def need_of(
         group=group or f"family:{definition.family}",
         constraints=(*constraints, *definition.placement_constraints),
         attributes=attributes or {},
-        demands=demands_of(definition, tenant=team if confined else ""),
+        demands=demands_of(definition, tenant=team if confined else "", overrides=overrides),
         volumes=pinned_volumes(definition, daemon=daemon),
         team=team,
         networks=definition.networks,

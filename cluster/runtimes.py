@@ -1,23 +1,96 @@
-"""Whether a task runs in containers or as processes. PURE."""
+"""Whether a task runs in containers or as processes. PURE.
+
+Placement and the agent ask the same function, ``runtime_for``. The agent writes the result down with the
+task, which then keeps it.
+"""
 
 from __future__ import annotations
 
-from cluster.records import TaskDefinition
-from cluster.state import ClusterState
-from cluster.volumes import DOCKER, RUNTIME
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
+from cluster.records import ContainerDefinition, InstanceStatus, TaskDefinition, TaskOverride
+from cluster.records.pins import pinned_volumes
+from cluster.state import ClusterState, InstanceView
+
+RUNTIME, DOCKER, PROCESS = "runtime", "docker", "process"
+"""The attribute with an agent's first runtime, and its values."""
+RUNTIMES = "synod.runtimes"
+"""The attribute of an agent that has both. Its value is that of ``--runtime``."""
 RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 """The Docker label, and its value, of a container that must never run as a process."""
 
 
+def runtimes_of(attributes: Mapping[str, str]) -> tuple[str, ...]:
+    """Return an instance's runtimes, the preferred one first. ECS's own agent names none, and has Docker."""
+    return tuple(attributes.get(RUNTIMES, attributes.get(RUNTIME, DOCKER)).split(","))
+
+
 def needs_container(definition: TaskDefinition) -> bool:
-    labels = (it.docker_labels.get(RUNTIME_LABEL) for it in definition.container_definitions)
-    return CONTAINER in labels or bool(definition.networks)
+    """Say whether a definition insists on images. ECS requires one; in Mesos and Marathon it is a choice."""
+    containers = definition.container_definitions
+    if definition.networks or (definition.mesos_sandbox is not None and not needs_processes(definition)):
+        return True
+    return any(it.docker_labels.get(RUNTIME_LABEL) == CONTAINER for it in containers)
+
+
+def as_containers(definition: TaskDefinition) -> TaskDefinition:
+    """Return a definition with the label on each container."""
+    labelled = (
+        replace(it, docker_labels={**it.docker_labels, RUNTIME_LABEL: CONTAINER})
+        for it in definition.container_definitions
+    )
+    return replace(definition, container_definitions=tuple(labelled))
+
+
+def needs_processes(definition: TaskDefinition) -> bool:
+    return not all(each.image for each in definition.container_definitions)
+
+
+def runtime_for(
+    definition: TaskDefinition, runtimes: Sequence[str], overrides: TaskOverride | None = None
+) -> str:
+    """Return which of an agent's runtimes a task gets: the first, unless only the other can run it."""
+    if len(runtimes) == 1:
+        return runtimes[0]
+    if needs_container(definition):
+        return DOCKER
+    if needs_processes(definition):
+        return PROCESS
+    return runtimes[0] if can_be_processes(definition, overrides) else DOCKER
+
+
+def can_be_processes(definition: TaskDefinition, overrides: TaskOverride | None = None) -> bool:
+    """Say whether the process runtime would start a definition, and ignore its images."""
+    pinned = {volume.name for volume in pinned_volumes(definition)}
+    for volume in definition.volumes:
+        docker = volume.docker_volume_configuration
+        if docker is not None and (docker.driver not in ("", "local") or docker.driver_opts):
+            return False
+        if docker is not None and docker.scope == "shared" and volume.name not in pinned:
+            return False
+    return all(_can_be_process(each, definition) for each in definition.containers(overrides))
+
+
+def _can_be_process(container: ContainerDefinition, definition: TaskDefinition) -> bool:
+    return bool(container.argv) and (definition.sandbox is not None or not container.readonly_root_filesystem)
+
+
+def with_docker(state: ClusterState, cluster: str) -> list[InstanceView]:
+    """Return the instances whose agents say that they have Docker, deregistered ones too."""
+    second = state.instances_with(cluster, RUNTIMES, f"{PROCESS},{DOCKER}")
+    return [*state.instances_with(cluster, RUNTIME, DOCKER), *second]
+
+
+def kinds_in(state: ClusterState, cluster: str) -> set[tuple[str, ...]]:
+    """Return the different ``runtimes_of`` a cluster's registered instances."""
+    views = (state.instance(cluster, name) for name in state.instance_ids(cluster))
+    return {runtimes_of(it.attributes) for it in views if it and it.status is not InstanceStatus.INACTIVE}
 
 
 def no_docker(state: ClusterState, cluster: str) -> str:
     """Return why a cluster cannot run an image; empty if it can, or has no agent yet."""
-    views = [view for name in state.instance_ids(cluster) if (view := state.instance(cluster, name))]
-    if not views or any(view.attributes.get(RUNTIME) == DOCKER for view in views):
+    kinds = kinds_in(state, cluster)
+    if not kinds or any(DOCKER in each for each in kinds):
         return ""
     return f"no agent of cluster {cluster} has Docker, so none can run an image"

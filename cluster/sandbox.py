@@ -28,7 +28,7 @@ from cluster.records.sandboxes import RANGES
 ATTRIBUTE = "synod.sandbox"
 """Of an instance whose agent provides sandboxes. Its value says how: bubblewrap, docker or gvisor."""
 UNAVAILABLE = "synod.sandbox.unavailable"
-"""Of any other instance. Its value says why."""
+"""Of any other instance. Its value says why. With both runtimes, ``.process`` or ``.docker`` follows it."""
 CONSTRAINT = PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=f"attribute:{ATTRIBUTE} exists")
 MARK = "synod-sandbox"
 MEMORY_MIB_DEFAULT = 256

@@ -23,12 +23,11 @@ from cluster.records import (
 from cluster.records.definitions import PINNED
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, shared_volumes, with_replaced_volumes
 from cluster.records.tasks import TAKEN_IN
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of, with_docker
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
 
-RUNTIME, DOCKER, PROCESS = "runtime", "docker", "process"
-"""The attribute by which agents say what runs their containers, and its values."""
 SHOWN = 8
 """Characters of an id in a reason."""
 NAMED_MAX = 5
@@ -127,7 +126,7 @@ def copies(state: ClusterState, cluster: str, name: str) -> list[str]:
     for instance, inventory in state.inventories(cluster).items():
         copy = inventory.record.volumes.get(name)
         if copy is not None and not copy.missing and (view := state.instance(cluster, instance)):
-            by_store.setdefault(inventory.record.store or instance, []).append(view)
+            by_store.setdefault(copy.store or inventory.record.store or instance, []).append(view)
 
     def rank(view: InstanceView) -> tuple[bool, bool, bool, bool, str]:
         is_home = home is not None and home.record.instance == view.id
@@ -220,7 +219,11 @@ class Whereabouts:
             elif not one.instance and view.attributes.get(RUNTIME) == PROCESS:
                 if view.id not in self._state.inventories(self._cluster):
                     yield f"cannot create volume {name}: its agent reports no volumes", "a newer agent"
-                elif one.volume.of_compose and self._has_docker():
+                elif (
+                    one.volume.of_compose
+                    and DOCKER not in runtimes_of(view.attributes)
+                    and self._has_docker()
+                ):
                     yield f"runs no containers, so it does not get volume {name}", "the Docker runtime"
 
     def unavailable(self, view: InstanceView, taken: int) -> Iterator[tuple[str, str]]:
@@ -289,7 +292,7 @@ class Whereabouts:
         return what
 
     def _has_docker(self) -> bool:
-        views = self._state.instances_with(self._cluster, RUNTIME, DOCKER)
+        views = with_docker(self._state, self._cluster)
         return any(view.status is InstanceStatus.ACTIVE for view in views)
 
     def _running_predecessor(self, one: Location, instance: str) -> TaskView | None:
@@ -353,7 +356,7 @@ def _unsurveyed(state: ClusterState, cluster: str) -> list[InstanceView]:
     inventories = state.inventories(cluster)
     return [
         view
-        for view in state.instances_with(cluster, RUNTIME, DOCKER)
+        for view in with_docker(state, cluster)
         if view.status is not InstanceStatus.INACTIVE
         and (view.id not in inventories or inventories[view.id].record.truncated)
     ]

@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.host.folder import FolderError, Identity, read_identity
+from agent.supervision.state import read_json
 from cluster.ops import ClusterError
 from cluster.records import ContainerDefinition
+from cluster.runtimes import DOCKER
 from cluster.state import ClusterState, TaskView
 
 
@@ -31,7 +33,12 @@ class Place:
 
     @property
     def is_docker(self) -> bool:
-        return self.identity.runtime == "docker"
+        record = (
+            read_json(self.folder / "tasks" / self.task / "task.json")
+            if "," in self.identity.runtime
+            else None
+        )
+        return self.identity.runtime_of(record or {}) == DOCKER
 
     @property
     def socket(self) -> Path:

@@ -137,6 +137,7 @@ class Agent:
         """Whom containers are told to ask for names."""
         self.confinement: Confinement | None = None
         self.confines = ""
+        self.runtimes: tuple[str, ...] = ("",)
         self._journal = journal
         self._folder = folder
         self.wall = wall
@@ -297,6 +298,7 @@ class Agent:
             surplus=self._surplus,
             confinement=self.confinement,
             confines=self.confines,
+            runtimes=self.runtimes,
         )
 
     def _find_surplus(self, now: float) -> None:

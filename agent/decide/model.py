@@ -15,8 +15,11 @@ from cluster.records import (
     Task,
     TaskDefinition,
 )
+from cluster.runtimes import PROCESS
 from cluster.task_keys import task_role
 from journal.types import Revision
+
+PID_DIGITS_MAX = 10
 
 
 class Phase(StrEnum):
@@ -64,6 +67,12 @@ class ContainerState:
     pull_stopped_at: float | None = None
     """Seconds since the epoch."""
 
+    @property
+    def pid(self) -> int:
+        """Return 0 unless it is a process: Docker's ids are much longer."""
+        name = self.runtime_id or ""
+        return int(name) if name.isdecimal() and len(name) <= PID_DIGITS_MAX else 0
+
 
 @dataclass(frozen=True, slots=True)
 class Given:
@@ -95,6 +104,8 @@ class LocalTask:
     revision: Revision
     """Where the task's record stood in the journal."""
     definition: TaskDefinition
+    runtime: str = field(default="", compare=False)
+    """Chosen when it is written down, for life: ``cluster.runtimes``. "": whichever its agent has."""
     given: Given = field(default=NOTHING_GIVEN, compare=False, repr=False)
     """Never written down: there when a container is started."""
     reserved: Callable[[], frozenset[int]] = field(default=frozenset, compare=False, repr=False)
@@ -107,6 +118,10 @@ class LocalTask:
 
     def container(self, name: str) -> ContainerDefinition:
         return next(container for container in self.containers if container.name == name)
+
+    @property
+    def is_process(self) -> bool:
+        return self.runtime == PROCESS
 
     @property
     def executor(self) -> str:

@@ -51,6 +51,7 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.pins import shared_volumes, with_replaced_volumes
+from cluster.runtimes import runtime_for
 from cluster.secrets.references import needs
 from cluster.state import At
 from journal.types import Revision
@@ -105,7 +106,8 @@ class View:
     """Stopped tasks to forget before their time: ``agent.decide.retention``."""
     confinement: Confinement | None = None
     confines: str = ""
-    """Its runtime, if it can confine single tasks."""
+    """The runtimes in which it can confine single tasks, separated by commas."""
+    runtimes: tuple[str, ...] = ("",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,7 +351,10 @@ def _reconcile_new(view: View, plan: _Plan, task_id: str, desired: At[Task]) -> 
         )
     else:
         definition = with_replaced_volumes(definition, task.replaced_volumes)
-        local = LocalTask(id=task_id, task=task, revision=desired.revision, definition=definition)
+        runtime = runtime_for(definition, view.runtimes, task.overrides)
+        local = LocalTask(
+            id=task_id, task=task, revision=desired.revision, definition=definition, runtime=runtime
+        )
         plan.actions.append(WriteDown(local))
         return
     plan.actions.append(Report(task_id, desired, status, before))
@@ -519,8 +524,9 @@ def _is_due(view: View, task_id: str, since: float | None) -> bool:
 def _refusal(view: View, local: LocalTask) -> str | None:
     """Return why confinement keeps a task from starting, whoever placed it."""
     if not local.task.confined:
-        return view.confinement.refusal(hazards_of(local.definition)) if view.confinement else None
-    if not view.confines:
+        rules = view.confinement and view.confinement.under(local.runtime)
+        return rules.refusal(hazards_of(local.definition)) if rules else None
+    if not view.confines or local.runtime not in ("", *view.confines.split(",")):
         return "cannot confine a team's task: its agent runs processes without being root"
     hazards = hazards_of(local.definition, local.task.team)
-    return Confinement(view.confines, is_of_task=True).refusal(hazards)
+    return Confinement(view.confines, is_of_task=True).under(local.runtime).refusal(hazards)

@@ -17,6 +17,8 @@ class Resolvers:
     """For the network mode bridge, wherever the runtime has such containers."""
     own: str = ""
     """For the network mode awsvpc."""
+    of_processes: Resolvers | None = None
+    """On an agent with both runtimes, where the others are Docker's."""
 
     def given_to(self, local: LocalTask) -> LocalTask:
         """Return a task whose containers ask the agent, unless they name ``dnsServers`` themselves.
@@ -24,6 +26,8 @@ class Resolvers:
         The machine's resolvers are not listed behind it: musl asks all at once, and believes the first that
         says "no such name".
         """
+        if self.of_processes is not None and local.is_process:
+            return self.of_processes.given_to(local)
         definition = local.definition
         mode, containers = definition.network_mode or NetworkMode.BRIDGE, definition.container_definitions
         by_mode = {

@@ -76,13 +76,17 @@ def surveyed(
     ids: Mapping[str, str],
     instance: str,
     homes: Mapping[str, VolumeHome],
+    elsewhere: Mapping[str, str] | None = None,
 ) -> VolumeInventory:
     """Return the inventory of a store that has volumes with these ``ids``, by name.
 
     A volume that is pinned here and is gone, or is another one of the same name, stays listed as missing.
-    ``homes``: the records of those that were listed ``before`` and may have changed.
+    ``homes``: the records of those that were listed ``before`` and may have changed. ``elsewhere``: the
+    stores of those that are in another one.
     """
-    volumes = {name: VolumeCopy(id=found) for name, found in ids.items()}
+    volumes = {
+        name: VolumeCopy(id=found, store=(elsewhere or {}).get(name, "")) for name, found in ids.items()
+    }
     for name, copy in before.volumes.items():
         home = homes.get(name)
         # Without an id, nothing tells one that is back from an empty one that somebody created since.

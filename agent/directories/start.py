@@ -47,7 +47,7 @@ async def keep_directories(
     log: FilteringBoundLogger,
 ) -> DirectoryKeeper:
     """Serve and collect archives in ``nursery``, and give the agent's tasks their directories."""
-    cluster, is_docker = options.cluster, options.runtime is RuntimeKind.DOCKER
+    cluster = options.cluster
     local = await trio.to_thread.run_sync(_open_store, folder.path, options.kept_job_bytes_max)
     mount = options.shared_jobs
     shared = SharedStore(partial(_shared_root, Path(mount), folder)) if mount else None
@@ -70,10 +70,10 @@ async def keep_directories(
         store=local,
         shared=shared,
         bytes_max=options.job_directory_bytes_max,
-        links_inputs=is_docker or options.confine,
+        links_inputs=options.runtime is RuntimeKind.DOCKER or options.confine,
         is_stopping=partial(_is_stopping, agent),
         make_room=collectors[0].make_room,
-        tell=partial(_tell, folder.path, is_docker),
+        tell=partial(_tell, folder.path),
         finished=agent.look_at,
         nursery=nursery,
         log=log,
@@ -115,10 +115,10 @@ def _is_stopping(agent: Agent, task: str) -> bool:
     return local is None or local.task.desired_status is DesiredStatus.STOPPED or agent.has_stopped(task)
 
 
-def _tell(folder: Path, is_docker: bool, local: LocalTask, text: str) -> None:
+def _tell(folder: Path, local: LocalTask, text: str) -> None:
     """Put a line at the start of a task's log. An engine's log cannot be written to: its reader adds it."""
     line = notice(0, 0, 0, text).data
-    if is_docker:
+    if not local.is_process:
         (home_of(folder / "tasks" / local.id) / NOTICE).write_bytes(line)
         return
     for container in local.containers:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import trio
 from structlog.typing import FilteringBoundLogger
@@ -12,10 +13,9 @@ from agent.control.surroundings import Surroundings
 from agent.dns.listening import Listening, parse_server
 from agent.dns.server import DnsServer
 from agent.dns.upstream import Upstream
-from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
 from agent.net.network import TaskNetwork
-from agent.process import ProcessRuntime
+from agent.runtimes import Opened
 from agent.serve.task_metadata import engine_bridge
 from journal.endpoints import endpoint_of
 
@@ -26,12 +26,14 @@ async def serve_names(
     agent: Agent,
     surroundings: Surroundings,
     engine: DockerApi | None,
+    runtimes: Opened,
     network: TaskNetwork | None,
     log: FilteringBoundLogger,
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
     """Serve until cancelled; started once the agent knows what to tell containers. Raises ``AgentError``."""
+    processes = runtimes.processes
     with Listening(log) as listening:
         await listening.at(parse_server(listen))
         agent.resolvers = await listening.for_containers(
@@ -40,14 +42,17 @@ async def serve_names(
             network.interface if network else None,
             is_docker=engine is not None,
         )
-        if isinstance(agent.machine.runtime, ProcessRuntime):
-            agent.machine.runtime.gives_resolvers = bool(agent.resolvers.machine)
+        if processes is not None and engine is not None:
+            own = network.interface if network else None
+            of_processes = await listening.for_containers(agent.instance, None, own, is_docker=False)
+            agent.resolvers = replace(agent.resolvers, of_processes=of_processes)
+        if processes is not None:
+            processes.gives_resolvers = bool((agent.resolvers.of_processes or agent.resolvers).machine)
         upstream = Upstream([parse_server(each) for each in upstreams], listening.addresses)
         log.info(
             "dns.listening", at=",".join(endpoint_of(*address) for address in sorted(listening.addresses))
         )
         task_status.started()
-        runtime = agent.machine.runtime
-        gateways = runtime.bridges.gateways if isinstance(runtime, DockerRuntime) else tuple
+        gateways = runtimes.docker.bridges.gateways if runtimes.docker else tuple
         server = DnsServer(surroundings.names, agent.cluster, upstream, listening.local, gateways)
         await server.serve(listening.sockets)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import os
 import socket
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from typing import TypeVar
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.both import BothRuntimes
 from agent.control.loop import Agent
 from agent.decide.model import ContainerState, LocalTask
 from agent.decide.network import has_own_network
@@ -78,21 +80,23 @@ class Host:
 
     async def address_for(self, local: LocalTask) -> str:
         """Return where an executor reaches this machine from its first instant. Raises ``Unfit``."""
-        mode = local.definition.network_mode
+        mode, engine = local.definition.network_mode, None if local.is_process else self.engine
         is_cut_off = mode is NetworkMode.NONE or local.containers[0].disable_networking
-        if has_own_network(local.definition) or local.definition.sandbox or (self.engine and is_cut_off):
+        if has_own_network(local.definition) or local.definition.sandbox or (engine and is_cut_off):
             raise Unfit("an executor must reach its agent: it needs the network mode host or bridge")
-        if self.engine is None or mode is NetworkMode.HOST:
+        if engine is not None and os.geteuid() != 0:
+            raise Unfit("an executor in a container needs an agent that runs as root")
+        if engine is None or mode is NetworkMode.HOST:
             return LOOPBACK
-        if address := await gateway(self.engine):
+        if address := await gateway(engine):
             return address
-        await self.engine.version()  # raises if the engine is only away
+        await engine.version()  # raises if the engine is only away
         raise Unfit("an executor must reach its agent, and the Docker engine has no bridge")
 
     async def leader_of(self, state: ContainerState) -> int:
         """Return the pid of a running executor's first process; 0 if it is not known. Raises ``OSError``."""
-        if self.engine is None or not state.runtime_id:
-            return int(state.runtime_id or 0)
+        if self.engine is None or state.pid or not state.runtime_id:
+            return state.pid
         try:
             found = await self.engine.inspect(state.runtime_id)
         except DockerError as error:
@@ -108,5 +112,5 @@ class Host:
         return int(memory["usage"] - parts.get("total_inactive_file", parts.get("inactive_file", 0))) >> 20
 
     async def resize(self, local: LocalTask) -> None:
-        if isinstance(self.runtime, DockerRuntime | ProcessRuntime):
+        if isinstance(self.runtime, DockerRuntime | ProcessRuntime | BothRuntimes):
             await self.runtime.resize(local)

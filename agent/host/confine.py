@@ -15,7 +15,8 @@ from agent.host.acls import Unsupported, close_except_to
 from agent.host.folder import AgentFolder, FolderError
 from agent.supervision.state import is_alive, read_json
 from agent.supervisor import write_json
-from cluster.confinement import CONFINES, DOCKER, Confinement
+from cluster.confinement import CONFINES, Confinement
+from cluster.runtimes import DOCKER
 
 NOTE = "confined.json"
 """Exists while the agent is confined. Its modification time is when that began."""
@@ -59,10 +60,9 @@ def prepare(
 def prepare_for_tenants(opened: AgentFolder, log: FilteringBoundLogger) -> dict[str, str]:
     """Return the attribute of an agent that can confine single tasks, if it can. Raises ``FolderError``."""
     runtime, note = opened.identity.runtime, opened.path / TENANTS_NOTE
-    if runtime == DOCKER:
-        return {CONFINES: runtime}
-    if os.geteuid() != 0:
-        return {}
+    only_containers = {CONFINES: DOCKER} if DOCKER in opened.identity.runtimes else {}
+    if runtime == DOCKER or os.geteuid() != 0:
+        return only_containers
 
     def close() -> None:
         write_json(str(note), {})
@@ -79,7 +79,7 @@ def prepare_for_tenants(opened: AgentFolder, log: FilteringBoundLogger) -> dict[
         raise FolderError(f"{error.filename or opened.path}: {error.strerror}") from error
     if _can_link_any_file():
         log.warning("agent.takes_no_tenants", why=_LINKS_UNPROTECTED)
-        return {}
+        return only_containers
     return {CONFINES: runtime}
 
 

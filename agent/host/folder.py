@@ -70,13 +70,23 @@ class Identity:
     """What the journal said of its history: another one may have the same id."""
     registered: bool = False
     runtime: str = "process"
-    """What runs its containers; tasks of one cannot be taken over by another."""
+    """The value of ``--runtime``. Tasks of one runtime cannot be taken over by another."""
     engine: str = ""
     """Docker's socket, for ``synod exec`` and ``synod logs``."""
     seen: Revision = NOTHING_SEEN
     """The newest revision whose state was acted on: an older state is refused."""
     kept: tuple[str, ...] = ()
     """Tasks from before the journal's successor: where that does not know them, they are taken in."""
+    began_with: str = ""
+    """The one runtime that it had before it had both."""
+
+    @property
+    def runtimes(self) -> list[str]:
+        return self.runtime.split(",")
+
+    def runtime_of(self, record: Mapping[str, Any]) -> str:
+        """Return a task's runtime, given its ``task.json``. Earlier releases did not write it there."""
+        return str(record.get("runtime") or self.began_with or self.runtimes[0])
 
 
 class AgentFolder:
@@ -134,17 +144,16 @@ class AgentFolder:
                 raise FolderError(
                     f"agent directory {path} belongs to cluster {identity.cluster}, not to {cluster}"
                 )
-            if identity.runtime != runtime:
-                raise FolderError(
-                    f"agent directory {path} belongs to an agent with --runtime {identity.runtime},"
-                    f" not {runtime}: its tasks could not be adopted; start this one in a new directory"
-                )
+            _check_runtime(path, identity, runtime)
             for folder in (path / "tasks").iterdir():
                 if not (folder / "task.json").exists():  # a removal that was interrupted, with its logs
                     _discard(path, folder)
             with suppress(OSError):  # now, because a task may fill the disk
                 (path / TRASH).mkdir(0o700, exist_ok=True)
-            return cls(path, identity, lock)
+            opened = cls(path, identity, lock)
+            if runtime != identity.runtime:
+                opened.update(runtime=runtime, began_with=identity.runtime_of({}) if "," in runtime else "")
+            return opened
         except OSError as error:
             os.close(lock)
             raise FolderError(f"agent directory {path} cannot be used: {error.strerror}") from error
@@ -195,7 +204,7 @@ class AgentFolder:
         for folder in sorted((self.path / "tasks").iterdir()):
             file = folder / "task.json"
             if file.exists():  # a folder without one is a write that never finished, or a removal
-                found[folder.name] = _read_task(file)
+                found[folder.name] = _read_task(file, self.identity)
         return found
 
     def write(self, *tasks: LocalTask) -> None:
@@ -216,6 +225,7 @@ class AgentFolder:
                     "task": local.task.to_map(),
                     "revision": local.revision,
                     "definition": local.definition.to_map(),
+                    "runtime": local.runtime,
                 }
             )
             staged[path] = stage_text(path, files[path])
@@ -291,9 +301,29 @@ def read_identity(path: Path) -> Identity | None:
             str(value.get("engine", "")),
             Revision(int(value.get("seen", 0))),
             tuple(check_name(task, "task") for task in value.get("kept", ())),
+            str(value.get("beganWith", "")),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error
+
+
+def _check_runtime(path: Path, identity: Identity, runtime: str) -> None:
+    """An agent may gain a runtime at any time, and lose one of two once none of its tasks has it."""
+    kept = set(identity.runtimes) & set(runtime.split(","))
+    if not kept:
+        raise FolderError(
+            f"agent directory {path} belongs to an agent with --runtime {identity.runtime},"
+            f" not {runtime}: its tasks could not be adopted; start this one with"
+            f" --runtime {runtime},{identity.runtime}, or in a new directory"
+        )
+    if len(kept) < len(identity.runtimes):
+        for file in sorted(path.glob("tasks/*/task.json")):
+            if (its := _read_task(file, identity).runtime) not in kept:
+                raise FolderError(
+                    f"agent directory {path} still has task {file.parent.name} of the runtime {its}, which"
+                    f" --runtime {runtime} could not adopt; keep --runtime {identity.runtime} until such"
+                    " tasks have stopped and are removed (--keep-stopped-hours)"
+                )
 
 
 def _discard(path: Path, folder: Path) -> bool:
@@ -339,10 +369,11 @@ def _identity_map(identity: Identity) -> dict[str, Any]:
         "history": identity.history,
         "kept": identity.kept,
         "hasRedoLog": True,
+        **({"beganWith": identity.began_with} if identity.began_with else {}),
     }
 
 
-def _read_task(file: Path) -> LocalTask:
+def _read_task(file: Path, identity: Identity) -> LocalTask:
     try:
         value = json.loads(file.read_text("utf-8"))
         return LocalTask(
@@ -350,6 +381,7 @@ def _read_task(file: Path) -> LocalTask:
             task=Task.from_map(value["task"], "task"),
             revision=Revision(int(value["revision"])),
             definition=TaskDefinition.from_map(value["definition"], "definition"),
+            runtime=identity.runtime_of(value),
         )
     except (OSError, KeyError, TypeError, ValueError, RecordInvalid, NameInvalid) as error:
         raise FolderError(f"{file} is damaged: {error!r}") from error

@@ -28,6 +28,8 @@ class Copies:
 
     async def refresh(self, local: LocalTask) -> None:
         """Append what is new. Raises ``OSError``."""
+        if local.is_process:  # its supervisor writes them
+            return
         lock = self._locks.setdefault(local.id, trio.Lock())
         async with lock:
             if found := await find_log(self._api, local.id, local.containers[0].name):

@@ -75,7 +75,7 @@ class LogKeeper:
         wall: Callable[[], float],
         log: FilteringBoundLogger,
     ) -> None:
-        """Blocks while it opens the store. ``engine``: None for processes. ``tasks`` and ``states``: of what
+        """Blocks while it opens the store. ``engine``: None without Docker. ``tasks`` and ``states``: of what
         is on this machine."""
         self.adopted: Callable[[Key], Awaitable[None]] = _at_once
         """Waits until ``states`` is right about a container from before the agent's start."""
@@ -130,7 +130,7 @@ class LogKeeper:
     def _is_complete(self, key: Key) -> bool:
         """Say whether all is collected of a process that does not start again. Docker's may, by hand."""
         job = self._jobs.get(key)
-        if self._engine is not None or job is None or not self._is_drained(job):
+        if self._engine_of(key) is not None or job is None or not self._is_drained(job):
             return False
         container = self._definition(key)
         return container is not None and container.restart_policy is None
@@ -156,7 +156,7 @@ class LogKeeper:
         is more.
         """
         key, definition = (task, container), self._definition((task, container))
-        if self._engine is None and definition is not None and not group_of(definition):
+        if self._engine_of(key) is None and definition is not None and not group_of(definition):
             return await trio.to_thread.run_sync(files.read, self._folder, task, container, wanted)
         with trio.move_on_after(READ_WAIT_S) as adopting:
             await self.adopted(key)
@@ -224,6 +224,10 @@ class LogKeeper:
 
     def _now_ms(self) -> int:
         return round(self._wall() * 1000)
+
+    def _engine_of(self, key: Key) -> Source | None:
+        local = self._tasks().get(key[0])
+        return None if local is not None and local.is_process else self._engine
 
     def _definition(self, key: Key) -> ContainerDefinition | None:
         local = self._tasks().get(key[0])
@@ -309,8 +313,8 @@ class LogKeeper:
         """Copy what is new in a container's buffer; say whether there was anything."""
         state, now_ms, collector = self._states.get(key), self._now_ms(), job.collector
         batches: Batches | None = partial(files.batches, self._folder, *key)
-        if self._engine is not None:
-            batches = await self._engine(*key)
+        if engine := self._engine_of(key):
+            batches = await engine(*key)
         has_copied = batches is not None and await collector.copy(batches)
         has_stopped = state is not None and state.phase is Phase.STOPPED
         await collector.close_event(None if has_stopped else now_ms)
@@ -335,7 +339,7 @@ class LogKeeper:
     def _stored(self, key: Key) -> None:
         """Free what a write has made unnecessary or excessive. Blocks."""
         stream = self._store.get(key)
-        if self._engine is None and stream and (spent := files.spent(self._folder, *key, stream.end)):
+        if self._engine_of(key) is None and stream and (spent := files.spent(self._folder, *key, stream.end)):
             self._store.sync(key)
             for path in spent:
                 path.unlink(missing_ok=True)

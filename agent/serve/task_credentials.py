@@ -145,7 +145,7 @@ class TaskCredentials:
         try:
             if (task, container) not in self._inside:
                 pid = state.runtime_id
-                if self._engine is not None:
+                if self._engine is not None and not local.is_process:
                     found = await self._engine.inspect(state.runtime_id)
                     pid = found["State"]["Pid"] if found else "0"
                 await self.open_in(local, container, Path(f"/proc/{pid}/ns/net"))

@@ -260,11 +260,13 @@ async def of_process(state: ContainerState) -> dict[str, Any] | None:
 
 
 def at_engine(api: DockerApi) -> Stats:
-    """Return what asks a Docker engine."""
+    """Return what asks a Docker engine, unless it is about a process."""
 
     async def ask(state: ContainerState) -> Mapping[str, Any] | None:
         if state.phase is not Phase.RUNNING or not state.runtime_id:
             return None
+        if state.pid:
+            return await of_process(state)
         try:
             return await api.stats(state.runtime_id)
         except DockerError:

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 import trio
 
+from agent.decide.model import LocalTask
 from agent.host.folder import VOLUMES, volume_directory
 from agent.volumes import archive
 from agent.volumes.mounts import ID_CHARACTERS, id_at, mount_points
@@ -37,7 +38,7 @@ class DirectoryStore:
 
         return self._instance, await _on_disk(run)
 
-    async def create(self, name: str, configuration: DockerVolume) -> None:
+    async def create(self, name: str, configuration: DockerVolume, runtime: str = "") -> None:
         if configuration.driver not in ("", "local") or configuration.driver_opts:
             raise VolumeError("a driver and its options need an agent with --runtime docker")
         data = volume_directory(self._folder, name)
@@ -53,6 +54,10 @@ class DirectoryStore:
 
     async def claim(self, names: Set[str]) -> None:
         await trio.lowlevel.checkpoint()  # an agent's directory is one cluster's
+
+    async def refusal(self, name: str, local: LocalTask) -> str:
+        await trio.lowlevel.checkpoint()
+        return ""
 
     async def users(self, name: str) -> list[str]:
         await trio.lowlevel.checkpoint()

@@ -19,6 +19,7 @@ from typing import Any
 
 import trio
 
+from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
 from agent.docker import pause, spec
 from agent.docker.answers import UNNAMED_VOLUME
@@ -68,7 +69,7 @@ class EngineStore:
             )
         return found
 
-    async def create(self, name: str, configuration: DockerVolume) -> None:
+    async def create(self, name: str, configuration: DockerVolume, runtime: str = "") -> None:
         body = {
             "Name": name,
             "Driver": configuration.driver or "local",
@@ -88,6 +89,18 @@ class EngineStore:
                 if all(_labels(each).get(spec.INSTANCE, self._instance) == self._instance for each in users):
                     labels = {CLUSTER: self._cluster, CLAIMS: name}
                     await self._api.create_volume({"Name": _claim(name), "Labels": labels})
+
+    async def refusal(self, name: str, local: LocalTask) -> str:
+        await trio.lowlevel.checkpoint()
+        return ""
+
+    async def directory(self, name: str) -> str:
+        """Return where the engine keeps a volume's data; "" if a driver mounts it, or it does not exist."""
+        with _as_volume_error():
+            volume = await self._api.volume(name) or {}
+        return (
+            str(volume["Mountpoint"]) if volume.get("Driver") == "local" and not volume.get("Options") else ""
+        )
 
     async def users(self, name: str) -> list[str]:
         with _as_volume_error():

@@ -106,23 +106,27 @@ class VolumeKeeper:
         key = keys.inventory(self.cluster, self.instance)
         at = await _read(VolumeInventory, key, transaction.record)
         before = at.record if at else VolumeInventory()
-        store, ids = await self._survey()
+        store, found = await self._survey()
+        ids = {name: each.id for name, each in found.items()}
         changed = [name for name, copy in before.volumes.items() if copy.missing or ids.get(name) != copy.id]
         homes = {
             name: home.record
             for name in changed
             if (home := await _read(VolumeHome, keys.volume(self.cluster, name), transaction.record))
         }
-        after = replace(surveyed(before, store, ids, self.instance, homes), partial=self._partial())
+        elsewhere = {name: each.store for name, each in found.items() if each.store}
+        after = replace(
+            surveyed(before, store, ids, self.instance, homes, elsewhere), partial=self._partial()
+        )
         if at is None or after != before:
             transaction.put(key, after.pack())
         return before, after
 
-    async def _survey(self) -> tuple[str, dict[str, str]]:
-        """Return the store, and the ids of the volumes that count, by name."""
+    async def _survey(self) -> tuple[str, dict[str, Found]]:
+        """Return the store, and the volumes that count, by name."""
         store, found = await self.store.survey()
         return store, {
-            name: each.id
+            name: each
             for name, each in found.items()
             if not each.foreign and VOLUME_NAME.fullmatch(name) and not self.is_partial(name)
         }
@@ -204,7 +208,11 @@ class VolumeKeeper:
                     await self.find(volume.name)
                     if volume.name in pinned:
                         async with self.lock(volume.name):
-                            await self._provide(pinned[volume.name], volume.docker_volume_configuration)
+                            await self._provide(
+                                pinned[volume.name], volume.docker_volume_configuration, local.runtime
+                            )
+                        if why := await self.store.refusal(volume.name, local):
+                            raise VolumeError(why)
                     break
                 except StoreUnavailable:
                     await trio.sleep(RETRY_S)
@@ -212,13 +220,13 @@ class VolumeKeeper:
                     return f"CannotCreateVolumeError: volume {volume.name}: {error}"
         return ""
 
-    async def _provide(self, volume: Pinned, configuration: DockerVolume) -> None:
+    async def _provide(self, volume: Pinned, configuration: DockerVolume, runtime: str) -> None:
         name = volume.name
         try:
             inventory, home = await self.report(), await self.home(name)
         except PermissionDenied:  # nodes of an earlier release, which let nobody pin volumes
             if volume.autoprovision and await self.find(name) is None:
-                await self.store.create(name, configuration)
+                await self.store.create(name, configuration, runtime)
             return
         if problem := start_problem(name, self.instance, home.record if home else None, inventory):
             raise VolumeError(f"it {problem}")
@@ -230,14 +238,17 @@ class VolumeKeeper:
             raise StoreUnavailable("it vanished just now")  # the next round reports that
         if not volume.autoprovision:
             raise VolumeError("it does not exist, and autoprovision is not set")
-        await self._create(volume, configuration, await self._seed(volume, home.record if home else None))
+        seed = await self._seed(volume, home.record if home else None)
+        await self._create(volume, configuration, runtime, seed)
         await self.report()
         self.log.info("volume.created", volume=name)
 
-    async def _create(self, volume: Pinned, configuration: DockerVolume, seed: Export | None) -> None:
+    async def _create(
+        self, volume: Pinned, configuration: DockerVolume, runtime: str, seed: Export | None
+    ) -> None:
         if seed is not None:
             await self.mark(volume.name)
-        await self.store.create(volume.name, configuration)
+        await self.store.create(volume.name, configuration, runtime)
         if seed is not None:
             await piped(seed, partial(self.store.fill, volume.name))
         await self.unmark(volume.name)
@@ -283,7 +294,7 @@ class VolumeKeeper:
                 async with self.lock(home.name):
                     is_new = home.name not in (await self.report()).volumes
                     if is_new and (found := await self._predecessor(volume)) and found[0] == local.id:
-                        await self._provide(volume, replacement(home.replaces))
+                        await self._provide(volume, replacement(home.replaces), local.runtime)
         except PermissionDenied:  # nodes of an earlier release, which let nobody pin volumes
             return
         except (VolumeError, JournalError) as error:

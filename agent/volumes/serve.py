@@ -183,7 +183,7 @@ class VolumeServer:
             found = None
         copy = inventory.volumes.get(name)
         about = {
-            "store": inventory.store,
+            "store": (found and found.store) or inventory.store,
             "exists": found is not None,
             "missing": bool(copy and copy.missing),
             "partial": self.keeper.is_partial(name),

@@ -10,6 +10,7 @@ from typing import Protocol
 
 import trio
 
+from agent.decide.model import LocalTask
 from cluster.records import DockerVolume
 
 Send = Callable[[bytes], Awaitable[None]]
@@ -37,6 +38,8 @@ class Found:
     """It belongs to another cluster, or to one task."""
     portable: bool = True
     """Its data is the store's own, not that of a driver or a device."""
+    store: str = ""
+    """See ``VolumeCopy``."""
 
 
 class Store(Protocol):
@@ -46,8 +49,12 @@ class Store(Protocol):
         """Return what identifies this store, and its named volumes."""
         ...
 
-    async def create(self, name: str, configuration: DockerVolume) -> None:
-        """Create an empty volume, with an id of its own."""
+    async def create(self, name: str, configuration: DockerVolume, runtime: str = "") -> None:
+        """Create an empty volume, with an id of its own. ``runtime``: of the task that it is for."""
+        ...
+
+    async def refusal(self, name: str, local: LocalTask) -> str:
+        """Return why a task cannot mount a volume that is there; "" if it can."""
         ...
 
     async def claim(self, names: Set[str]) -> None:

@@ -44,14 +44,13 @@ from cluster.records import (
 )
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES, as_containers, kinds_in
 from cluster.state import At, ClusterState
 from cluster.submission import MAIN, Submission, SubmittedStep
 from cluster.update import change
-from cluster.volumes import DOCKER, PROCESS, RUNTIME
 from journal.limits import Limits
 from journal.offers import Offer
 from schedulers.job.demand import need_of_run
-from schedulers.placement.place import registered
 
 T = TypeVar("T")
 
@@ -210,7 +209,7 @@ class _Checker:
             raise Misused("containerDefinitions: expected a list of containers")
         runtimes = {DOCKER if each.get("image") else PROCESS for each in containers}
         if len(runtimes) > 1:
-            raise Misused("some of its containers have an image, and some do not: no agent runs both")
+            raise Misused("some of its containers have an image, and some do not: a task has one runtime")
         containers = [{**each, "image": each.get("image") or _NO_IMAGE} for each in containers]
         params = {**given.definition, "family": self._family, "containerDefinitions": containers}
         call = self._call("RegisterTaskDefinition", definitions.register_task_definition, params)
@@ -219,6 +218,8 @@ class _Checker:
         if runtimes == {PROCESS}:
             processes = tuple(replace(each, image="") for each in record.container_definitions)
             record = replace(record, container_definitions=processes)
+        else:
+            record = as_containers(record)
         constraints = (*record.placement_constraints, _runs_on(runtimes.pop()))
         record = replace(record, placement_constraints=constraints)
         if given.sandbox is not None:
@@ -270,7 +271,9 @@ def _family(session: Session, cluster: str, team: str, name: str) -> str:
 
 
 def _runs_on(runtime: str) -> PlacementConstraint:
-    return PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=f"attribute:{RUNTIME} == {runtime}")
+    """For schedulers of earlier releases, which do not read the label."""
+    expression = f"attribute:{RUNTIME} == {runtime} or attribute:{RUNTIMES} exists"
+    return PlacementConstraint(type=ConstraintType.MEMBER_OF, expression=expression)
 
 
 def _of_main(overrides: Mapping[str, Any] | None, definition: TaskDefinition) -> Mapping[str, Any] | None:
@@ -301,7 +304,7 @@ def _warn(
     used: Mapping[str, TaskDefinition],
 ) -> None:
     """Say what is allowed, and probably not meant. Each kind of warning names its first step."""
-    runtimes = {view.attributes.get(RUNTIME, DOCKER) for view in registered(state, cluster)}
+    runtimes = {runtime for kind in kinds_in(state, cluster) for runtime in kind}
     notes: dict[str, str] = {}
     for given in submission.steps:
         definition, why = used[given.step.name], []

@@ -33,8 +33,8 @@ from cluster.records.frameworks import (
 )
 from cluster.records.shares import charge_of
 from cluster.records.tasks import FrameworkTask
+from cluster.runtimes import DOCKER, RUNTIME, runtimes_of
 from cluster.state import At, ClusterState, InstanceView, TaskView
-from cluster.volumes import DOCKER, PROCESS, RUNTIME
 from journal.offers import Offer
 
 REFUSE_S_DEFAULT, REFUSE_S_MAX = 5.0, 365 * 86_400.0
@@ -219,7 +219,7 @@ class _Launcher:
         if task.executor_id and EXECUTORS not in view.attributes:
             raise _Refused(f"Agent {view.id} does not serve the executor API")
         has_image = not definition.revision and definition.container_definitions[0].image
-        if has_image and view.attributes.get(RUNTIME) == PROCESS:
+        if has_image and DOCKER not in runtimes_of(view.attributes):
             raise _Refused(
                 f"The task has an image, so it needs an agent with the attribute {RUNTIME}={DOCKER}"
             )

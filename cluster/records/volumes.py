@@ -35,6 +35,8 @@ class VolumeCopy(Record):
     """Drawn when an agent creates it, so that another one of the same name is noticed. "": it has none."""
     missing: bool = False
     """It was here, it is pinned here, and now it is gone or replaced."""
+    store: str = ""
+    """Only if it is not the inventory's: an agent with both runtimes has volumes in its directory too."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,6 +11,7 @@ from synod.cli.joining import join, join_token_option, own_identity, own_identit
 from synod.cli.options import (
     DIRECTORY,
     PORT,
+    RUNTIME_CHOICES,
     Hours,
     Mebibytes,
     Seconds,
@@ -74,9 +75,10 @@ def _introspection_address(text: str) -> str:
 )
 @option(
     "--runtime",
-    type=click.Choice(["process", "docker"]),
+    type=click.Choice(RUNTIME_CHOICES),
     default="process",
-    help="Run containers as local processes, or on a Docker engine.",
+    help="Run tasks as local processes, on a Docker engine, or both: then a task that can run either way"
+    " gets the first.",
 )
 @option(
     "--confine/--no-confine",

@@ -19,6 +19,7 @@ from synod.admin.words import enumerated
 from synod.cli.common import load_local, shown_path
 from synod.cli.failures import CommandFailed, misuse
 from synod.cli.options import (
+    RUNTIME_CHOICES,
     Seconds,
     dir_option,
     docker_socket_option,
@@ -92,7 +93,7 @@ class Layout(NamedTuple):
 )
 @option(
     "--runtime",
-    type=click.Choice(["process", "docker"]),
+    type=click.Choice(RUNTIME_CHOICES),
     help="Container runtime of new agents.  [default: process]",
 )
 @docker_socket_option
@@ -169,7 +170,9 @@ def up(
         cluster.set_dns(dns)
     if healthy_after is not None:
         cluster.set_healthy_after(healthy_after)
-    engine = None if runtime is None else str(docker_socket.absolute()) if runtime == "docker" else ""
+    engine = (
+        None if runtime is None else (str(docker_socket.absolute()) if "docker" in runtime else "", runtime)
+    )
     start = partial(_start, cluster, layout, engine, timeout_s, as_json)
     with _signals_as_interrupts():
         if detach:
@@ -279,7 +282,9 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
     return "", ""
 
 
-def _start(cluster: LocalCluster, layout: Layout, engine: str | None, timeout_s: float, quiet: bool) -> None:
+def _start(
+    cluster: LocalCluster, layout: Layout, engine: tuple[str, str] | None, timeout_s: float, quiet: bool
+) -> None:
     """Start what does not run (of the agents: the first ``agents``) and wait until it is ready; then
     let the cluster grow to ``nodes``. The API is served on ``api_port``, or where it was before.
     ``engine``: the Docker socket of the agents, "" for processes, None for as before.
@@ -300,7 +305,7 @@ def _start(cluster: LocalCluster, layout: Layout, engine: str | None, timeout_s:
                 cluster.wait_ready(timeout_s, on_wait=tell)
             removed = forget_removed(cluster, timeout_s)
             for number in cluster.agents if agents is None else cluster.first_agents(agents):
-                cluster.start_agent(number, docker_socket=engine)
+                cluster.start_agent(number, None, None, None, *engine or ())
             if api_port == 0:
                 cluster.drop_api()
             elif api_port or cluster.api_endpoint:

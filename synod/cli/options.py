@@ -231,6 +231,7 @@ tls_option = option(
 identity_options = options(
     identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), tls_option
 )
+RUNTIME_CHOICES = ("process", "docker", "process,docker", "docker,process")
 docker_socket_option = option(
     "--docker-socket",
     type=click.Path(path_type=Path),

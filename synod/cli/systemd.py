@@ -112,7 +112,7 @@ def _unit(program: str, given: Mapping[str, Any], user: str) -> Iterator[str]:
     if first:
         yield f"# First start:  echo START={first} | sudo tee /run/{name}.start"
     yield f"# {'Then:       ' if first else 'Start:'}  sudo systemctl enable --now {name}"
-    docker = " docker.service" if given.get("--runtime") == "docker" else ""
+    docker = " docker.service" if "docker" in given.get("--runtime", "") else ""
     yield from (
         "[Unit]",
         f"Description=Synod: {program}",

@@ -98,7 +98,9 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
                     f"container instance {name} is in cluster {instance.cluster}, not {cluster_name}"
                 )
             cluster_name = instance.cluster
-            if any("capability.docker-remote-api" in attribute for attribute in instance.attributes):
+            if both := instance.attributes.get("synod.runtimes"):
+                options += ["--runtime", both]
+            elif any("capability.docker-remote-api" in attribute for attribute in instance.attributes):
                 options += ["--runtime", "docker"]
     if cluster_name is None or cluster_name == DEFAULT_CLUSTER:
         return options

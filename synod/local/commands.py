@@ -42,7 +42,7 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
     if state.dns_port:
         words += ["--dns", str(state.dns_port + plan.agent - 1)]
     if plan.docker_socket:
-        words += ["--runtime", "docker", "--docker-socket", plan.docker_socket]
+        words += ["--runtime", state.runtimes.get(plan.name, "docker"), "--docker-socket", plan.docker_socket]
     for name, value in sorted(plan.attributes.items()):
         words += ["--attributes", f"{name}={value}"]
     return [*words, *state.agent_args]

@@ -146,6 +146,10 @@ class State:
     """Whom its processes hear: off, local or require. "": off, in a plan from before there was a choice."""
     extras: dict[str, list[str]] = field(default_factory=dict)
     """Further processes (``kinds``) by name, each with its own options."""
+    runtimes: dict[str, str] = field(default_factory=dict)
+    """``--runtime`` of agents with a Docker socket, by name. Without an entry it is ``docker``."""
+    declined: list[str] = field(default_factory=list)
+    """What ``synod up`` was told not to use, even where it finds it: ``docker``, ``haproxy``."""
 
     @property
     def has_identities(self) -> bool:

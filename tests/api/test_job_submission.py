@@ -150,7 +150,8 @@ async def test_an_image_decides_the_runtime_and_a_sandbox_is_one(tmp_path, autoj
         a, b, c = (it.state.definition(name).record for name in names)
         assert [each.container_definitions[0].image for each in (a, b)] == ["", "b"]
         runtimes = [each.placement_constraints[0].expression for each in (a, b)]
-        assert runtimes == ["attribute:runtime == process", "attribute:runtime == docker"]
+        either = "attribute:runtime == {} or attribute:synod.runtimes exists"
+        assert runtimes == [either.format("process"), either.format("docker")]
         assert c == sandbox.sandboxed(c) and sandbox.memory_mib(c) == sandbox.MEMORY_MIB_DEFAULT
 
 

@@ -1,0 +1,143 @@
+"""Two agents with both runtimes, on one Docker engine. The first one began with processes alone."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.runtimes import CONTAINER, RUNTIME_LABEL
+from synod.local import LocalCluster
+from synod.local.aws import client
+from tests.dockerd import IMAGE, Dockerd
+from tests.support.waiting import until
+from tests.synod.cli.conftest import Synod, synod
+from tests.volumes.world import Site, local_cluster, rows
+
+__all__ = ["synod"]
+
+WHAT = "if [ -e /.dockerenv -a ! -e /usr/bin/python3 ]; then what=container; else what=process; fi"
+STAY = "trap exit TERM; sleep 3600 & wait"
+WRITE = f'{WHAT}; echo $what >> "${{SYNOD_VOLUME_VOLUME:-/data}}/rows"'
+
+
+def start(
+    ecs: Any, instance: str, script: str, *, is_container: bool, volume: str = "", **fields: Any
+) -> str:
+    main = {
+        "name": "main",
+        "image": IMAGE,
+        "command": ["sh", "-c", script.replace("_VOLUME_VOLUME", f"_VOLUME_{volume.upper()}")],
+        "memory": 64,
+        "dockerLabels": {RUNTIME_LABEL: CONTAINER} if is_container else {},
+        "mountPoints": [{"sourceVolume": volume, "containerPath": "/data"}] if volume else [],
+        **fields,
+    }
+    pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
+    volumes = [{"name": volume, "dockerVolumeConfiguration": pinned}] if volume else []
+    ecs.register_task_definition(family="either", containerDefinitions=[main], volumes=volumes)
+    started = ecs.start_task(taskDefinition="either", containerInstances=[instance])
+    assert not started["failures"]
+    return str(started["tasks"][0]["taskArn"].rpartition("/")[2])
+
+
+def reached(ecs: Any, task: str, status: str) -> dict[str, Any]:
+    until(lambda: ecs.describe_tasks(tasks=[task])["tasks"][0]["lastStatus"] in (status, "STOPPED"))
+    (described,) = ecs.describe_tasks(tasks=[task])["tasks"]
+    assert described["lastStatus"] == status, described
+    return dict(described)
+
+
+def restart(cluster: LocalCluster, agent: int, **how: str) -> None:
+    cluster.stop(only={f"agent-{agent}"}, tasks=False)
+    cluster.start_agent(agent, **how)  # type: ignore[arg-type]
+    cluster.wait_agents(120)
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory, docker: Dockerd) -> Iterator[tuple[LocalCluster, str]]:
+    """Return the cluster, and a process that its first agent started while it had no Docker."""
+    with local_cluster(tmp_path_factory.mktemp("both"), [None], "off") as cluster:
+        ecs = client(cluster)
+        early = start(
+            ecs, str(cluster.instance_of(1)), f"{WRITE}; {STAY}", is_container=False, volume="early"
+        )
+        reached(ecs, early, "RUNNING")
+        cluster.stop(only={"agent-1"}, tasks=False)
+        record = cluster.agent_folder(1) / "tasks" / early / "task.json"
+        record.write_text(json.dumps({**json.loads(record.read_text()), "runtime": None}))  # as 45a87bd
+        cluster.start_agent(1, docker_socket=str(docker.socket), runtime="docker,process")
+        cluster.start_agent(2, docker_socket=str(docker.socket), runtime="process,docker")
+        cluster.wait_agents(120)
+        yield cluster, early
+
+
+@pytest.fixture
+def site(running: tuple[LocalCluster, str], synod: Synod, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setenv("SYNOD_DIR", str(running[0].folder))
+    return Site(running[0], synod)
+
+
+def test_logs_exec_and_usage_go_by_the_task_also_while_its_agent_is_down(site: Site) -> None:
+    script = f"{WHAT}; echo $what $ECS_CONTAINER_METADATA_URI_V4; {STAY}"
+    tasks = {
+        what: start(site.ecs, site.instances[1], script, is_container=what == "container")
+        for what in ("process", "container")
+    }
+    stats = "busybox wget -qO- $ECS_CONTAINER_METADATA_URI_V4/stats"
+    for what, task in tasks.items():
+        reached(site.ecs, task, "RUNNING")
+        until(lambda: site.must("logs", task).out.startswith(f"{what} http://"))  # noqa: B023
+        assert site.must("logs", task, "--since", "1h").out.count(f"{what} http://") == 1
+        assert site.must("exec", task, "--", "sh", "-c", f"{WHAT}; echo $what").out.strip() == what
+        assert json.loads(site.must("exec", task, "--", "sh", "-c", stats).out)["memory_stats"]["usage"] > 0
+    site.cluster.stop(only={"agent-2"}, tasks=False)
+    try:
+        for what, task in tasks.items():
+            assert site.must("logs", task).out.startswith(what)
+    finally:
+        restart(site.cluster, 2)
+    for task in tasks.values():
+        reached(site.ecs, task, "RUNNING")
+        site.ecs.stop_task(task=task)
+        assert "exitCode" in reached(site.ecs, task, "STOPPED")["containers"][0]
+
+
+def test_a_process_from_before_docker_is_kept_and_a_container_mounts_its_data(
+    site: Site, running: tuple[LocalCluster, str], docker: Dockerd
+) -> None:
+    first, second = site.instances
+    os.kill(int(reached(site.ecs, running[1], "RUNNING")["containers"][0]["runtimeId"]), 0)
+    site.ecs.stop_task(task=running[1])
+    assert "exitCode" in reached(site.ecs, running[1], "STOPPED")["containers"][0]
+
+    reached(site.ecs, start(site.ecs, first, WRITE, is_container=False, volume="early"), "STOPPED")
+    assert rows(site.cluster.agent_folder(1) / "volumes/early/data") == ["process", "container"]
+
+    # The agents share an engine, but not this volume: it has to be copied.
+    site.must("volume", "move", "early", "--to", second)
+    reached(site.ecs, start(site.ecs, second, WRITE, is_container=False, volume="early"), "STOPPED")
+    assert rows(site.cluster.agent_folder(2) / "volumes/early/data") == ["process", "container", "process"]
+    assert docker.call(lambda api: api.volume("early")) is None
+
+
+def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker: Dockerd) -> None:
+    first, second = site.instances
+    for is_container in (True, False):
+        reached(site.ecs, start(site.ecs, second, WRITE, is_container=is_container, volume="late"), "STOPPED")
+    data = Path(docker.call(lambda api: api.volume("late"))["Mountpoint"])
+    assert rows(data) == ["container", "process"]
+    assert not (site.cluster.agent_folder(2) / "volumes/late").exists()
+
+    task = start(site.ecs, second, WRITE, is_container=False, volume="late", user="nobody")
+    assert "run the task as a container" in str(reached(site.ecs, task, "STOPPED"))
+
+    for target in (first, second):
+        site.must("volume", "move", "late", "--to", target)
+    assert rows(data) == ["container", "process"]
+    site.must("volume", "rm", "late")
+    assert not data.exists()

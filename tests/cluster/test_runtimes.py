@@ -1,0 +1,133 @@
+"""Which runtime a task gets, and which instances take it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.decide.model import LocalTask
+from agent.host.folder import AgentFolder, FolderError
+from agent.runtimes import joined
+from cluster.demands import demands_of
+from cluster.records import Sandbox, Task, TaskDefinition, TaskOverride
+from cluster.runtimes import as_containers, runtime_for
+from journal.types import Revision
+
+PD, DP = "process,docker", "docker,process"
+SHARED = {"scope": "shared", "autoprovision": True}
+PINNED = {**SHARED, "labels": {"io.synod.pinned": "true"}}
+
+
+def defined(volume: Any = None, network: str = "bridge", **fields: Any) -> TaskDefinition:
+    main = {"name": "main", "image": "nginx", "command": ["true"], "memory": 64, **fields}
+    volumes = [{"name": "data", "dockerVolumeConfiguration": volume}] if volume else []
+    return TaskDefinition.from_map(
+        {
+            "family": "f",
+            "revision": 1,
+            "networkMode": network,
+            "containerDefinitions": [main],
+            "volumes": volumes,
+        }
+    )
+
+
+def agent(runtime: str, **more: str) -> dict[str, str]:
+    both = {"synod.runtimes": runtime} if "," in runtime else {}
+    return {"runtime": runtime.partition(",")[0], **both, **more}
+
+
+def refusal(definition: TaskDefinition, attributes: dict[str, str], tenant: str = "") -> str:
+    return next(filter(None, (it.refusal(attributes) for it in demands_of(definition, tenant))), "")
+
+
+@pytest.mark.parametrize(
+    ("definition", "gets"),
+    [
+        (defined(), ["process", "docker"]),
+        (defined(PINNED), ["process", "docker"]),
+        (as_containers(defined()), ["docker", "docker"]),
+        (defined(command=[]), ["docker", "docker"]),
+        (defined(readonlyRootFilesystem=True), ["docker", "docker"]),
+        (defined(SHARED), ["docker", "docker"]),
+        (defined({"driver": "nfs"}), ["docker", "docker"]),
+        (defined(image=""), ["process", "process"]),
+    ],
+)
+def test_a_task_gets_the_first_runtime_unless_only_the_other_can_run_it(
+    definition: TaskDefinition, gets: list[str]
+) -> None:
+    assert [runtime_for(definition, each.split(",")) for each in (PD, DP)] == gets
+
+
+def test_a_command_from_overrides_runs_as_a_process_as_it_always_did() -> None:
+    overrides = TaskOverride.from_map({"containerOverrides": [{"name": "main", "command": ["true"]}]})
+    assert runtime_for(defined(command=[]), PD.split(","), overrides) == "process"
+
+
+@pytest.mark.parametrize(
+    ("definition", "takers"),
+    [
+        (defined(), ["process", "docker", PD, DP]),
+        (as_containers(defined()), ["docker", PD, DP]),
+        (defined(image=""), ["process", PD, DP]),
+    ],
+)
+def test_the_label_demands_docker_and_no_image_demands_processes(
+    definition: TaskDefinition, takers: list[str]
+) -> None:
+    assert [it for it in ("process", "docker", PD, DP) if not refusal(definition, agent(it))] == takers
+
+
+@pytest.mark.parametrize(("attribute", "tenant"), [("synod.confined", ""), ("synod.confines-tasks", "red")])
+def test_confinement_goes_by_the_runtime_of_the_task(attribute: str, tenant: str) -> None:
+    both = agent(PD, **{attribute: PD})
+    on_host, as_root = defined(network="host"), defined(user="root")
+    assert not refusal(on_host, both, tenant)
+    assert "networkMode host" in refusal(as_containers(on_host), both, tenant)
+    assert "user 'root'" in refusal(as_root, both, tenant)
+    assert not refusal(as_containers(as_root), both, tenant)
+
+
+def test_an_agent_that_is_not_root_confines_only_containers() -> None:
+    both = agent(PD, **{"synod.confines-tasks": "docker"})
+    assert "cannot confine" in refusal(defined(), both, "red")
+    assert not refusal(as_containers(defined()), both, "red")
+
+
+def test_a_sandbox_needs_the_runtime_of_the_task_to_provide_it() -> None:
+    found = joined(
+        {"process": {"synod.sandbox.unavailable": "no bwrap"}, "docker": {"synod.sandbox": "docker"}}
+    )
+    boxed = replace(defined(), sandbox=Sandbox())
+    assert refusal(boxed, agent(PD, **found)) == "cannot provide a sandbox: no bwrap"
+    assert not refusal(as_containers(boxed), agent(PD, **found))
+
+
+def test_a_directory_gains_a_runtime_and_loses_one_only_without_its_tasks(tmp_path: Path) -> None:
+    def opened(runtime: str) -> closing[AgentFolder]:
+        return closing(AgentFolder.open(tmp_path, "default", "i", runtime))
+
+    old = LocalTask(
+        id="old",
+        task=Task(task_definition="f:1", cpu=0, memory=1),
+        revision=Revision(1),
+        definition=defined(),
+    )
+    with opened("docker") as folder:
+        folder.write(old)
+    with pytest.raises(FolderError, match="--runtime process,docker, or in a new directory"):
+        opened("process")
+    with opened(PD) as folder:
+        folder.write(replace(old, id="new", runtime="process"))
+    with pytest.raises(FolderError, match="still has task old of the runtime docker"):
+        opened("process")
+    with opened(PD) as folder:
+        assert {it.id: it.runtime for it in folder.tasks().values()} == {"old": "docker", "new": "process"}
+        folder.remove("old")
+    with opened("process") as folder:
+        assert folder.identity.runtime == "process"
