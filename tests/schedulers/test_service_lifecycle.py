@@ -7,7 +7,7 @@ import pytest
 from cluster import offers
 from cluster.health import State, service_health
 from cluster.lifecycle import awaited
-from cluster.records import RolloutState
+from cluster.records import LastStatus, RolloutState
 from cluster.records.services import Condition, Dependency, Restart
 from schedulers.job.services import ServiceDraft
 from tests.schedulers.service_world import CLUSTER, ServiceWorld
@@ -171,3 +171,23 @@ def test_what_is_not_required_is_waited_for_until_it_fails():
     world.create(desired=1, starts_after=after("seed", Condition.SUCCEEDED, required=False))
     world.run_until(lambda: placed(world, "web:1"), 60)
     assert health(world, "seed").state is State.EXITED
+
+
+def test_a_replica_that_has_succeeded_is_not_made_up_for_by_the_release_before():
+    world = world_where({"web:1": (None, [0]), "web:2": (0.1, [1] * 99)})
+    world.create(desired=3, restart=ON_FAILURE)
+    world.run_until(world.steady, 60)
+    world.report(world.running()[0].id, LastStatus.STOPPED)
+    world.run(10)
+    world.update(definition=world.define())
+    world.run(1000)
+    assert len(placed(world, "web:1")) == 3 and len(world.running()) == 2
+
+
+def test_a_release_that_exited_with_an_error_is_none_to_roll_back_to():
+    world = world_where({"web:1": (100, [1])})
+    world.create(desired=1, restart=NEVER)
+    world.run(200)
+    world.update(definition=world.define())
+    world.run_until(lambda: world.running() and world.steady(), 60)
+    assert world.truth.service(CLUSTER, "web").rollout.retired == ()
