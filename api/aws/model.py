@@ -5,15 +5,20 @@ A shape is botocore's (``botocore.model``): ``type_name``, ``members``, ``metada
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import gzip
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar
 
-from botocore.loaders import Loader
+from botocore.loaders import JSONFileLoader, Loader
 from botocore.model import ServiceModel
 
 from api.aws import sqs
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -57,31 +62,80 @@ class Model:
 @cache
 def load(name: str, version: str | None = None) -> Model:
     """Return the model of a service by botocore's name of it, the newest one unless told otherwise."""
-    description = Loader().load_service_model(name, "service-2", api_version=version)
     if name != "sqs":
-        return _model(name, description)
-    json, query = (
+        loader = Loader(file_loader=_PackingLoader(), include_default_extras=False)
+        return _unpacked(name, loader.load_service_model(name, "service-2", api_version=version))
+    description = Loader().load_service_model(name, "service-2", api_version=version)
+    current, query = (
         replace(_model(name, each), former_codes=sqs.QUERY_CODES)
         for each in sqs.in_both_protocols(description)
     )
-    return replace(json, former=query)
+    return replace(current, former=query)
+
+
+class _OnDemand(Mapping[str, T]):
+    """Values that are made when they are first asked for. A process uses few of a model's."""
+
+    def __init__(self, names: Mapping[str, object], make: Callable[[str], T]) -> None:
+        self._names, self._make = names, cache(make)
+
+    def __getitem__(self, name: str) -> T:
+        if name not in self._names:
+            raise KeyError(name)
+        return self._make(name)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+
+class _PackingLoader(JSONFileLoader):  # type: ignore[misc]
+    """Packs a description while it parses it: the memory of a whole one would never go back to the system."""
+
+    def load_file(self, file_path: str) -> Any:
+        for suffix, opened in ((".json", open), (".json.gz", gzip.open)):
+            with suppress(FileNotFoundError), opened(file_path + suffix, "rb") as file:
+                return json.loads(file.read(), object_hook=_packed)
+        return None
+
+
+def _packed(part: dict[str, Any]) -> Any:
+    """Return a part of a description without its documentation; a shape or an operation as JSON."""
+    if isinstance(part.get("documentation"), str):
+        del part["documentation"]
+    is_whole = isinstance(part.get("type"), str) or (isinstance(part.get("name"), str) and "http" in part)
+    return json.dumps(part, separators=(",", ":")) if is_whole else part
 
 
 def _model(name: str, description: Mapping[str, Any]) -> Model:
+    return _unpacked(name, json.loads(json.dumps(description), object_hook=_packed))
+
+
+def _unpacked(name: str, description: dict[str, Any]) -> Model:
+    shapes, operations = description["shapes"], description["operations"]
+    description["shapes"] = _OnDemand(shapes, lambda shape: json.loads(shapes[shape]))
+    description["operations"] = _OnDemand(operations, lambda each: json.loads(operations[each]))
     found = ServiceModel(description, name)
+    errors = (found.shape_for(shape) for shape, text in shapes.items() if '"exception":true' in text)
     metadata = found.metadata
-    operations = {}
-    for each in found.operation_names:
-        operation = found.operation_model(each)
-        http = operation.http
-        operations[each] = Operation(
+
+    def operation(each: str) -> Operation:
+        model = found.operation_model(each)
+        http = model.http
+        return Operation(
             each,
-            operation.input_shape,
-            operation.output_shape,
+            model.input_shape,
+            model.output_shape,
             http.get("method", "POST"),
             http.get("requestUri", "/"),
             http.get("responseCode", 200),
         )
+
     return Model(
         name=name,
         signing_name=found.signing_name,
@@ -90,6 +144,6 @@ def _model(name: str, description: Mapping[str, Any]) -> Model:
         target_prefix=metadata.get("targetPrefix", ""),
         json_version=metadata.get("jsonVersion", "1.1"),
         namespace=metadata.get("xmlNamespace", ""),
-        operations=operations,
-        errors={shape.error_code: shape for shape in found.error_shapes},
+        operations=_OnDemand(operations, operation),
+        errors={shape.error_code: shape for shape in errors},
     )

@@ -11,6 +11,7 @@ import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -22,10 +23,12 @@ from api.aws.errors import invalid, translate
 from api.console import wire
 from api.console.inside import container_of
 from api.console.rows import Json
-from api.console.screen import Screen
 from api.core.routes import Visit
 from cluster.ops import ClusterError
 from journal.http import Reply
+
+if TYPE_CHECKING:
+    from api.console.screen import Screen
 
 TERMINALS_MAX = 64
 TERMINALS_OF_USER_MAX = 8
@@ -103,6 +106,8 @@ class Terminals:
             columns=columns,
         )
         name = secrets.token_hex(16)
+        from api.console.screen import Screen  # its tables of characters take 2 MiB
+
         self._open[name] = _Terminal(user, need, Screen(ROWS, columns))
         visit.audit.ran(visit.request.caller, visit.who, need.resource, shlex.join(command))
         self._nursery.start_soon(

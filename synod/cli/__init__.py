@@ -22,9 +22,11 @@ def main() -> None:
     """Run the command line and exit. The console script's entry point."""
     load_calmly()
     from synod.cli.app import run
+    from synod.cli.lean import import_libraries
     from synod.cli.terminal import guard
 
     guard()
+    import_libraries(sys.argv[1:])
     code = run()
     gc.freeze()  # the process ends: nothing is looked through for what could be freed
     sys.exit(code)

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from scripts.bench.tasks import rows
-from scripts.bench.tasks.sides import SIDES, Figures
+from scripts.bench.tasks.sides import SIDES, Figures, synod
 from synod.chaos.network import enclosed
 
-FEW, MANY = 2, 32
-"""Task slots."""
+FEW, MANY, IDLE = 2, 32, 4
+"""Task slots. Rows with the same number share a side's processes."""
 
 
 class Row(NamedTuple):
@@ -41,6 +41,7 @@ ROWS = {
     "memory": Row(
         "memory per running task", MANY, partial(rows.memory, count=MANY - 2), "Nomad", "{:.2f} MiB"
     ),
+    "idle": Row("memory of the idle control plane", IDLE, rows.idle, "Nomad", "{:.0f} MiB"),
     "chain": Row("a chain of 100 tasks", MANY, partial(rows.many, count=100, is_chain=True), "HyperQueue"),
     "few": Row(f"1,000 tasks, {FEW} slots", FEW, partial(rows.many, count=1000), "HyperQueue"),
     "many": Row(f"1,000 tasks, {MANY} slots", MANY, partial(rows.many, count=1000), "HyperQueue"),
@@ -58,6 +59,8 @@ def inside(side: str, folder: Path, names: Sequence[str], peers: Path) -> Figure
         await run(rows.Work("true", FEW))  # code is loaded, and connections are open
         return {name: await ROWS[name].measure(run, folder) for name in names}
 
+    if side == "Synod" and "idle" in names:
+        return synod(folder, IDLE, peers, measure, is_whole=True)
     return SIDES[side](folder, ROWS[names[0]].slots, peers, measure)
 
 
@@ -99,7 +102,7 @@ def table(names: Sequence[str], rounds: Mapping[str, Mapping[str, Sequence[float
 def _takes_part(side: str, name: str) -> bool:
     """Nomad has no dependencies, and two helper processes for each task: thousands take too long.
     HyperQueue's client has hung in the row of memory, where tasks block."""
-    return side in ("Synod", ROWS[name].peer) or (side != "Nomad" and name != "memory")
+    return side in ("Synod", ROWS[name].peer) or (side != "Nomad" and name not in ("memory", "idle"))
 
 
 def main() -> int:
@@ -125,7 +128,7 @@ def main() -> int:
     rounds: dict[str, dict[str, list[float]]] = {
         side: {} for side in SIDES if side in (options.only or SIDES)
     }
-    for slots in [MANY, FEW] * options.rounds:
+    for slots in [MANY, FEW, IDLE] * options.rounds:
         for side, figures in rounds.items():
             own = [it for it in names if ROWS[it].slots == slots and _takes_part(side, it)]
             if not own:

@@ -17,6 +17,7 @@ import trio
 
 POLL_S = 0.002
 ROW_S_MAX = 600.0
+IDLE_S = 15.0
 PAUSE_S = 0.2
 """Between single tasks, and before memory is read: the last one's work is to be over."""
 
@@ -97,6 +98,12 @@ async def memory(run: Run, folder: Path, count: int) -> float:
             after = _mib()
             await pipe.send_all(b"\n" * count)
     return (after - before) / count
+
+
+async def idle(_run: Run, _folder: Path) -> float:
+    """Return the MiB of a side's processes, without the client, a while after its last task."""
+    await trio.sleep(IDLE_S)
+    return _mib() - psutil.Process().memory_full_info().pss / 2**20
 
 
 def _processes() -> list[psutil.Process]:

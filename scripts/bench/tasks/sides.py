@@ -24,22 +24,29 @@ from synod.cli.common import Target
 from synod.cli.in_process import with_session
 from synod.jobs.file import read_job
 from synod.local import LocalCluster
+from synod.local.api import wait_api
 
 Figures = dict[str, float]
 Measure = Callable[[Run], Awaitable[Figures]]
 CPU, MEMORY_MIB = 1024, 64
 """Of a task of Synod's: its agent offers this much for each slot."""
+API_PORT = 8400
 READY_S = 60.0
 NOMAD_POLL_S = 0.1
 
 
-def synod(folder: Path, slots: int, _peers: Path, measure: Measure) -> Figures:
-    """One node, scheduler and agent with their defaults, and the call of ``synod job run --wait``."""
+def synod(folder: Path, slots: int, _peers: Path, measure: Measure, *, is_whole: bool = False) -> Figures:
+    """One node, scheduler and agent with their defaults, and the call of ``synod job run --wait``.
+
+    ``is_whole``: with the API and TLS, as ``synod up`` starts them.
+    """
     cluster = LocalCluster.create(
         folder / "synod",
         nodes=1,
         agents=1,
         schedulers=1,
+        api_port=API_PORT if is_whole else 0,
+        tls="local" if is_whole else "off",
         agent_size=(slots * CPU, slots * MEMORY_MIB),
         agent_args=("--cgroup-parent", folder.name, "--task-subnet", "off"),
     )
@@ -60,6 +67,9 @@ def synod(folder: Path, slots: int, _peers: Path, measure: Measure) -> Figures:
         cluster.start()
         cluster.wait_ready(READY_S)
         cluster.wait_agents(READY_S)
+        if is_whole:
+            cluster.start_api()
+            wait_api(cluster, READY_S)
         target = Target(tuple(cluster.endpoints), None, READY_S, as_json=True)
         return with_session(target, lambda session: measure(partial(run, session)), forever=True)
     finally:
@@ -158,4 +168,9 @@ def xargs(_folder: Path, slots: int, _peers: Path, measure: Measure) -> Figures:
     return trio.run(measure, run)
 
 
-SIDES = {"Synod": synod, "HyperQueue": hyperqueue, "Nomad": nomad, "xargs": xargs}
+SIDES: dict[str, Callable[[Path, int, Path, Measure], Figures]] = {
+    "Synod": synod,
+    "HyperQueue": hyperqueue,
+    "Nomad": nomad,
+    "xargs": xargs,
+}

@@ -204,3 +204,13 @@ def test_groups_of_one_are_unwrapped() -> None:
     assert unwrap(two) is two
     interrupt = KeyboardInterrupt()
     assert unwrap(BaseExceptionGroup("", [inner, interrupt])) is interrupt
+
+
+@pytest.mark.parametrize(("program", "module"), [("scheduler", "schedulers.main"), ("api", "api.main")])
+def test_a_program_loads_no_library_that_it_never_uses(program, module):
+    script = (
+        f"import sys; from synod.cli.lean import import_libraries; import_libraries([{program!r}])\n"
+        f"import {module}; print(*sys.modules); import rich.table"
+    )
+    ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert not {"rich", "pygments", "pyte"} & set(ran.stdout.split())
