@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
 import trio
@@ -30,6 +30,7 @@ from cluster.records import (
     TaskOverride,
     task_of,
 )
+from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
@@ -151,6 +152,7 @@ async def run_tasks(
 def definition_of_command(
     command: Sequence[str],
     *,
+    image: str = "",
     environment: Mapping[str, str] | None = None,
     working_directory: str = "",
     ports: Sequence[int] = (),
@@ -159,6 +161,8 @@ def definition_of_command(
     """Return the one container of an ad-hoc definition."""
     return ContainerDefinition(
         name="main",
+        image=image,
+        docker_labels={RUNTIME_LABEL: CONTAINER} if image else {},
         command=tuple(command),
         environment=tuple(KeyValue(name=k, value=v) for k, v in sorted((environment or {}).items())),
         working_directory=working_directory,
@@ -178,8 +182,8 @@ async def define_command(
     feed: Feed,
     command: Sequence[str],
     *,
-    cpu: int,
-    memory: int,
+    cpu: int | None,
+    memory: int | None,
     wall: Callable[[], float],
     family: str = "",
     sandbox: Sandbox | None = None,
@@ -191,7 +195,8 @@ async def define_command(
     cannot be a definition, and what ``Journal.offer`` raises while registering it.
     """
     family = family or family_of_command(command)
-    containers = [definition_of_command(command, **container_options)]
+    container = definition_of_command(command, **container_options)
+    containers = [container if memory is not None else replace(container, memory_reservation=MEMORY_MIB)]
     return await ensure_definition(
         journal, feed, family, cpu=cpu, memory=memory, containers=containers, now=wall(), sandbox=sandbox
     )
@@ -239,19 +244,25 @@ async def wait_tasks(
 
     A task that is forgotten meanwhile is left out. Waits for as long as it takes.
     """
+    state = await feed.until(have_stopped(cluster, tasks, or_run=not stopped))
+    return [view for task in tasks if (view := state.task(cluster, task)) is not None]
 
+
+def have_stopped(
+    cluster: str, tasks: Sequence[str], *, or_run: bool = False
+) -> Callable[[ClusterState], bool]:
+    """Return the condition of ``wait_tasks``, for ever newer states."""
     pending = list(tasks)
 
     def is_done(state: ClusterState) -> bool:
         while pending:  # no task goes back, so a commit costs one lookup however many there are
             view = state.task(cluster, pending[-1])
-            if view is not None and not view.stopped and (stopped or view.last_status == "PENDING"):
+            if view is not None and not view.stopped and (not or_run or view.last_status == "PENDING"):
                 return False
             pending.pop()
         return True
 
-    state = await feed.until(is_done)
-    return [view for task in tasks if (view := state.task(cluster, task)) is not None]
+    return is_done
 
 
 def _request(request: RunRequest, count: int) -> Request:

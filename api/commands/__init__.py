@@ -8,6 +8,7 @@ permissions. To add one, write the function and list it here.
 An operation that goes on to wait or follow sends a part with ``resume``: the operation and parameters that
 do the rest. If the API or the journal is then unavailable, the command calls that, and so repeats no change.
 A part's ``reached`` is merged into the parameter of that name, so it counts exactly if the part has arrived.
+A part's ``progress`` is a line for whoever waits (``waiting``).
 
 Modules are imported on first use, so that a command loads only what it needs.
 """
@@ -38,6 +39,7 @@ OPERATIONS = {
             *("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
             "WaitDeployment",
         ),
+        "deploy": ("CreateService", "EditService"),
         "apps": ("ApplyApps",),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": (

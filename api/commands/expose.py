@@ -11,14 +11,15 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, replace
 from typing import Annotated
 
 from api.aws.errors import invalid
 from api.commands.routes import list_routes
-from api.commands.services import permitted_service
+from api.commands.services import permitted_service, progress_lines
 from api.commands.session import Failed, Json, Misused, Session
+from api.commands.waiting import wait_showing
 from api.console.viewer import BALANCERS
 from api.core.quotas import share_refusal
 from api.ecs.balancing import GROUPS_MAX
@@ -67,6 +68,14 @@ class Exposure:
     drain_s: int | None = None
     sticky: bool | None = None
 
+    def __post_init__(self) -> None:
+        if self.tcp and (self.host is not None or self.path is not None):
+            raise Misused("--host and --path are for HTTP, not for --tcp")
+        if self.tcp and self.grpc and self.health_path is not None:
+            raise Misused("--health-path cannot call a gRPC method with --tcp: leave one of them out")
+        if self.path is not None and not self.path.startswith(("/", "*")):
+            raise Misused("--path must begin with / or *")
+
     @property
     def protocol(self) -> str:
         plain, secure = ("TCP", "TLS") if self.tcp else ("HTTP", "HTTPS")
@@ -103,12 +112,6 @@ async def expose_service(
     wait: bool = False,
 ) -> Json:
     """Route requests to a service, or ``remove`` that route. Returns the port's routes."""
-    if tcp and (host is not None or path is not None):
-        raise Misused("--host and --path are for HTTP, not for --tcp")
-    if tcp and grpc and health_path is not None:
-        raise Misused("--health-path cannot call a gRPC method with --tcp: leave one of them out")
-    if path is not None and not path.startswith(("/", "*")):
-        raise Misused("--path must begin with / or *")
     wish = Exposure(port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky)
     await session.permissions.require_all(BALANCERS)
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
@@ -118,7 +121,11 @@ async def expose_service(
     await session.warn_no_scheduler()
     if group and wait:
         awaited = group if view.service.desired_count else ""
-        await (await session.feed()).until(lambda state: _is_served(state, port, awaited))
+        await wait_showing(
+            session,
+            lambda state: is_served(state, port, awaited),
+            lambda state: progress_lines(state, cluster, [name]),
+        )
     return await list_routes(session, port=port)
 
 
@@ -128,14 +135,25 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
     if at is None or view.service.status != "ACTIVE":
         raise invalid(f"service {view.name} is not ACTIVE")
     container, port = _container_port(at.record, wish)
-    name = _group_name(view, container, port, wish)
+    name = group_name(view.cluster, view.name, view.service.team, container, port, wish)
     entries = [each for each in view.service.load_balancers if group_of_arn(each.target_group_arn) != name]
     if len(entries) >= GROUPS_MAX:
         raise invalid(f"service {view.name} is in {GROUPS_MAX} target groups, which is the limit")
-    await _require(
-        session, call, wish, "CreateRule" if _listener(call, wish.port) else "CreateListener", name
+    await check_route(session, call, wish, name)
+    arn = await add_route(
+        session, call, wish, name, port, by_address=at.record.network_mode is NetworkMode.AWSVPC
     )
-    balancer = _routed(session, call, wish, name).balancer  # refuses before anything is created
+    entry = LoadBalancer(target_group_arn=arn, container_name=container, container_port=port)
+    if entry not in view.service.load_balancers:
+        await _set_entries(session, view, [*entries, entry])
+    return name
+
+
+async def check_route(session: Session, call: Call, wish: Exposure, group: str) -> None:
+    """Refuse a route to a target group, before anything is created."""
+    action = "CreateRule" if _listener(call, wish.port) else "CreateListener"
+    await _require(session, call, wish, action, group)
+    _routed(session, call, wish, group)
     check_form(wish.health_path or "/", r"/[!-~]{0,1023}", "--health-path")
     if wish.certificate:
         listener = _listener(call, wish.port)
@@ -144,29 +162,40 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
         await check_certificates(
             replace(call, params={"Certificates": [{"CertificateArn": wish.certificate}]})
         )
-    arn = await _group(
-        session, call, wish, name, port, by_address=at.record.network_mode is NetworkMode.AWSVPC
-    )
+
+
+async def add_route(
+    session: Session, call: Call, wish: Exposure, group: str, port: int, *, by_address: bool
+) -> str:
+    """Create what ``check_route`` has allowed; return the group's ARN. ``port``: the container's."""
+    balancer = _routed(session, call, wish, group).balancer
+    arn = await _group(session, call, wish, group, port, by_address=by_address)
     if balancer in SHARED:
         shared = Balancer(name=balancer, id=new_id(call), type=SHARED[balancer], created_at=call.now())
         await change(call, lambda: ([] if balancer in call.state.balancers else [put(shared)], None))
-    await change(call, lambda: ([checked(call.state, _routed(session, call, wish, name))], None))
-    entry = LoadBalancer(target_group_arn=arn, container_name=container, container_port=port)
-    if entry not in view.service.load_balancers:
-        await _set_entries(session, view, [*entries, entry])
-    return name
+    await change(call, lambda: ([checked(call.state, _routed(session, call, wish, group))], None))
+    return arn
 
 
 async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Exposure) -> None:
     """Undo ``_expose``. A listener without routes is deleted, and so is a group that nothing forwards to."""
     own = {group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers}
+    name = await remove_route(session, call, wish, view.name, own)
+    if name not in used_groups(call.state) and view.service.status == "ACTIVE":
+        entries = [it for it in view.service.load_balancers if group_of_arn(it.target_group_arn) != name]
+        await _set_entries(session, view, entries)
+    await delete_unused(session, call, name)
+
+
+async def remove_route(session: Session, call: Call, wish: Exposure, service: str, own: Set[str]) -> str:
+    """Remove the route to one of a service's ``own`` groups; return that group."""
 
     def decide() -> tuple[list[Mutation], str]:
         listener = _listener(call, wish.port)
         rule = _rule(listener, wish) if listener else None
         groups = _groups(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
-            raise invalid(f"service {view.name} is not exposed at port {wish.port} with that host and path")
+            raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
         left = (
             with_rule(listener, rule.id, None)
             if rule.conditions
@@ -176,11 +205,11 @@ async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Expos
         return [Delete(keys.listener(left.id)) if is_empty else put(left)], groups[0]
 
     await _require(session, call, wish, "DeleteRule", decide()[1])
-    name = await change(call, decide)
-    if name not in used_groups(call.state) and (at := call.state.target_groups.get(name)):
-        if view.service.status == "ACTIVE":
-            entries = [it for it in view.service.load_balancers if group_of_arn(it.target_group_arn) != name]
-            await _set_entries(session, view, entries)
+    return await change(call, decide)
+
+
+async def delete_unused(session: Session, call: Call, group: str) -> None:
+    if group not in used_groups(call.state) and (at := call.state.target_groups.get(group)):
         await session.call("elbv2", "DeleteTargetGroup", {"TargetGroupArn": arn_of(call, at.record)})
 
 
@@ -225,10 +254,10 @@ def _container_port(definition: TaskDefinition, wish: Exposure) -> tuple[str, in
     return fitting[0]
 
 
-def _group_name(view: ServiceView, container: str, port: int, wish: Exposure) -> str:
-    readable = re.sub(r"[_-]+", "-", f"{view.service.team or view.cluster}-{view.name}")[:25]
+def group_name(cluster: str, service: str, team: str, container: str, port: int, wish: Exposure) -> str:
+    readable = re.sub(r"[_-]+", "-", f"{team or cluster}-{service}")[:25]
     kind = "grpc" if wish.routes_calls else wish.tcp
-    suffix = keys.uuid_of(f"{view.cluster} {view.name} {container} {port} {kind}")[:6]
+    suffix = keys.uuid_of(f"{cluster} {service} {container} {port} {kind}")[:6]
     return f"{readable}-{suffix}".lstrip("-")
 
 
@@ -402,7 +431,7 @@ def _is_abandoned(call: Call, rule: Rule) -> bool:
     return bool(groups) and not any(name in served or call.state.registered_targets(name) for name in groups)
 
 
-def _is_served(state: ClusterState, port: int, group: str) -> bool:
+def is_served(state: ClusterState, port: int, group: str) -> bool:
     """Say whether a request would be answered now. Raises ``Failed`` if waiting will not help."""
     processes = [at.record for at in state.balancer_processes.values()]
     for process in processes:

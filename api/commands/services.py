@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
+from api.commands.waiting import wait_showing
 from cluster.health import service_health
-from cluster.lifecycle import left_to_run
+from cluster.lifecycle import left_to_run, progress_of
 from cluster.ops import find_cluster, find_definition, find_service
-from cluster.records import RolloutState, ServiceStatus
+from cluster.progress import keeps_failing, service_progress, tasks_progress
+from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ClusterState, Phase, ServiceView
+from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
 
 
@@ -44,10 +47,10 @@ async def update_service(
     wait: bool = False,
     quiet: bool = False,
 ) -> Json:
-    """Call ECS's UpdateService with ``changes``. Returns as ``_outcome``."""
+    """Call ECS's UpdateService with ``changes``. Returns as ``outcome``."""
     await permitted_service(session, cluster, name, "UpdateService")
     await session.call("ecs", "UpdateService", {**changes, "cluster": cluster, "service": name})
-    return await _outcome(session, cluster, name, wait, quiet)
+    return await outcome(session, cluster, name, wait, quiet)
 
 
 async def roll_back_service(
@@ -59,7 +62,7 @@ async def roll_back_service(
     wait: bool = False,
     quiet: bool = False,
 ) -> Json:
-    """Deploy an earlier task definition with the image digests that it ran with. Returns as ``_outcome``."""
+    """Deploy an earlier task definition with the image digests that it ran with. Returns as ``outcome``."""
     from api.console.rollback import redeploy
 
     view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
@@ -83,7 +86,7 @@ async def roll_back_service(
         await redeploy(call, view, definition, digests, session.permissions.require_all)
     if definition != present and not quiet:
         session.note(f"rolling {name} back from {present} to {definition}")
-    return await _outcome(session, cluster, name, wait, quiet)
+    return await outcome(session, cluster, name, wait, quiet)
 
 
 async def delete_services(
@@ -104,8 +107,11 @@ async def delete_services(
     def remaining(state: ClusterState) -> list[ServiceView]:
         return [now for view in views if (now := state.service(cluster, view.name))]
 
-    feed = await session.feed()
-    state = await feed.until(lambda state: not wait or all(map(_is_inactive, remaining(state))))
+    state = await wait_showing(
+        session,
+        lambda state: not wait or all(map(_is_inactive, remaining(state))),
+        lambda state: progress_lines(state, cluster, names),
+    )
     return _listed(state, cluster, remaining(state))
 
 
@@ -115,6 +121,17 @@ async def permitted_service(session: Session, cluster: str, name: str, action: s
     state = await _state(session, cluster)
     with session.suggesting("ecs:ListServices", cluster):
         return find_service(state, cluster, name)
+
+
+def progress_lines(state: ClusterState, cluster: str, names: Iterable[str]) -> list[str]:
+    """Return how far each of these services is, for ``wait_showing``."""
+
+    def line(view: ServiceView) -> str:
+        if view.service.status is ServiceStatus.ACTIVE:
+            return service_progress(state, view, desired_count(state, view))
+        return f"{view.name}: {tasks_progress(state, state.service_tasks(cluster, view.name)) or 'deleted'}"
+
+    return [line(view) for name in names if (view := state.service(cluster, name))]
 
 
 async def _state(session: Session, cluster: str) -> ClusterState:
@@ -128,7 +145,7 @@ def _is_inactive(view: ServiceView) -> bool:
     return view.service.status is ServiceStatus.INACTIVE
 
 
-async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
+async def outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``."""
     await session.warn_no_scheduler()
     state = (await session.feed()).state
@@ -140,7 +157,7 @@ async def _outcome(session: Session, cluster: str, name: str, wait: bool, quiet:
 
 
 async def wait_deployment(session: Session, *, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
-    """Go on waiting for a deployment. Returns as ``_outcome``."""
+    """Go on waiting for a deployment. Returns as ``outcome``."""
     await permitted_service(session, cluster, name, "UpdateService")
     return await _settled(session, cluster, name, deployment, quiet)
 
@@ -148,8 +165,12 @@ async def wait_deployment(session: Session, *, cluster: str, name: str, deployme
 async def _settled(session: Session, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
     feed = await session.feed()
     seen = {event.id for event in find_service(feed.state, cluster, name).rollout.events}
+    before = progress_of(find_service(feed.state, cluster, name))
     params = {"cluster": cluster, "name": name, "deployment": deployment, "quiet": quiet}
     await session.send({"resume": ("WaitDeployment", params)})
+
+    def failure(state: ClusterState, view: ServiceView) -> str:
+        return _failure(view, deployment) or _crashes(state, view, before)
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)
@@ -157,10 +178,27 @@ async def _settled(session: Session, cluster: str, name: str, deployment: str, q
             if event.id not in seen and not quiet:
                 session.note(f"synod: {event.message}")
             seen.add(event.id)
-        return now is None or bool(_failure(now, deployment)) or _is_rolled_out(state, now, deployment)
+        return now is None or bool(failure(state, now)) or _is_rolled_out(state, now, deployment)
 
-    view = find_service(await feed.until(is_settled), cluster, name)
-    return {"service": _described(feed.state, view), "failure": _failure(view, deployment)}
+    state = await wait_showing(session, is_settled, lambda state: progress_lines(state, cluster, [name]))
+    view = find_service(state, cluster, name)
+    return {"service": _described(state, view), "failure": failure(state, view)}
+
+
+def _crashes(state: ClusterState, view: ServiceView, before: DeploymentRollout) -> str:
+    """Return why a deployment's tasks keep failing, unless a circuit breaker will judge that.
+
+    A deployment that was complete ``before`` the wait is not judged by its earlier failures.
+    """
+    breaker = view.service.deployment_configuration.deployment_circuit_breaker
+    now = progress_of(view)
+    if now.rollout_state is RolloutState.COMPLETED:
+        if now.failed_tasks <= before.failed_tasks:
+            return ""
+    elif breaker is not None and breaker.enable:
+        return ""
+    desired = desired_count(state, view)
+    return keeps_failing(state, view, breaker_threshold(desired)) if desired else ""
 
 
 def _failure(view: ServiceView, deployment: str) -> str:

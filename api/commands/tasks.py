@@ -10,11 +10,15 @@ from functools import partial
 from itertools import filterfalse, groupby
 from typing import TYPE_CHECKING, Annotated, Any
 
-from api.commands.session import Json, Misused, Session, validating
+from api.commands.service_edits import check_image
+from api.commands.session import Json, Misused, Rejected, Session, validating
+from api.commands.waiting import wait_showing
 from cluster import ops
 from cluster.keys import check_name
+from cluster.progress import tasks_progress
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
 from cluster.records.jobs import GANG_TASKS_MAX as QUEUED_GANG_TASKS_MAX
+from cluster.runtimes import no_docker
 from cluster.sandbox import limits_of
 from cluster.state import ClusterState, TaskView
 
@@ -46,9 +50,10 @@ async def run_command(
     session: Session,
     *,
     cluster: str,
-    command: tuple[str, ...],
-    cpu: Annotated[int, POSITIVE],
-    memory: Annotated[int, POSITIVE],
+    command: tuple[str, ...] = (),
+    image: str = "",
+    cpu: Annotated[int | None, POSITIVE] = None,
+    memory: Annotated[int | None, POSITIVE] = None,
     count: Annotated[int, range(1, 10_001)],
     stop_timeout_s: Annotated[int, POSITIVE],
     environment: Mapping[str, str],
@@ -68,6 +73,7 @@ async def run_command(
 ) -> Json:
     """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
 
+    With ``image`` it runs in a container, whose ``cpu`` and ``memory`` are limited only if they are given.
     Sends the placements batch by batch, and equal failures once, with their ``count``.
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
@@ -76,16 +82,24 @@ async def run_command(
     if queue and gang and count > QUEUED_GANG_TASKS_MAX:
         raise Misused(f"--gang takes a --count of at most {QUEUED_GANG_TASKS_MAX} with --wait-for-capacity")
     payer = session.permissions.payer((await session.feed()).state, cluster, team)
-    family = await permitted_family(session, cluster, command, family, payer.team)
+    program = (
+        (check_image(image).partition("@")[0].rpartition("/")[2].partition(":")[0],) if image else command
+    )
+    family = await permitted_family(session, cluster, program, family, payer.team)
     if session.is_remote:
         _check_placement(strategy, constraints, attributes, count if gang else 0)
     if wait:
         await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     await session.warn_unknown_cluster(cluster)
     feed = await session.feed()
+    if image:
+        require_docker(feed.state, cluster)
+    elif cpu is None or memory is None:
+        raise Misused("cpu and memory are required without an image")
     with validating():
         strategies, required = placement_of(strategy, constraints)
         definition: dict[str, Any] = {
+            "image": image,
             "cpu": cpu,
             "memory": memory,
             "stop_timeout_s": stop_timeout_s,
@@ -137,18 +151,31 @@ async def run_command(
 
 async def wait_tasks(session: Session, *, cluster: str, tasks: tuple[str, ...]) -> Json:
     """Send tasks in pages, once they have all stopped."""
-    from schedulers import run_task
-
     await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     feed = await session.feed()
     known = [task for task in tasks if feed.state.task(cluster, task)]
     for task in filterfalse(session.permissions.visible("tasks", cluster), known):
         await session.permissions.require("ecs:DescribeTasks", f"task/{cluster}/{task}", cluster)
     await session.send({"resume": ("WaitTasks", {"cluster": cluster, "tasks": tasks})})
-    views = await run_task.wait_tasks(feed, cluster, known)
+    views = await _until_stopped(session, cluster, known)
     for start in range(0, len(views) or 1, PAGE_ROWS):
         await session.send({"tasks": _rows(feed.state, views[start : start + PAGE_ROWS]), "resume": None})
     return {}
+
+
+async def _until_stopped(session: Session, cluster: str, tasks: Sequence[str]) -> list[TaskView]:
+    from schedulers.run_task import have_stopped
+
+    def views(state: ClusterState) -> list[TaskView]:
+        return [view for task in tasks if (view := state.task(cluster, task))]
+
+    is_done = have_stopped(cluster, tasks)
+    return views(await wait_showing(session, is_done, lambda state: [tasks_progress(state, views(state))]))
+
+
+def require_docker(state: ClusterState, cluster: str) -> None:
+    if why := no_docker(state, cluster):
+        raise Rejected(why, "Install Docker and run `synod up` again; `synod doctor` says what is missing.")
 
 
 async def _in_batches(
@@ -231,8 +258,6 @@ async def stop_tasks(
     session: Session, *, cluster: str, tasks: tuple[str, ...], reason: str, wait: bool = False
 ) -> Json:
     """Stop tasks, named by prefixes of their ids. None is stopped unless all are found and allowed."""
-    from schedulers import run_task
-
     feed, views = await session.feed(), []
     keep = (
         session.permissions.visible("tasks", cluster) if session.permissions.who.tenant_of(cluster) else None
@@ -246,7 +271,7 @@ async def stop_tasks(
     revisions = [await ops.stop_task(session.journal, view, now=time.time(), reason=reason) for view in views]
     await feed.reached(max(filter(None, revisions), default=0))
     if wait:
-        views = await run_task.wait_tasks(feed, cluster, [view.id for view in views])
+        views = await _until_stopped(session, cluster, [view.id for view in views])
     views = [feed.state.task(cluster, view.id) or view for view in views]
     return {"revision": feed.state.revision, "tasks": _rows(feed.state, views)}
 

@@ -19,7 +19,7 @@ from synod.cli import failures
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
         "apply": ("apply", "Create or update services and task definitions from files."),
-        "run": ("tasks", "Run a command as one or more tasks."),
+        "run": ("tasks", "Run an image or a command as one or more tasks."),
         "job": ("job", "Run and inspect jobs: graphs of tasks, from files."),
         "plan": ("plan", "Preview where tasks would be placed."),
         "ps": ("tasks", "List tasks."),
@@ -31,7 +31,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "quota": ("quota", "Give teams shares of a cluster, and show their use."),
         "framework": ("framework", "List and tear down Mesos frameworks."),
         "cron": ("cron", "Run tasks and jobs on a schedule."),
-        "service": ("service", "List, scale, restart and roll back services."),
+        "service": ("service", "Create, update, scale and roll back services."),
         "expose": ("expose", "Put a service behind the load balancers."),
         "lb": ("expose", "List routes and load balancers."),
         "instance": ("instance", "List, drain and remove container instances."),

@@ -35,12 +35,13 @@ def call(
     on_part: Callable[[Json], None] | None = None,
     prints: bool = False,
 ) -> Json:
-    """Run an operation and return its result. Its notes go to standard error.
+    """Run an operation and return its result. Its notes go to standard error; so does its progress,
+    unless JSON is printed.
 
     It must end within the target's timeout, unless it ``waits`` for something or ``prints`` its parts; then
     it ends when nobody reads standard output any more.
     """
-    receive = _Receiver(on_part)
+    receive = _Receiver(on_part, quiet=target.as_json)
     while True:
         plain = {name: list(value) if isinstance(value, tuple) else value for name, value in params.items()}
         try:
@@ -84,8 +85,8 @@ def _call_once(
 class _Receiver:
     """Passes parts on, and keeps the call that would do the rest of the operation."""
 
-    def __init__(self, on_part: Callable[[Json], None] | None) -> None:
-        self._on_part = on_part
+    def __init__(self, on_part: Callable[[Json], None] | None, *, quiet: bool = False) -> None:
+        self._on_part, self._quiet = on_part, quiet
         self._resume: tuple[str, Json] | None = None
         self._connected_at = self._deadline = math.inf
 
@@ -94,6 +95,8 @@ class _Receiver:
         self._resume = part.pop("resume", self._resume)
         if (reached := part.pop("reached", None)) and self._resume:
             self._resume[1]["reached"].update(reached)
+        if (progress := part.pop("progress", "")) and not self._quiet:
+            warn(progress)
         if part and self._on_part:
             self._on_part(part)
 

@@ -1,17 +1,19 @@
-"""``synod service``: list, inspect and change services."""
+"""``synod service``: create, inspect and change services."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import itemgetter
+from typing import Any
 
 import click
 
+from synod.cli import service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
-from synod.cli.failures import DONE, FAILED
+from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
 from synod.cli.options import examples, option, wait_option
-from synod.cli.output import clock, emit_table, table, warn
+from synod.cli.output import clock, emit, emit_table, table, warn
 from synod.cli.tasks import SHOWN_TASK, dated
 
 EVENTS_SHOWN = 10
@@ -19,6 +21,8 @@ EVENTS_SHOWN = 10
 
 @click.group(
     epilog=examples(
+        "synod service create web --image nginx --port 80 --expose 8080 --count 3",
+        "synod service update web --image nginx:1.27",
         "synod service list",
         "synod service show web",
         "synod service scale web 5 --wait",
@@ -26,11 +30,75 @@ EVENTS_SHOWN = 10
         "synod service rollback web --wait      to the last version that was rolled out completely",
         "synod service rm web --force",
         "",
-        "Create services with `synod apply` or `aws ecs create-service`.",
+        "`synod apply` creates services from Compose files and ECS's JSON.",
     )
 )
 def service() -> None:
-    """List, scale, restart and roll back services."""
+    """Create, update, scale and roll back services."""
+
+
+@service.command(
+    epilog=examples(
+        "synod service create web --image nginx --port 80 --expose 8080 --count 3",
+        "synod service create db --image postgres:17 -p 5432:5432 -v pgdata:/var/lib/postgresql/data \\",
+        "    --secret POSTGRES_PASSWORD=db-password --health-cmd pg_isready",
+        "synod service create worker --image shop:7 --env QUEUE=mail -- ./worker --verbose",
+    )
+)
+@click.argument("name")
+@click.argument("command", nargs=-1)
+@option("--image", required=True, help="Container image, such as nginx:1.27.")
+@service_options.creating
+@service_options.common
+@workload_options
+def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **given: Any) -> None:
+    """Run an image as a service.
+
+    COMMAND replaces the image's. Waits until all tasks are healthy, and prints the URL if it has one.
+    Exit code 1 if they keep failing; the service stays, so that you can read its logs and update it.
+    """
+    params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}
+    early: Json = {}
+    result = call(target, "synod", "CreateService", params, waits=not detach, on_part=early.update)
+    _deployed(target, result | early, f"fix it with `synod service update {name}`")
+
+
+@service.command(
+    epilog=examples(
+        "synod service update web --image nginx:1.27",
+        "synod service update web --env LEVEL=debug --env-rm TRACE --memory 512 --count 5",
+        "synod service update worker -- ./worker --quiet",
+        "synod service update web --force         pull the same tag again",
+    )
+)
+@click.argument("name")
+@click.argument("command", nargs=-1)
+@option("--image", help="Container image.")
+@service_options.common
+@service_options.updating
+@workload_options
+def update(target: AnyTarget, name: str, detach: bool, cluster_name: str, **given: Any) -> None:
+    """Change a service in a rolling deployment.
+
+    Whatever is not named stays as it is, however the service was created. Waits until all new tasks are
+    healthy. Exit code 1 if they keep failing; the old ones then keep running.
+    """
+    if not (changes := service_options.to_update(given)):
+        raise misuse("nothing to update: give an option such as --image, or --force")
+    params = {"cluster": cluster_name, "name": name, "wait": not detach, **changes}
+    result = call(target, "synod", "EditService", params, waits=not detach)
+    _deployed(target, result, f"go back with `synod service rollback {name}`")
+
+
+def _deployed(target: AnyTarget, result: Json, way_out: str) -> None:
+    row, url = result["service"], result.get("url", "")
+    if result["failure"]:
+        hint = f"See `synod logs --service {row['service']}`; {way_out}."
+        raise CommandFailed(result["failure"], hint=hint)
+    line = f"service {row['service']}: {row['running']} of {row['desired']} tasks run {row['definition']}"
+    if row["health"] == "deploying":
+        line = f"service {row['service']}: deploying {row['definition']}"
+    emit(target.as_json, row | ({"url": url} if url else {}), line, url)
 
 
 @service.command("list", epilog=examples("synod service list --json | jq -r '.services[] | .service'"))

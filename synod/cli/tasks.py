@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
@@ -24,7 +25,7 @@ NUMBERS = ("cpu", "memory", "exit")
 command_options = options(
     option("--cpu", type=click.IntRange(1), default=128, help="CPU units per task; 1024 is one core."),
     option("--memory", type=click.IntRange(1), default=64, help="Memory per task, in MiB."),
-    pairs_option("--env", "environment", help="Environment variable"),
+    pairs_option("--env", "-e", "environment", help="Environment variable"),
 )
 placement_options = options(
     option("--count", type=click.IntRange(1, 10_000), default=1, help="Number of tasks."),
@@ -51,6 +52,7 @@ placement_options = options(
     "run",
     epilog=examples(
         "synod run -- sleep 60",
+        "synod run --image alpine --wait -- echo hello",
         "synod run --cpu 512 --memory 256 --count 5 -- sh -c 'echo hello; sleep 60'",
         "synod run --wait --cwd . -- ./job.sh       exit code 1 if the job's is not 0",
         "synod run --strategy binpack:memory --attributes rack=a -- sleep 60",
@@ -61,7 +63,8 @@ placement_options = options(
     ),
 )
 @workload_options
-@click.argument("command", nargs=-1, required=True)
+@click.argument("command", nargs=-1)
+@option("--image", default="", help="Run in a container of this image; COMMAND replaces the image's.")
 @command_options
 @placement_options
 @option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
@@ -93,11 +96,26 @@ placement_options = options(
 @option("--owner", default="", help="Owner, for fair sharing of the queue.  [default: your user name]")
 @team_option
 def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **params: Any) -> int:
-    """Run a command as one or more tasks.
+    """Run an image or a command as one or more tasks.
+
+    Without --image, COMMAND runs as a plain process. A container's CPU and memory are limited only by an
+    explicit --cpu or --memory.
 
     Exit code 2 if some could not be placed; each instance's reason is printed. With --wait-for-capacity
     they are queued as a job, by priority, and owners take turns. Ctrl-C leaves them in the queue.
     """
+    if params["image"]:
+        source = click.get_current_context().get_parameter_source
+        params = {
+            name: value
+            for name, value in params.items()
+            if name not in ("cpu", "memory") or source(name) is not ParameterSource.DEFAULT
+        }
+    elif params["command"]:
+        del params["image"]  # an API of an earlier release would refuse it
+        cwd = cwd and str(Path(cwd).absolute())
+    else:
+        raise misuse("Missing argument 'COMMAND...', or --image")
     limits = params.pop("limits")
     if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
         if cwd:
@@ -107,7 +125,7 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         raise misuse("--limit needs --sandbox")
     params.update(
         cluster=cluster_name,
-        working_directory=str(Path(cwd).absolute()) if cwd else "",
+        working_directory=cwd,
         owner=owner or (getpass.getuser() if params["queue"] else ""),
     )
     run: Json = {"placed": [], "failures": []}

@@ -135,6 +135,8 @@ def of_commands(app, task):
     for _, name, params in called:
         if name in ("PutQuota", "DeleteQuota"):  # to others, a team is optional
             params["team"] = "x"
+        if name == "CreateService":
+            params["image"] = "x"
     for service, name, params in (*called, ("ecs", "StopTask", {"cluster": CLUSTER, "task": task})):
         path, text = f"{commands.PATH}{service}/{name}", json.dumps(params)
         if name.startswith(commands.READS):

@@ -57,6 +57,8 @@ REFUSES = {
     "cron rm nihgtly": "did you mean nightly?",
     "cron pause nihgtly": "did you mean nightly?",
     "cron resume nihgtly": "did you mean nightly?",
+    "service create web --image nginx --cluster-name defualt": "did you mean default?",
+    "service update web --count 1": "has no service web",
     "service scale web 1": "has no service web",
     "service restart web": "has no service web",
     "service rollback web": "has no service web",

@@ -1,0 +1,219 @@
+"""The operations of ``synod service create`` and ``update``: a service from an image, without a file.
+
+They are made of ECS's own calls, which check permissions and tenants' limits. What can be known to fail is
+refused before the first of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Annotated
+
+from api.auth.policy.charging import stored_payer
+from api.aws import model
+from api.commands.expose import PORTS
+from api.commands.new_route import NewRoute, RouteOptions
+from api.commands.service_edits import Edits, edited, empty_definition
+from api.commands.services import outcome, permitted_service
+from api.commands.session import Json, Misused, Rejected, Session, validating
+from api.commands.tasks import placement_of, require_docker
+from api.ecs import present
+from api.ecs.definitions import checked_definition
+from api.ecs.services import COUNT_MAX
+from cluster import offers
+from cluster.keys import check_name
+from cluster.ops import find_cluster, find_definition, find_service
+from cluster.records import ServiceStatus, TaskDefinition
+from cluster.records.shares import TEAM_TAG
+from cluster.secrets import store
+from cluster.secrets.references import SecretMissing
+from cluster.state import ClusterState, ServiceView
+from cluster.update import change
+from journal.offers import Offer
+
+COUNTS = range(COUNT_MAX + 1)
+SECONDS = range(3_601)
+HEALTHY_AFTER_S = 5
+"""As in Docker Swarm. ECS's 40 s would be the time of each step of an update."""
+
+
+async def create_service(
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    image: str,
+    command: tuple[str, ...] = (),
+    ports: tuple[int, ...] = (),
+    expose: Annotated[int | None, PORTS] = None,
+    count: Annotated[int | None, COUNTS] = None,
+    environment: Mapping[str, str] | None = None,
+    edits: Edits | None = None,
+    route: RouteOptions | None = None,
+    constraints: tuple[str, ...] = (),
+    daemon: bool = False,
+    healthy_after_s: Annotated[int, SECONDS] = HEALTHY_AFTER_S,
+    grace_s: Annotated[int | None, SECONDS] = None,
+    team: str = "",
+    wait: bool = False,
+) -> Json:
+    """Run an image as a service, with the balancers' port ``expose`` routed to the first of ``ports``.
+
+    ``edits``: the rest of its container. Returns as ``services.outcome``, with the ``url``.
+    """
+    with validating():
+        check_name(name, "service")
+        required = present.maps(placement_of((), constraints)[1])
+    if daemon and count is not None:
+        raise Misused("--mode global runs one task on each instance: leave out --count")
+    if route is not None and expose is None:
+        raise Misused("--host, --path, --tcp, --certificate and --health-path need --expose")
+    if expose is not None and not ports:
+        raise Misused("--expose needs --port: the port at which the container listens")
+    edits = replace(edits or Edits(), image=image, command=command or None, ports=ports)
+    params = edited(empty_definition(name), replace(edits, environment=environment or edits.environment))
+
+    state = (await session.feed()).state
+    payer = session.permissions.payer(state, cluster, team)
+    payer.check_name("service", name)
+    await session.permissions.require("ecs:CreateService", f"service/{cluster}/{name}", cluster)
+    with session.suggesting("ecs:ListClusters"):
+        find_cluster(state, cluster)
+    _require_free(state.service(cluster, name))
+    require_docker(state, cluster)
+    definition = await _checked(session, params)
+    payer.check(definition)
+    await _require_secrets(session, edits)
+    new = NewRoute(cluster, name, payer.team, expose, ports[0], route or RouteOptions()) if expose else None
+    if new is not None:
+        await new.check(session)
+
+    request: Json = {
+        "cluster": cluster,
+        "serviceName": name,
+        "taskDefinition": await _register(session, params),
+        "placementConstraints": required,
+        **({"schedulingStrategy": "DAEMON"} if daemon else {"desiredCount": 1 if count is None else count}),
+        **({"tags": [{"key": TEAM_TAG, "value": team}]} if team else {}),
+        **({} if grace_s is None else {"healthCheckGracePeriodSeconds": grace_s}),
+    }
+    if new is None:
+        await session.call("ecs", "CreateService", request)
+    else:
+        async with new.opened(session) as entry:
+            await session.call("ecs", "CreateService", {**request, "loadBalancers": [entry.to_map()]})
+    await _set_healthy_after(session, cluster, name, healthy_after_s)
+    url = new.url((await session.feed()).state) if new else ""
+    await session.send({"url": url})  # a wait that is resumed does not know it
+    return {**await outcome(session, cluster, name, wait, quiet=True), "url": url}
+
+
+async def edit_service(
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    edits: Edits | None = None,
+    container: str | None = None,
+    count: Annotated[int | None, COUNTS] = None,
+    healthy_after_s: Annotated[int | None, SECONDS] = None,
+    grace_s: Annotated[int | None, SECONDS] = None,
+    force: bool = False,
+    wait: bool = False,
+) -> Json:
+    """Deploy a changed copy of a service's task definition. Returns as ``services.outcome``."""
+    view = await permitted_service(session, cluster, name, "UpdateService")
+    if view.service.status is not ServiceStatus.ACTIVE:
+        raise Rejected(f"service {name} was deleted")
+    if count is not None and not view.service.is_replica:
+        raise Misused(f"service {name} runs one task on each instance: leave out --count")
+    given = {"desiredCount": count, "healthCheckGracePeriodSeconds": grace_s}
+    request: Json = {key: value for key, value in given.items() if value is not None}
+    if edits is not None and (definition := await _revised(session, view, edits, container)):
+        request["taskDefinition"] = definition
+    if force:
+        request["forceNewDeployment"] = True
+    await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
+    if healthy_after_s is not None:
+        await _set_healthy_after(session, cluster, name, healthy_after_s)
+    if "taskDefinition" in request and view.service.project:
+        session.note(f"synod: applying project {view.service.project} again will undo this change")
+    return await outcome(session, cluster, name, wait, quiet=True)
+
+
+async def _revised(session: Session, view: ServiceView, edits: Edits, container: str | None) -> str:
+    """Register the service's definition with ``edits`` and return its name; empty if they change nothing."""
+    state = (await session.feed()).state
+    before = find_definition(state, view.service.task_definition)
+    if before.sandbox is not None or before.mesos_sandbox is not None:
+        kind = "a sandbox" if before.sandbox else "a Marathon app"
+        raise Rejected(f"service {view.name} is {kind}", "Change it the way that it was created.")
+    shown = await session.call(
+        "ecs", "DescribeTaskDefinition", {"taskDefinition": before.name, "include": ["TAGS"]}
+    )
+    accepted = model.load("ecs").operations["RegisterTaskDefinition"].input.members
+    params = {key: value for key, value in shown["taskDefinition"].items() if key in accepted}
+    if tags := [tag for tag in shown.get("tags") or () if not tag["key"].startswith("aws:")]:
+        params["tags"] = tags
+    after = edited(params, edits, container)
+    if edits.image is not None:
+        require_docker(state, view.cluster)
+    if after == params:
+        if edits.image is not None:
+            session.note(f"synod: the image is unchanged; to pull {edits.image} again, add --force")
+        return ""
+    if view.service.confined:
+        stored_payer(state, view.cluster, view.service.team, True).check(await _checked(session, after))
+    await _require_secrets(session, edits)
+    name = await _register(session, after)
+    now = find_service((await session.feed()).state, view.cluster, view.name)
+    if now.service.task_definition != before.name:
+        raise Rejected(f"service {view.name} was updated by somebody else meanwhile", "Run this again.")
+    return name
+
+
+def _require_free(view: ServiceView | None) -> None:
+    if view is None or view.desired is None or view.service.status is ServiceStatus.INACTIVE:
+        return
+    if view.service.status is ServiceStatus.DRAINING:
+        raise Rejected(
+            f"service {view.name} is still being deleted", "Run this again when its tasks are gone."
+        )
+    raise Rejected(f"service {view.name} exists", f"Change it with `synod service update {view.name}`.")
+
+
+async def _checked(session: Session, params: Json) -> TaskDefinition:
+    return checked_definition(replace(await session.context(), params=params))
+
+
+async def _require_secrets(session: Session, edits: Edits) -> None:
+    for value_from in edits.secrets.values():
+        await session.permissions.require_secret(value_from)
+        try:
+            is_there = await store.locate(session.journal, value_from) is not None
+        except SecretMissing:
+            is_there = False
+        if not is_there:
+            raise Rejected(
+                f"--secret: there is no secret {value_from[:300]}", "Store it with `synod secret put`."
+            )
+
+
+async def _register(session: Session, params: Json) -> str:
+    registered = (await session.call("ecs", "RegisterTaskDefinition", params))["taskDefinition"]
+    return f"{registered['family']}:{registered['revision']}"
+
+
+async def _set_healthy_after(session: Session, cluster: str, name: str, seconds: float) -> None:
+    """ECS's calls have no parameter for it."""
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        view = find_service(state, cluster, name)
+        assert view.desired is not None
+        if view.service.healthy_after_s == seconds:
+            return None, None
+        new = replace(view.service, healthy_after_s=float(seconds))
+        return offers.change_service(cluster, view.service, new, view.desired.revision), None
+
+    await change(session.journal, await session.feed(), decide)

@@ -1,0 +1,187 @@
+"""The options of ``synod service create`` and ``update``, as changes of a task definition. PURE.
+
+Both work on RegisterTaskDefinition's parameters: ``create`` changes an empty definition.
+"""
+
+from __future__ import annotations
+
+import copy
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from api.commands.session import Json, Misused
+from cluster.codec import Record, empty_map
+from cluster.keys import uuid_of
+from cluster.ops import near
+from cluster.records.definitions import PINNED, VOLUME_NAME, YES
+from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
+
+IMAGE_CHARACTERS_MAX = 512
+HEALTH_INTERVAL_S = 5
+"""ECS's shortest: a deployment waits for the first check."""
+
+_REGISTRY = r"(?:[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(?::\d+)?/"
+_NAME = r"[a-z0-9]++(?:(?:[._]|__|-++)[a-z0-9]++)*+"
+_IMAGE = re.compile(
+    rf"(?:{_REGISTRY})?{_NAME}(?:/{_NAME})*+(?::\w[\w.-]{{0,127}})?(?:@[a-z0-9]+:[0-9a-f]{{32,}})?", re.ASCII
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Edits(Record):
+    """What to change of one container. None or empty: it stays as it is."""
+
+    image: str | None = None
+    command: tuple[str, ...] | None = None
+    entry_point: tuple[str, ...] | None = None
+    working_directory: str | None = None
+    user: str | None = None
+    stop_timeout: int | None = None
+    cpu: int | None = None
+    memory: int | None = None
+    ports: tuple[int, ...] = ()
+    environment: Mapping[str, str] = empty_map()
+    secrets: Mapping[str, str] = empty_map()
+    """The ``valueFrom`` of each variable."""
+    volumes: tuple[str, ...] = ()
+    """``SOURCE:TARGET[:ro]``."""
+    health_command: str | None = None
+    """For a shell. Empty: no health check, not even the image's."""
+    health: Mapping[str, int] = empty_map()
+    """Numbers of ``healthCheck``, by ECS's names."""
+    without_environment: tuple[str, ...] = ()
+    without_secrets: tuple[str, ...] = ()
+    without_volumes: tuple[str, ...] = ()
+    """By their paths in the container."""
+
+    def problem(self) -> str | None:
+        return f"this API does not know the option {min(self.extra)[:60]}" if self.extra else None
+
+
+def check_image(image: str) -> str:
+    if len(image) > IMAGE_CHARACTERS_MAX or not _IMAGE.fullmatch(image):
+        form = "[REGISTRY/]NAME[:TAG], with the name in lower case"
+        raise Misused(f"--image: expected {form}, got {image[:100]!r}")
+    return image
+
+
+def empty_definition(name: str) -> Json:
+    return {"family": name, "containerDefinitions": [{"name": name, "memoryReservation": MEMORY_MIB}]}
+
+
+def edited(definition: Json, edits: Edits, container_name: str | None = None) -> Json:
+    """Return a changed copy of a definition. Raises ``Misused``."""
+    definition = copy.deepcopy(definition)
+    container = _container(definition, container_name)
+    if edits.image is not None:
+        container["image"] = check_image(edits.image)
+        container.setdefault("dockerLabels", {})[RUNTIME_LABEL] = CONTAINER
+    plain = edits.to_map()
+    for name in ("workingDirectory", "user", "stopTimeout"):
+        if name in plain:
+            container[name] = plain[name]
+    for name, words in (("command", edits.command), ("entryPoint", edits.entry_point)):
+        if words is not None:
+            container[name] = list(words)
+    for port in edits.ports:
+        if all(each.get("containerPort") != port for each in container.setdefault("portMappings", [])):
+            container["portMappings"].append({"containerPort": port})
+    _resize(definition, container, edits)
+    _set_variables(container, edits)
+    _set_health(container, edits)
+    _set_volumes(definition, container, edits)
+    return definition
+
+
+def _container(definition: Json, name: str | None) -> Json:
+    containers: dict[str, Json] = {each["name"]: each for each in definition["containerDefinitions"]}
+    if name is None and len(containers) == 1:
+        return next(iter(containers.values()))
+    if name not in containers:
+        raise Misused(f"choose a container with --container: {', '.join(containers)}")
+    return containers[name]
+
+
+def _resize(definition: Json, container: Json, edits: Edits) -> None:
+    """The size of a task with one container is that container's, wherever the definition states it."""
+    for name, amount in (("cpu", edits.cpu), ("memory", edits.memory)):
+        if amount is not None:
+            container[name] = amount
+            if definition.get(name) and len(definition["containerDefinitions"]) == 1:
+                definition[name] = str(amount)
+    if edits.memory is not None:
+        container.pop("memoryReservation", None)
+
+
+def _set_variables(container: Json, edits: Edits) -> None:
+    """A variable is plain or secret: setting it as one removes it as the other."""
+    if both := edits.environment.keys() & edits.secrets.keys():
+        raise Misused(f"the variable {min(both)} is given by both --env and --secret")
+    for field, key, given, others, removed, option in (
+        ("environment", "value", edits.environment, edits.secrets, edits.without_environment, "--env-rm"),
+        ("secrets", "valueFrom", edits.secrets, edits.environment, edits.without_secrets, "--secret-rm"),
+    ):
+        present = {each["name"]: each for each in container.get(field, ())}
+        _require_present(removed, present, option, "variable")
+        kept = {name: each for name, each in present.items() if name not in removed and name not in others}
+        if given or kept != present:
+            new = {name: {"name": name, key: value} for name, value in given.items()}
+            container[field] = list((kept | new).values())
+
+
+def _require_present(names: Iterable[str], present: Mapping[str, Json], option: str, kind: str) -> None:
+    for name in names:
+        if name not in present:
+            raise Misused(f"{option}: the container has no such {kind} {name[:100]}{near(name, present)}")
+
+
+def _set_health(container: Json, edits: Edits) -> None:
+    if edits.health_command == "":
+        container["healthCheck"] = {"command": ["NONE"]}
+    elif edits.health_command is not None:
+        before = container.get("healthCheck") or {}
+        numbers = before if before.get("command", ["NONE"]) != ["NONE"] else {"interval": HEALTH_INTERVAL_S}
+        container["healthCheck"] = {**numbers, "command": ["CMD-SHELL", edits.health_command]}
+    if edits.health:
+        if container.get("healthCheck", {}).get("command", ["NONE"]) == ["NONE"]:
+            raise Misused("the container has no health check to adjust: add --health-cmd")
+        container["healthCheck"].update(edits.health)
+
+
+def _set_volumes(definition: Json, container: Json, edits: Edits) -> None:
+    if not edits.volumes and not edits.without_volumes:
+        return
+    mounts = {each["containerPath"]: each for each in container.get("mountPoints", ())}
+    volumes = {each["name"]: each for each in definition.get("volumes", ())}
+    were_mounted = _mounted(definition)
+    _require_present(edits.without_volumes, mounts, "--volume-rm", "mount")
+    mounts = {path: each for path, each in mounts.items() if path not in edits.without_volumes}
+    for text in edits.volumes:
+        volume, mount = _volume_of(text)
+        volumes.setdefault(volume["name"], volume)
+        mounts[mount["containerPath"]] = mount
+    container["mountPoints"] = list(mounts.values())
+    unused = were_mounted - _mounted(definition)
+    definition["volumes"] = [each for name, each in volumes.items() if name not in unused]
+
+
+def _mounted(definition: Json) -> set[str]:
+    containers = definition["containerDefinitions"]
+    return {mount["sourceVolume"] for each in containers for mount in each.get("mountPoints", ())}
+
+
+def _volume_of(text: str) -> tuple[Json, Json]:
+    """Return the volume and the mount point of ``SOURCE:TARGET[:ro]``. A named volume is pinned."""
+    found = re.fullmatch(r"([^:]+):(/[^:]*)(?::(ro|rw))?", text)
+    if not found or not (found[1].startswith("/") or VOLUME_NAME.fullmatch(found[1])):
+        forms = "NAME:/PATH or /HOST/PATH:/PATH, with :ro for read-only"
+        raise Misused(f"--volume: expected {forms}, got {text[:100]!r}")
+    source, target, mode = found.groups()
+    volume: Json
+    if source.startswith("/"):
+        volume = {"name": f"host-{uuid_of(source)[:8]}", "host": {"sourcePath": source}}
+    else:
+        pinned = {"scope": "shared", "autoprovision": True, "labels": {PINNED: YES}}
+        volume = {"name": source, "dockerVolumeConfiguration": pinned}
+    return volume, {"sourceVolume": volume["name"], "containerPath": target, "readOnly": mode == "ro"}

@@ -1,0 +1,214 @@
+"""The options of ``synod service create`` and ``update``, and the parameters that they become.
+
+Where ``docker service`` has another name for an option, that works too.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Any
+
+import click
+
+from synod.cli.failures import misuse
+from synod.cli.options import PORT, option, options, pairs_option, team_option
+
+Json = dict[str, Any]
+
+_HEALTH = {
+    "health_interval": "interval",
+    "health_timeout": "timeout",
+    "health_retries": "retries",
+}
+_ROUTE = {
+    "host": "host",
+    "path": "path",
+    "tcp": "tcp",
+    "certificate": "certificate",
+    "health_path": "healthPath",
+}
+_EDITS = {
+    "image": "image",
+    "entrypoint": "entryPoint",
+    "workdir": "workingDirectory",
+    "user": "user",
+    "stop_timeout": "stopTimeout",
+    "cpu": "cpu",
+    "memory": "memory",
+    "environment": "environment",
+    "secrets": "secrets",
+    "volumes": "volumes",
+    "health_cmd": "healthCommand",
+    "env_rm": "withoutEnvironment",
+    "secret_rm": "withoutSecrets",
+    "volume_rm": "withoutVolumes",
+}
+"""The field of ``api.commands.service_edits.Edits`` for each option."""
+
+
+def seconds(text: str) -> int:
+    """Return the seconds of ``90``, ``90s`` or ``1m30s``."""
+    found = re.fullmatch(r"(?=.)(?:([0-9]{1,4})m)?(?:([0-9]{1,6})s?)?", text)
+    if not found:
+        raise click.BadParameter(f"expected a time such as 30s or 2m, got {text!r}")
+    return int(found[1] or 0) * 60 + int(found[2] or 0)
+
+
+def mebibytes(text: str) -> int:
+    """Return the MiB of ``512``, ``512M`` or ``1.5G``."""
+    found = re.fullmatch(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(?:([mg])i?b?)?", text.lower())
+    amount = round(float(found[1]) * (1024 if found[2] == "g" else 1)) if found else 0
+    if not amount:
+        raise click.BadParameter(f"expected MiB, or a size such as 512M or 2G, got {text!r}")
+    return amount
+
+
+def words(text: str) -> list[str]:
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r}: {error}") from None
+
+
+def port_pair(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"([0-9]{1,5}):([0-9]{1,5})(?:/tcp)?", text)
+    if not found or not all(0 < int(port) < 65_536 for port in found.groups()):
+        raise click.BadParameter(f"expected two TCP ports such as 8080:80, got {text!r}")
+    return int(found[1]), int(found[2])
+
+
+def _time(*names: str, help: str) -> Any:
+    return option(*names, type=seconds, metavar="TIME", help=help)
+
+
+common = options(
+    option("--count", "--replicas", type=click.IntRange(0), help="Number of tasks; a new service has 1."),
+    pairs_option("--env", "-e", "--env-add", "environment", help="Environment variable"),
+    pairs_option(
+        "--secret", "--secret-add", "secrets", metavar="NAME=SECRET", help="Variable with a secret's value"
+    ),
+    option(
+        "--volume",
+        "-v",
+        "volumes",
+        multiple=True,
+        metavar="SOURCE:PATH[:ro]",
+        help="Mount a named volume, which is pinned to one machine, or a /path of the machine; repeatable.",
+    ),
+    option("--cpu", type=click.IntRange(1), help="CPU units to reserve per task; 1024 is one core."),
+    option(
+        "--memory",
+        "--limit-memory",
+        type=mebibytes,
+        metavar="SIZE",
+        help="Memory to reserve per task, and its limit: MiB, or 2G. A new service has no limit.",
+    ),
+    option("--entrypoint", type=words, metavar="COMMAND", help="Replace the image's entry point."),
+    option("--workdir", "-w", metavar="PATH", help="Working directory in the container."),
+    option("--user", "-u", metavar="USER[:GROUP]", help="User in the container."),
+    option("--health-cmd", metavar="COMMAND", help="Shell command that succeeds in a healthy container."),
+    _time("--health-interval", help="Time between two runs of --health-cmd; at first 5s."),
+    _time("--health-timeout", help="Time that one run may take; at first 5s."),
+    option("--health-retries", type=click.IntRange(1), help="Failures until it is unhealthy; at first 3."),
+    option("--no-healthcheck", is_flag=True, help="Run no health check in the container."),
+    _time("--health-start-period", help="Time after a task's start in which failed checks are ignored."),
+    _time("--healthy-after", help="Time until a task without any check counts as healthy; at first 5s."),
+    _time("--stop-timeout", "--stop-grace-period", help="Time between SIGTERM and SIGKILL; at first 30s."),
+    option("--detach", "-d", is_flag=True, help="Return at once."),
+)
+creating = options(
+    option("--port", "ports", type=PORT, multiple=True, help="Port of the container; repeatable."),
+    option("--expose", type=PORT, help="Port of the load balancers, for HTTP requests to the first --port."),
+    option(
+        "--publish",
+        "-p",
+        type=port_pair,
+        multiple=True,
+        metavar="PUBLIC:PORT",
+        help="Short for --expose PUBLIC --port PORT --tcp.",
+    ),
+    option("--tcp", is_flag=True, help="Forward connections instead of HTTP requests."),
+    option("--host", help="Only requests for this host; * and ? are wildcards."),
+    option("--path", help="Only requests for this path; * and ? are wildcards."),
+    option("--certificate", metavar="SECRET", help="Terminate TLS with the PEM in this secret."),
+    option("--health-path", metavar="PATH", help="Path that must return 2xx or 3xx to the balancers."),
+    option(
+        "--mode",
+        type=click.Choice(["replicated", "global"]),
+        default="replicated",
+        help="global: one task on each instance.",
+    ),
+    option(
+        "--constraint",
+        "constraints",
+        multiple=True,
+        metavar="EXPRESSION",
+        help="Placement constraint in the cluster query language, or distinctInstance; repeatable.",
+    ),
+    team_option,
+)
+updating = options(
+    option("--args", type=words, metavar="COMMAND", help="COMMAND as one string; '' for the image's own."),
+    option("--env-rm", multiple=True, metavar="NAME", help="Remove a variable; repeatable."),
+    option("--secret-rm", multiple=True, metavar="NAME", help="Remove a secret's variable; repeatable."),
+    option(
+        "--volume-rm", multiple=True, metavar="PATH", help="Unmount a volume; its data stays. Repeatable."
+    ),
+    option("--container", help="Container to change.  [default: the only one]"),
+    option(
+        "--force", is_flag=True, help="Replace the tasks even if nothing changes, and pull the tag again."
+    ),
+)
+
+
+def to_create(given: Json) -> Json:
+    """Return the parameters of CreateService."""
+    if published := given["publish"]:
+        if len(published) > 1 or given["expose"]:
+            raise misuse("give one --publish or --expose; add further ports with `synod expose`")
+        [(public, port)] = published
+        given = {**given, "expose": public, "ports": (port, *given["ports"]), "tcp": True}
+    plain = ("image", "command", "ports", "expose", "constraints", "team")
+    return _given(
+        {
+            **{name: given[name] for name in plain},
+            **_of_service(given),
+            "daemon": given["mode"] == "global",
+            "route": _given({field: given[name] for name, field in _ROUTE.items()}),
+        }
+    )
+
+
+def to_update(given: Json) -> Json:
+    """Return the parameters of EditService; none if nothing is to change."""
+    if given["command"] and given["args"] is not None:
+        raise misuse("give COMMAND or --args, not both")
+    params = _of_service(given)
+    params["edits"] |= _given({"command": given["command"] or given["args"]})
+    changes = _given({**params, "force": given["force"]})
+    return changes and changes | _given({"container": given["container"]})
+
+
+def _of_service(given: Json) -> Json:
+    if given["no_healthcheck"]:
+        if given["health_cmd"] is not None:
+            raise misuse("--no-healthcheck cannot be combined with --health-cmd")
+        given = {**given, "health_cmd": ""}
+    edits = {field: given.get(name) for name, field in _EDITS.items()}
+    edits["health"] = _given({field: given[name] for name, field in _HEALTH.items()})
+    return {
+        "edits": _given(edits),
+        "count": given["count"],
+        "healthy_after_s": given["healthy_after"],
+        "grace_s": given["health_start_period"],
+    }
+
+
+def _given(values: Json) -> Json:
+    """Return what options have set, as JSON. 0, "" and the [] of ``words`` are values."""
+    return {
+        name: list(value) if isinstance(value, tuple) else value
+        for name, value in values.items()
+        if value is not False and value not in (None, (), {})
+    }

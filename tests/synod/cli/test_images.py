@@ -1,0 +1,182 @@
+"""``synod service create``, ``update`` and ``run --image``, with Docker and HAProxy."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import urllib.request
+from contextlib import closing
+
+import boto3
+import pytest
+
+from synod.cli.app import run
+from synod.local.state import free_ports
+from tests.dockerd import IMAGE
+from tests.synod.cli.conftest import Synod
+
+SERVER = ("--", "sh", "-c", "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait")
+MISSING = "127.0.0.1:1/missing:1"
+
+
+@pytest.fixture(scope="module")
+def site(docker, tmp_path_factory):
+    """A cluster in which team ``data`` has a share. Without a check, ECS's way would take an hour a task."""
+    home = tmp_path_factory.mktemp("images")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "SYNOD_"))]:
+            patch.delenv(name)
+        patch.delenv("REQUESTS_CA_BUNDLE", raising=False)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONFIG_FILE", str(home / "config"))
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(home / "credentials"))
+        patch.setenv("SYNOD_DIR", str(home / "cluster"))
+        up = "up --nodes 1 --agents 1 --runtime docker --balancer --tls require --healthy-after 3600 --detach"
+        try:
+            where = ["--base-port", "17600", "--timeout", "120", "--docker-socket", str(docker.socket)]
+            assert run([*up.split(), *where]) == 0
+            assert run(["quota", "set", "data"]) == 0
+            assert run(["user", "create", "dora", "--team", "data"]) == 0
+            assert run(["user", "create", "ada", "--admin"]) == 0
+            yield home / "cluster"
+        finally:
+            run(["down"])
+            docker.remove_containers()
+
+
+@pytest.fixture
+def operator(site, synod) -> Synod:
+    return synod
+
+
+@pytest.fixture
+def tenant(site, synod, monkeypatch, tmp_path) -> Synod:
+    """Has only an access key."""
+
+    def run_as(*words, **options):
+        with monkeypatch.context() as patch:
+            patch.setenv("SYNOD_DIR", str(tmp_path / "none"))
+            patch.setenv("AWS_PROFILE", "dora")
+            return synod(*words, **options)
+
+    return run_as
+
+
+@pytest.fixture
+def ecs(site):
+    with closing(boto3.Session(profile_name="ada").client("ecs")) as client:
+        yield client
+
+
+def get(url: str) -> str:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+        return response.read().decode().strip()
+
+
+def stored(operator) -> list:
+    """Return all that a refused command might have left behind."""
+    query = "SELECT family, revision FROM definitions"
+    names = [each["service"] for each in operator("service", "list", "--json").json["services"]]
+    ports = [each["port"] for each in operator("lb", "list", "--json").json["routes"]]
+    definitions = operator("sql", query)
+    assert definitions.code == 0, definitions
+    return [names, ports, definitions.out]
+
+
+def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tenant):
+    [port] = free_ports(1)
+    options = f"--image {IMAGE} --port 80 --expose {port} --count 2 -e WORD=one --healthy-after 3600"
+    done = tenant("service", "create", "data-web", *options.split(), *SERVER)
+    url = f"http://127.0.0.1:{port}/"
+    assert (done.code, done.out) == (0, f"service data-web: 2 of 2 tasks run data-web:1\n{url}\n"), done
+    assert get(url) == "one"
+    assert "data-web: 2 healthy of 2" in done.err
+
+    done = tenant("service", "update", "data-web", "-e", "WORD=two", "--count", "1", "--json")
+    assert (done.code, done.err, done.json["running"]) == (0, "", 1)
+    assert get(url) == "two"
+
+    done = tenant("service", "update", "data-web", "--image", MISSING)
+    assert done.code == 1 and "CannotPullContainerError" in done.err and "service rollback" in done.err
+    assert get(url) == "two"
+    assert tenant("service", "rm", "data-web", "--force", "--wait").err.endswith("data-web: deleted\n")
+
+
+def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
+    done = operator("service", "create", "crash", "--image", IMAGE, "--", "sh", "-c", "exit 7")
+    assert done.code == 1 and "3 tasks of crash:1 failed" in done.err and "exit code 7" in done.err, done
+    done = operator(
+        "service", "update", "crash", "--healthy-after", "0", "--stop-timeout", "1", "sleep", "600"
+    )
+    assert (done.code, done.out) == (0, "service crash: 1 of 1 tasks run crash:2\n"), done
+    assert operator("service", "rm", "crash", "--force").code == 0
+
+
+def test_an_update_keeps_what_it_does_not_name(operator, ecs):
+    app = {
+        "name": "app",
+        "image": "shop:1",
+        "memory": 32,
+        "environment": [{"name": "A", "value": "1"}, {"name": "EMPTY", "value": ""}],
+        "ulimits": [{"name": "nofile", "softLimit": 64, "hardLimit": 64}],
+        "healthCheck": {"command": ["CMD", "true"], "interval": 7},
+    }
+    containers = [app, {"name": "side", "image": "side:1", "memory": 16, "essential": False}]
+    tags = [{"key": "cost", "value": "7"}]
+    ecs.register_task_definition(family="old", containerDefinitions=containers, cpu="256", tags=tags)
+    ecs.create_service(serviceName="old", taskDefinition="old", desiredCount=0)
+
+    def definition():
+        name = ecs.describe_services(services=["old"])["services"][0]["taskDefinition"]
+        shown = ecs.describe_task_definition(taskDefinition=name, include=["TAGS"])
+        stamps = dict.fromkeys(("revision", "taskDefinitionArn", "registeredAt", "registeredBy"))
+        return shown["taskDefinition"] | stamps | {"tags": shown["tags"]}
+
+    expected = definition()
+    done = operator("service", "update", "old", "-e", "A=2")
+    assert done.code == 64 and "--container: app, side" in done.err
+    for _ in range(2):  # the second time, nothing changes
+        done = operator("service", "update", "old", "-e", "A=2", "--container", "app", "--json")
+        assert done.json["definition"] == "old:2"
+    expected["containerDefinitions"][0]["environment"][0]["value"] = "2"
+    assert definition() == expected
+
+
+def test_what_cannot_work_is_refused_before_anything_is_stored(operator, tenant):
+    [port] = map(str, free_ports(1))
+    web = ("--image", IMAGE, "--count", "0", "--port", "80", "--expose", port)
+    assert operator("service", "create", "first", *web).code == 0
+    before = stored(operator)
+    for who, words, why in (
+        (operator, ("first", "--image", IMAGE), "service first exists"),
+        (operator, ("second", *web), f"these requests to port {port} go to"),
+        (operator, ("second", "--image", "Nginx"), "with the name in lower case"),
+        (operator, ("second", "--image", IMAGE, "--expose", "80"), "--expose needs --port"),
+        (operator, ("second", *web, "--host", "a.example", "--certificate", "nothing"), "HTTPS"),
+        (operator, ("second", "--image", IMAGE, "--secret", "A=nothing"), "nothing"),
+        (tenant, ("second", "--image", IMAGE), "must be named data or data-*"),
+        (tenant, ("data-x", "--image", IMAGE, "-v", "/etc:/host"), "cannot use host path"),
+        (tenant, ("data-x", "--image", IMAGE, "--secret", "A=theirs"), "is not authorized"),
+    ):
+        done = who("service", "create", *words)
+        assert done.code != 0 and why in done.err, (words, done)
+    assert "is not authorized" in tenant("service", "update", "first", "--image", "other").err
+    assert stored(operator) == before
+
+
+def test_a_port_that_another_program_has_leaves_no_service_and_no_route(operator):
+    before = stored(operator)[:2]
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        done = operator("service", "create", "late", "--image", IMAGE, "-p", f"{port}:80")
+    assert done.code == 1 and f"port {port}" in done.err, done
+    assert stored(operator)[:2] == before
+
+
+def test_run_takes_an_image(tenant):
+    done = tenant("run", "--image", IMAGE, "--wait", "--json", "--", "test", "!", "-e", "/usr/bin/python3")
+    [task] = done.json["tasks"]
+    assert (done.code, task["definition"]) == (0, "data-run-synod-test:1"), json.dumps(task)
+    done = tenant("run", "--image", MISSING, "--wait")
+    assert done.code == 1 and "CannotPullContainerError" in done.out and "1 failed" in done.err, done
