@@ -20,6 +20,8 @@ from cluster.records import LoadBalancer
 from cluster.state import ClusterState
 from cluster.targets import balanced_services
 
+APPEAR_S_MAX = 2.0
+"""How long a balancer gets that was started just now, as by ``synod up``."""
 LISTEN_S_MAX = 5.0
 """How long the balancers get to say whether they can listen at the port."""
 
@@ -36,6 +38,10 @@ class RouteOptions(Record):
 
     def problem(self) -> str | None:
         return f"this API does not know the option {min(self.extra)[:60]}" if self.extra else None
+
+
+def _has_balancer(state: ClusterState) -> bool:
+    return any(at.record.serves for at in state.balancer_processes.values())
 
 
 class NewRoute:
@@ -59,7 +65,9 @@ class NewRoute:
         """Raise what ``opened`` would, as far as that is known beforehand."""
         await session.permissions.require_all(BALANCERS)
         call = await session.context()
-        if not any(at.record.serves for at in call.state.balancer_processes.values()):
+        with trio.move_on_after(APPEAR_S_MAX):
+            await (await session.feed()).until(_has_balancer)
+        if not _has_balancer(call.state):
             hint = (
                 "Install HAProxy and run `synod up` again, or start `synod balancer`. Or leave out --expose."
             )

@@ -14,6 +14,7 @@ import pytest
 from synod.cli.app import run
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
+from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 
 SERVER = ("--", "sh", "-c", "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait")
@@ -46,7 +47,8 @@ def site(docker, tmp_path_factory):
 
 
 @pytest.fixture
-def operator(site, synod) -> Synod:
+def operator(site, synod, monkeypatch) -> Synod:
+    monkeypatch.setenv("SYNOD_DIR", str(site))
     return synod
 
 
@@ -76,7 +78,7 @@ def get(url: str) -> str:
 
 def stored(operator) -> list:
     """Return all that a refused command might have left behind."""
-    query = "SELECT family, revision FROM definitions"
+    query = "SELECT family, revision FROM task_definitions"
     names = [each["service"] for each in operator("service", "list", "--json").json["services"]]
     ports = [each["port"] for each in operator("lb", "list", "--json").json["routes"]]
     definitions = operator("sql", query)
@@ -85,6 +87,7 @@ def stored(operator) -> list:
 
 
 def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tenant):
+    until(lambda: tenant("lb", "list", "--json").json["balancers"], "the balancer")
     [port] = free_ports(1)
     options = f"--image {IMAGE} --port 80 --expose {port} --count 2 -e WORD=one --healthy-after 3600"
     done = tenant("service", "create", "data-web", *options.split(), *SERVER)
