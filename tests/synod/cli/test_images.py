@@ -113,7 +113,7 @@ def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
         "service", "update", "crash", "--healthy-after", "0", "--stop-timeout", "1", "sleep", "600"
     )
     assert (done.code, done.out) == (0, "service crash: 1 of 1 tasks run crash:2\n"), done
-    assert operator("service", "rm", "crash", "--force").code == 0
+    assert operator("service", "rm", "crash", "--force", "--wait").code == 0
 
 
 def test_an_update_keeps_what_it_does_not_name(operator, ecs):
