@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
 
 from cluster import keys
 from cluster.fallback import Trust, best_fallback
@@ -52,36 +53,42 @@ async def last_completed(journal: Journal, view: ServiceView) -> str:
     return (await _best_earlier(journal, view, lambda one: one.task_definition != present)).task_definition
 
 
-async def _best_earlier(
-    journal: Journal, view: ServiceView, fits: Callable[[Deployment], bool]
-) -> Deployment:
+async def versions_of(journal: Journal, view: ServiceView) -> AsyncGenerator[tuple[Service, Rollout], None]:
+    """Yield a service's records from now backwards. Raises ``RevisionCompacted`` where history ends."""
     assert view.desired is not None
     where = (keys.service(view.cluster, view.name), keys.rollout(view.cluster, view.name))
     record, progress, changed_at = view.service, view.rollout, view.desired.revision
+    for _ in range(CHANGES_MAX):
+        yield record, progress
+        if changed_at <= 1:
+            return
+        # As it was when it was last changed: by then a deployment had got as far as it ever did.
+        service, rollout = (await journal.get_many(where, at=changed_at - 1)).records
+        if service is None or service.value is None:
+            return
+        record, changed_at = Service.unpack(service.value), service.mod
+        if record.status is ServiceStatus.INACTIVE:  # another service, which had this name before
+            return
+        progress = Rollout.unpack(rollout.value) if rollout is not None and rollout.value else Rollout()
+
+
+async def _best_earlier(
+    journal: Journal, view: ServiceView, fits: Callable[[Deployment], bool]
+) -> Deployment:
     why = f"service {view.name} never ran another version with healthy tasks"
     # Each deployment is judged as it was last seen: it may have failed after it was healthy.
     seen: dict[str, tuple[Deployment, DeploymentRollout | None]] = {}
-    for _ in range(CHANGES_MAX):
-        for deployment in filter(fits, record.deployments):
-            seen.setdefault(deployment.id, (deployment, progress.deployment(deployment.id)))
-        if good := best_fallback(seen.values(), view.service.desired_count, Trust.GOOD):
-            return good
-        if changed_at <= 1:
-            break
-        try:
-            # As it was when it was last changed: by then a deployment had got as far as it ever did.
-            service, rollout = (await journal.get_many(where, at=changed_at - 1)).records
-        except RevisionCompacted:
-            if retired := next(filter(fits, view.rollout.retired), None):
-                return retired
-            why = f"the history of service {view.name} is compacted"
-            break
-        if service is None or service.value is None:
-            break
-        record, changed_at = Service.unpack(service.value), service.mod
-        if record.status is ServiceStatus.INACTIVE:  # another service, which had this name before
-            break
-        progress = Rollout.unpack(rollout.value) if rollout is not None and rollout.value else Rollout()
+    try:
+        async with aclosing(versions_of(journal, view)) as versions:
+            async for record, progress in versions:
+                for deployment in filter(fits, record.deployments):
+                    seen.setdefault(deployment.id, (deployment, progress.deployment(deployment.id)))
+                if good := best_fallback(seen.values(), view.service.desired_count, Trust.GOOD):
+                    return good
+    except RevisionCompacted:
+        if retired := next(filter(fits, view.rollout.retired), None):
+            return retired
+        why = f"the history of service {view.name} is compacted"
     if best := best_fallback(seen.values(), view.service.desired_count):
         return best
     raise NothingEarlier(why)

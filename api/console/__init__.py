@@ -2,7 +2,7 @@
 
 The browser keeps a replica of one cluster as small rows, and asks for the difference between the revision
 that it has and the one that it wants. Following the present and travelling in time are that one request, and
-any API process can answer it. Changes go through the ECS API itself, but for a rollback.
+any API process can answer it. Changes go through the ECS API or ``api.commands``, but for a rollback.
 
 =============  ==============================================================
 ``routes``     the paths, and what a process keeps for them
@@ -15,10 +15,14 @@ any API process can answer it. Changes go through the ECS API itself, but for a 
 ``past``       the state at any revision
 ``timeline``   revisions and their times
 ``details``    what a page needs beyond rows
+``addresses``  where a service is reached (pure)
+``settings``   a task definition as lines, and how two differ (pure)
 ``jobs``       graphs, attempts and shares; ``job_rows`` (pure)
 ``rollback``   rolls a service back to the image digests that ran
 ``nodes``      the journal's nodes, commits and conflicts
 ``inside``     logs and usage, from agents
 ``terminal``   commands in containers; ``screen`` is what they show
 =============  ==============================================================
+
+``definitions`` and ``deployments`` serve task definitions and a service's history.
 """

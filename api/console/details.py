@@ -10,7 +10,7 @@ from functools import partial
 from api.auth.policy.charging import shown_families
 from api.auth.policy.needs import Need
 from api.auth.policy.principals import User
-from api.console import jobs, rows, why, wire
+from api.console import addresses, deployments, jobs, rows, settings, why, wire
 from api.console.alerts import Alerts
 from api.console.past import Past
 from api.console.rows import Json
@@ -36,7 +36,9 @@ TARGETS_MAX = 200
 ACTIONS = {
     "machines": ("UpdateContainerInstancesState",),
     "tasks": ("StopTask", "ExecuteCommand"),
-    "services": ("UpdateService",),
+    "services": ("UpdateService", "DeleteService"),
+    "jobs": ("StopTask",),
+    "schedules": ("UpdateSchedule", "DeleteSchedule"),
 }
 """What pages offer to those who may. The API decides again when it is done."""
 
@@ -50,7 +52,10 @@ async def session(alerts: Alerts, visit: Visit) -> Json:
         "user": visit.who.name,
         "region": visit.api.settings.region,
         "clusters": [
-            {"name": each.cluster, "mayRun": each.may_some("ecs:RunTask")}
+            {
+                "name": each.cluster,
+                "may": [it for it in ("RunTask", "CreateService") if each.may_some(f"ecs:{it}")],
+            }
             for each in viewers
             if visit.may(each.entry)
         ],
@@ -68,9 +73,9 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
         visit.require(viewer.in_state(state, kind, name))
         describe = partial(jobs.detail, now=visit.api.wall()) if kind == "jobs" else _DETAILS[kind]
         found = describe(state, viewer, name)
+        may = [it for it in ACTIONS.get(kind, ()) if visit.may(viewer.to_do(state, kind, name, it))]
     if found is None:
         raise wire.not_found(f"{kind[:-1]} {name} in cluster {viewer.cluster}")
-    may = [action for action in ACTIONS.get(kind, ()) if visit.may(viewer.on(kind, name, f"ecs:{action}"))]
     return {**found, "may": may}
 
 
@@ -85,20 +90,12 @@ def _service(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     view = state.service(viewer.cluster, name)
     if view is None:
         return None
-    deployments = []
-    for each in view.service.deployments:
-        rollout = view.rollout.deployment(each.id)
-        deployments.append(
-            {
-                "id": each.id,
-                "definition": each.task_definition,
-                "created": each.created_at,
-                "running": state.counts(viewer.cluster, started_by=each.id).running,
-                "failed": rollout.failed_tasks if rollout else 0,
-                "state": rollout.rollout_state.lower().replace("_", " ") if rollout else "in progress",
-            }
-        )
-    return {"deployments": deployments, "events": rows.events(view), "why": why.of_service(state, view)}
+    return {
+        "deployments": deployments.current(state, view),
+        "addresses": addresses.of_service(state, viewer, view),
+        "events": rows.events(view),
+        "why": why.of_service(state, view),
+    }
 
 
 def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
@@ -116,11 +113,12 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     containers = []
     for each in at.record.container_definitions if at else ():
         seen = reported.get(each.name)
+        command = shlex.join(overridden.get(each.name) or (each.command if is_open else ()))
         containers.append(
             {
                 "name": each.name,
                 "image": each.image,
-                "command": shlex.join(overridden.get(each.name) or (each.command if is_open else ())),
+                "command": settings.without_passwords(command),
                 "state": seen.last_status.lower() if seen else "pending",
                 "health": (seen.health_status or "").lower() if seen else "",
                 "ports": [

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import aclosing, suppress
+from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 import trio
@@ -11,7 +13,7 @@ from agent.client.ask import Agents
 from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway
 from agent.client.reach import AgentAway
-from agent.logs.lines import Wanted
+from agent.logs.lines import LINES_MAX, Wanted
 from agent.serve import usage as agents_usage
 from api.aws.errors import ApiError, invalid
 from api.console import wire
@@ -23,8 +25,7 @@ from cluster.records.logs import group_of
 from cluster.state import ClusterState, TaskView
 from journal.security.access import Access, find_access
 
-LINES_MAX = 500
-LINE_BYTES_MAX = 4_000
+PAGE_LINES = 500
 TASKS_MAX = 20
 """Whose usage one request asks for."""
 ASK_TIMEOUT_S = 3.0
@@ -47,7 +48,9 @@ def container_of(visit: Visit, state: ClusterState) -> tuple[TaskView, Container
 
 
 async def logs(past: Past, visit: Visit) -> Json:
-    """Return the newest lines of a container behind the place ``after``, and before the time ``until``."""
+    """Return the newest lines of a container between the places ``after`` and ``before``, up to the time
+    ``until``; with ``bulk``, as many as an agent sends at once. ``older``: there are more in that range.
+    """
     viewer = wire.viewer_of(visit)
     visit.require(viewer.to_look_for("tasks", wire.name(visit, "id")))
     async with past.at(wire.number(visit, "at")) as state:
@@ -56,17 +59,29 @@ async def logs(past: Past, visit: Visit) -> Json:
     after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
     try:
         [deleted_ms] = await Deletions(visit.api.journal).times_ms([container])
-        wanted = Wanted(after=after, since_ms=deleted_ms, until_ms=until, limit=LINES_MAX, newest=True)
+        wanted = Wanted(
+            after=after,
+            before=wire.number(visit, "before"),
+            since_ms=deleted_ms,
+            until_ms=until,
+            limit=LINES_MAX if wire.number(visit, "bulk") else PAGE_LINES,
+            newest=True,
+        )
         async with LogReader(ASK_TIMEOUT_S, access_of(visit)) as reader:
-            found = await reader.read(visit.api.live.state, view, container.name, wanted)
+            read = partial(reader.read, visit.api.live.state, view, container.name)
+            lines, has_older = (await read(wanted)).lines, False
+            if lines and lines[0].place > after:
+                has_older = bool((await read(replace(wanted, before=lines[0].place, limit=1))).lines)
     except LogsAway as error:
         raise ApiError("LogsAway", f"No logs: {error}.", status=HTTPStatus.BAD_GATEWAY) from None
-    lines = [{"time": line.at_ms / 1000, "text": _cut(line.data)} for line in found.lines]
-    return {"lines": lines, "next": found.lines[-1].end if found.lines else after}
-
-
-def _cut(data: bytes) -> str:
-    return data[:LINE_BYTES_MAX].decode("utf-8", "replace") + ("…" if len(data) > LINE_BYTES_MAX else "")
+    return {
+        "lines": [
+            {"place": line.place, "time": line.at_ms / 1000, "text": line.data.decode("utf-8", "replace")}
+            for line in lines
+        ],
+        "next": lines[-1].end if lines else after,
+        "older": has_older,
+    }
 
 
 async def usage(visit: Visit) -> Json:

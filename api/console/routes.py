@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from api.console import details, files, inside, jobs, rollback, wire
+from api.console import definitions, deployments, details, files, inside, jobs, rollback, wire
 from api.console.alerts import Alerts
 from api.console.changes import changes
 from api.console.nodes import Nodes, commits
@@ -41,6 +41,9 @@ def console_routes(journal: Journal, feed: SharedFeed, nursery: trio.Nursery) ->
         _route("GET", "timeline", marks),
         *(_route("GET", kind, partial(details.detail, past, kind)) for kind in KINDS),
         _route("GET or POST", "rollback", rollback.respond),
+        _route("GET", "deployments", partial(deployments.earlier, past)),
+        _route("GET", "definitions", partial(definitions.families, past)),
+        _route("GET", "definition", partial(definitions.definition, past)),
         _route("GET", "balancers", partial(details.balancers, past)),
         _route("GET", "attempts", partial(jobs.attempts, past)),
         _route("GET", "shares", partial(jobs.shares, past)),

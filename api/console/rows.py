@@ -190,6 +190,7 @@ def _service(state: ClusterState, cluster: str, name: str) -> Json | None:
     return {
         "id": name,
         "definition": service.task_definition,
+        "project": service.project,
         "daemon": not service.is_replica,
         "deleted": service.status is ServiceStatus.DRAINING,
         "wanted": desired,

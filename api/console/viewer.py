@@ -49,6 +49,13 @@ class Viewer(NamedTuple):
         """Return the need to see a row as ``state`` has it, which may be the past."""
         return self._of_team(self.on(kind, name), self._team(state, kind, name))
 
+    def to_do(self, state: ClusterState, kind: str, name: str, action: str) -> Need:
+        """Return the need for an action of ECS on a row; on a schedule, for one of Scheduler."""
+        if kind == "schedules":
+            arn = self.arns.arn("scheduler", f"schedule/default/{self.cluster}/{name}")
+            return self.need(f"scheduler:{action}", arn)
+        return self._of_team(self.on(kind, name, f"ecs:{action}"), self._team(state, kind, name))
+
     def to_look_for(self, kind: str, name: str) -> Need:
         """Return the need to look a row up. What is found needs ``on`` or ``in_state``."""
         return self._of_team(self.on(kind, name), next(iter(self.who.tenant_of(self.cluster)), ""))

@@ -1,34 +1,18 @@
-// The few things that people do. Each acts through the API, confirmed beside the command that does the same.
+// What people do to things that exist.
 
-import { clusterName, ecs, get, post, session } from "./api.js";
-import { h, redraw } from "./dom.js";
-import { count, messageOf, quoted, short } from "./format.js";
+import { href } from "./address.js";
+import { get, operate, post } from "./api.js";
+import { quoted, short } from "./format.js";
 import { machineName } from "./model.js";
-import { isLive } from "./replica.js";
-import { command, note, problem, quiet, synod } from "./widgets.js";
+import { definitionLink, synod } from "./widgets.js";
 
-/**
- * @typedef {Record<string, string>} Values
- * @typedef {object} Action
- * @property {string} verb
- * @property {string} subject
- * @property {string} effect
- * @property {string} operation
- * @property {Record<string, Props>} [fields] inputs by label
- * @property {() => Promise<string[]>} [suggest] for the first field, which is filled with the first of them
- * @property {(values: Values) => object} [params]
- * @property {(values: Values) => Promise<any>} [send] in place of the call of `operation`
- * @property {(values: Values) => string} line
- */
+/** @import {Action, Values} from "./dialog.js" */
 
-/** @typedef {{action: Action, values: Values, suggested: string[], trouble: string, isBusy: boolean}} Asked */
-
-/** @type {Asked | null} */
-let open = null;
 const DEFINITION = "Task definition";
 
 /** @param {Service} service @returns {Action[]} */
-export function serviceActions({ id, wanted, daemon }) {
+export function serviceActions({ id, wanted, daemon, deleted, definition }) {
+  if (deleted) return [];
   const common = { subject: id, operation: "UpdateService" };
   /** @type {Action} */
   const scale = {
@@ -61,11 +45,78 @@ export function serviceActions({ id, wanted, daemon }) {
         same = isSame ? definition : "";
         return [definition];
       },
+      aside: (values) =>
+        values[DEFINITION] &&
+        values[DEFINITION] !== definition &&
+        definitionLink(values[DEFINITION], `See what changes from ${definition}`, definition),
       send: (values) => post("rollback", { id, to: target(values) }),
       line: (values) => synod(`service rollback ${id}${target(values) && ` --to ${quoted(target(values))}`}`),
     },
+    {
+      verb: "Delete",
+      subject: id,
+      effect: "Its tasks are stopped. Its task definitions and volumes are kept.",
+      operation: "DeleteService",
+      params: () => ({ service: id, force: true }),
+      next: () => href("services"),
+      line: () => synod(`service rm ${id} --force`),
+    },
   ];
 }
+
+/** @param {Job} job @returns {Action[]} */
+export function jobActions({ id, state, placed, waiting }) {
+  /** @param {string} verb @param {string} operation @param {string} effect @returns {Action} */
+  const action = (verb, operation, effect) => ({
+    verb,
+    subject: short(id),
+    effect,
+    operation: "StopTask",
+    send: () => operate(operation, { job: id }),
+    line: () => synod(`job ${verb.toLowerCase()} ${quoted(id)}`),
+  });
+  /** @type {Action} */
+  const unqueue = {
+    verb: "Unqueue",
+    subject: short(id),
+    effect: "No more of its tasks start. Those that were placed keep running.",
+    operation: "StopTask",
+    send: async () => {
+      const { missing } = (await operate("DequeueRuns", { runs: [id] })).result;
+      if (missing[id]) throw new Error(missing[id]);
+    },
+    next: () => (placed ? href("jobs") : ""),
+    line: () => synod(`unqueue ${quoted(id)}`),
+  };
+  if (placed) return [unqueue];
+  if (state === "waiting" || state === "running")
+    return [
+      ...(waiting ? [unqueue] : []),
+      action("Cancel", "CancelJob", "Its tasks are stopped, and no others start."),
+    ];
+  return state === "succeeded" ? [] : [action("Retry", "RetryJob", "What has not succeeded runs again.")];
+}
+
+/** @param {Schedule} schedule @returns {Action[]} */
+export const scheduleActions = ({ id, enabled }) => [
+  {
+    verb: enabled ? "Pause" : "Resume",
+    subject: id,
+    effect: enabled ? "It starts nothing until it is resumed." : "It starts runs again when they are due.",
+    operation: "UpdateSchedule",
+    send: () => operate("EnableSchedule", { name: id, enabled: !enabled }),
+    line: () => synod(`cron ${enabled ? "pause" : "resume"} ${id}`),
+  },
+  {
+    verb: "Delete",
+    subject: id,
+    effect: "Tasks that it started keep running.",
+    operation: "DeleteSchedule",
+    send: () => operate("DeleteSchedule", { name: id }),
+    next: () => href("schedules"),
+    line: () => synod(`cron rm ${id}`),
+  },
+];
 
 /** @param {Task} task @returns {Action} */
 export const stopAction = ({ id, ofService }) => ({
@@ -88,119 +139,3 @@ export const drainAction = ({ id, draining }) => ({
   params: () => ({ containerInstances: [id], status: draining ? "ACTIVE" : "DRAINING" }),
   line: () => synod(`instance ${draining ? "activate" : "drain"} ${short(id)}`),
 });
-
-/** @type {Action} */
-const RUN = {
-  verb: "Run",
-  subject: "tasks",
-  effect: "They run once, wherever there is capacity now.",
-  operation: "RunTask",
-  fields: { [DEFINITION]: {}, Tasks: { type: "number", min: 1, max: 10, value: 1 } },
-  suggest: async () => (await ecs("ListTaskDefinitionFamilies", { status: "ACTIVE" })).families,
-  params: (values) => ({
-    taskDefinition: values[DEFINITION],
-    count: Number(values.Tasks),
-    startedBy: "console",
-  }),
-  line: (values) =>
-    `aws ecs run-task --cluster ${quoted(clusterName())} --task-definition ${quoted(values[DEFINITION])} --count ${quoted(values.Tasks)}`,
-};
-
-export const runButton = () =>
-  session.known?.clusters.some(({ name, mayRun }) => mayRun && name === clusterName()) &&
-  buttons([RUN], [RUN.operation]);
-
-/** The past cannot be changed. @param {Action[]} actions @param {string[]} [may] operations */
-export const buttons = (actions, may = []) =>
-  actions.map(
-    (action) =>
-      isLive() && may.includes(action.operation) && h("button", { onclick: () => ask(action) }, action.verb),
-  );
-
-/** @param {Action} action */
-async function ask(action) {
-  const fields = Object.entries(action.fields ?? {});
-  const values = Object.fromEntries(fields.map(([label, { value }]) => [label, String(value ?? "")]));
-  const asked = (open = { action, values, suggested: [""], trouble: "", isBusy: false });
-  if (!action.suggest) return;
-  try {
-    asked.suggested = await action.suggest();
-    values[fields[0][0]] ||= asked.suggested[0] ?? "";
-  } catch (error) {
-    asked.trouble = messageOf(error);
-  }
-  redraw();
-}
-
-export function closeDialog() {
-  document.querySelector("dialog")?.close(); // which gives the focus back
-  open = null;
-}
-
-/** @param {Asked} asked */
-async function perform(asked) {
-  const { action, values } = asked;
-  asked.isBusy = true;
-  try {
-    const params = { cluster: clusterName(), ...action.params?.(values) };
-    const said = await (action.send ? action.send(values) : ecs(action.operation, params));
-    const [failure] = said.failures ?? [];
-    const started = said.tasks ? `${count(said.tasks.length, "task")} started. ` : "";
-    if (failure) throw new Error(`${started}Refused: ${failure.detail || failure.reason}`);
-    if (open === asked) closeDialog();
-  } catch (error) {
-    asked.trouble = messageOf(error);
-  }
-  asked.isBusy = false;
-  redraw();
-}
-
-export function dialog() {
-  const asked = open;
-  if (!asked) return null;
-  const { action, values } = asked;
-  const fields = Object.entries(action.fields ?? {}).map(([label, props], place) =>
-    h(
-      "label",
-      null,
-      label,
-      h("input", {
-        ...props,
-        required: true,
-        list: place === 0 && action.suggest && "suggested",
-        value: values[label],
-        oninput: (event) => (values[label] = event.target.value),
-      }),
-    ),
-  );
-  /** @param {SubmitEvent} event */
-  const onsubmit = (event) => {
-    event.preventDefault();
-    if (!asked.isBusy) perform(asked);
-  };
-  const drawn = (/** @type {HTMLDialogElement} */ box) => box.open || box.showModal();
-  return h(
-    "dialog",
-    { "aria-labelledby": "asked", oncancel: closeDialog, drawn },
-    h(
-      "form.stack",
-      { onsubmit },
-      h("h2", { id: "asked" }, `${action.verb} ${action.subject}`),
-      note(action.effect),
-      fields,
-      h(
-        "datalist",
-        { id: "suggested" },
-        asked.suggested.map((value) => h("option", { value })),
-      ),
-      h("div", null, quiet("The same on the command line"), command(action.line(values))),
-      problem(asked.trouble),
-      h(
-        "div.buttons",
-        null,
-        h("button", { type: "button", onclick: closeDialog }, "Cancel"),
-        h("button.primary", { "aria-disabled": asked.isBusy }, action.verb),
-      ),
-    ),
-  );
-}

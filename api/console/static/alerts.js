@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { duration } from "./format.js";
 import { isLive, replica } from "./replica.js";
 import { repeated } from "./watch.js";
+import { withCode } from "./widgets.js";
 
 const SESSION_MS = 2000;
 
@@ -43,14 +44,9 @@ export function staleBanner() {
   );
 }
 
-/** Text between backticks is a command. */
 export const warnings = () =>
   isLive() &&
   !staleness() &&
   session.known?.warnings?.map((text) =>
-    h(
-      "p.problem.notice",
-      { key: text, role: "status" },
-      text.split("`").map((part, place) => (place % 2 ? h("code", null, part) : part)),
-    ),
+    h("p.problem.notice", { key: text, role: "status" }, withCode(text)),
   );

@@ -5,6 +5,7 @@ import { redraw } from "./dom.js";
 import { signed } from "./signing.js";
 
 const DATA = "/_synod/console/";
+const COMMANDS = "/_synod/commands/synod/";
 const NOT_KNOWN = /^(MissingAuthenticationToken|UnrecognizedClient|InvalidSignature|IncompleteSignature)/;
 const SKEW_IGNORED_MS = 10_000;
 /** A process that is paused or cut off never closes its connections. */
@@ -50,8 +51,11 @@ async function send(request, service, options, mayRepeat = true) {
     session.mustSignIn = true;
     redraw();
   }
-  throw new Error(said.message ?? `The API process responded with status ${response.status}.`);
+  throw new Error(refusal(said) || `The API process responded with status ${response.status}.`);
 }
+
+/** @param {{message?: string, hint?: string}} error */
+const refusal = ({ message, hint }) => [message, hint].filter(Boolean).join("\n");
 
 /** @param {AbortSignal | undefined} signal @param {number} ms */
 const within = (signal, ms) => AbortSignal.any([AbortSignal.timeout(ms), ...(signal ? [signal] : [])]);
@@ -99,6 +103,25 @@ export async function getChanges(params, signal) {
   const last = found.pop();
   if (!last?.end) throw new Error(last?.message ?? SILENT);
   return [found[0], found.slice(1)];
+}
+
+/**
+ * Call an operation of the command line in this cluster. Return its result, with what it sent on the way.
+ * @param {string} operation @param {object} params
+ * @returns {Promise<{result: any, notes: string[], parts: any[]}>}
+ */
+export async function operate(operation, params) {
+  const body = JSON.stringify({ cluster: clusterName(), ...params });
+  const response = await send(
+    { method: "POST", path: COMMANDS + operation, query: "", body, headers: {} },
+    "synod",
+  );
+  const text = await response.text().catch(() => "");
+  const lines = text.split("\n").flatMap((line) => (line ? JSON.parse(line) : []));
+  const last = lines.at(-1) ?? {};
+  if (!("result" in last)) throw new Error(refusal(last) || SILENT);
+  const all = (/** @type {string} */ kind) => lines.flatMap((line) => line[kind] ?? []);
+  return { result: last.result, notes: all("note"), parts: all("part") };
 }
 
 /** Call the ECS API, as aws-cli would. @param {string} operation @param {object} params */

@@ -1,13 +1,16 @@
-// Tables that filter as one types. However many rows there are, one page of them is in the document.
+// Tables that filter as one types, and sort by a column. However many rows there are, one page of them is in the document.
 
 import { amend, here } from "./address.js";
 import { h, kept } from "./dom.js";
 import { number } from "./format.js";
+import { natural } from "./model.js";
 import { note, quiet } from "./widgets.js";
 
 const PAGE_ROWS = 25;
 /** The last search of each list: one more letter only narrows it. @type {WeakMap<object, {query: string, found: any[]}>} */
 const searches = new WeakMap();
+/** The last order of each list. @type {WeakMap<object, {by?: string, rows: any[]}>} */
+const sorts = new WeakMap();
 
 /**
  * Return the rows that have each word in one of their texts.
@@ -27,9 +30,52 @@ export function matching(all, query, textsOf) {
   return found;
 }
 
+/** @param {Child} child @returns {string} */
+function textOf(child) {
+  if (Array.isArray(child)) return child.map(textOf).join("");
+  return child && typeof child === "object" ? textOf(child.children) : String(child || "");
+}
+
+/** @template T @param {Column<T>} column */
+const orderOf = ([, cell, classes, order]) =>
+  order ?? (classes?.includes("number") ? undefined : (/** @type {T} */ row) => textOf(cell(row)));
+
+/** The address says how a table is sorted: `sort=tasks.CPU.descending`. @param {string} label */
+function sorting(label) {
+  const [table, name, direction] = here.query.sort?.split(".") ?? [];
+  return table === label ? { name, direction } : {};
+}
+
+/** @template T @param {string} label @param {T[]} all @param {Column<T>[]} columns @returns {T[]} */
+function sorted(label, all, columns) {
+  const { name, direction } = sorting(label);
+  const column = columns.find(([title]) => title === name);
+  const order = column && orderOf(column);
+  if (!order) return all;
+  const last = sorts.get(all);
+  if (last && last.by === here.query.sort) return last.rows;
+  const sign = direction === "descending" ? -1 : 1;
+  const rows = all
+    .map((row) => ({ row, by: order(row) }))
+    .sort(({ by: a }, { by: b }) => sign * (typeof a === "number" ? a - Number(b) : natural(a, String(b))))
+    .map(({ row }) => row);
+  sorts.set(all, { by: here.query.sort, rows });
+  return rows;
+}
+
+/** Clicks sort up, down, and as at first. @template T @param {string} label @param {Column<T>} column */
+function heading(label, column, isSortable = false) {
+  const [name, , classes] = column;
+  if (!isSortable || !name || !orderOf(column)) return h("th", { scope: "col", class: classes }, name);
+  const direction = sorting(label).name === name && sorting(label).direction;
+  const next = direction ? direction === "ascending" && "descending" : "ascending";
+  const onclick = () => amend({ sort: next ? `${label}.${name}.${next}` : "" });
+  return h("th", { scope: "col", class: classes, "aria-sort": direction }, h("button", { onclick }, name));
+}
+
 /** @template {object} T @param {string} label @param {T[]} some @param {Column<T>[]} columns */
-export function table(label, some, columns) {
-  const head = columns.map(([name, , classes]) => h("th", { scope: "col", class: classes }, name));
+export function table(label, some, columns, isSortable = false) {
+  const head = columns.map((column) => heading(label, column, isSortable));
   const body = some.map((row) =>
     h(
       "tr",
@@ -87,9 +133,13 @@ export function filter(label, found, all) {
 
 /** @template {object} T @param {string} label @param {T[]} found @param {Column<T>[]} columns */
 export function pagedTable(label, found, columns, size = PAGE_ROWS) {
-  const [some, pager] = paged(`${label} ${filterWords()}`, found, size);
+  const [some, pager] = paged(
+    `${label} ${filterWords()} ${here.query.sort}`,
+    sorted(label, found, columns),
+    size,
+  );
   return [
-    some.length ? table(label, some, columns) : note(filterWords() ? "Nothing matches." : "None."),
+    some.length ? table(label, some, columns, true) : note(filterWords() ? "Nothing matches." : "None."),
     pager,
   ];
 }

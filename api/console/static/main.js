@@ -1,13 +1,14 @@
 // The frame around every page, and which page the address means.
 
-import { closeDialog, dialog } from "./actions.js";
-import { here, href, readAddress } from "./address.js";
+import { closeDialog, dialog } from "./dialog.js";
+import { amend, here, href, readAddress } from "./address.js";
 import { followSession, staleBanner, staleness, warnings } from "./alerts.js";
 import { clusterName, session } from "./api.js";
 import { h, kept, mount, redraw } from "./dom.js";
 import { clock, short } from "./format.js";
 import { balancerPage, balancersPage } from "./pages/balancers.js";
 import { clusterPage } from "./pages/cluster.js";
+import { definitionPage, definitionsPage } from "./pages/definitions.js";
 import { jobPage, jobsPage } from "./pages/jobs.js";
 import { journalPage } from "./pages/journal.js";
 import { machinePage, machinesPage } from "./pages/machines.js";
@@ -16,17 +17,18 @@ import { servicePage, servicesPage } from "./pages/services.js";
 import { signInPage, takeKeysFromAddress } from "./pages/signin.js";
 import { taskPage, tasksPage } from "./pages/tasks.js";
 import { teamsPage } from "./pages/teams.js";
-import { follow, hasArrived, isLive, moment, replica, wake } from "./replica.js";
+import { follow, hasArrived, isLive, moment, replica, rows, wake } from "./replica.js";
 import { search } from "./search.js";
 import { hasKeys, signOut } from "./signing.js";
 import { timebar } from "./timebar.js";
-import { note, problem, quiet, select, title } from "./widgets.js";
+import { link, note, problem, quiet, select, title } from "./widgets.js";
 
 /** @type {{name: string, all: () => Child, one?: (id: string) => Child, needs?: "journal" | "balancers"}[]} */
 const SECTIONS = [
   { name: "Cluster", all: clusterPage },
   { name: "Services", all: servicesPage, one: servicePage },
   { name: "Tasks", all: tasksPage, one: taskPage },
+  { name: "Definitions", all: definitionsPage, one: definitionPage },
   { name: "Machines", all: machinesPage, one: machinePage },
   { name: "Jobs", all: jobsPage, one: jobPage },
   { name: "Schedules", all: schedulesPage, one: schedulePage },
@@ -36,6 +38,7 @@ const SECTIONS = [
 ];
 
 const SLOW_MS = 500;
+const CANDIDATES_MAX = 20;
 
 const sections = () => SECTIONS.filter(({ needs }) => !needs || session.known?.[needs]);
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
@@ -86,7 +89,32 @@ function page() {
     );
   if (replica.head?.cluster !== clusterName())
     return h("div.page", null, !replica.trouble && note("Loading…"));
-  return here.id && section.one ? section.one(here.id) : section.all();
+  if (!here.id || !section.one) return section.all();
+  const ids = candidates();
+  if (ids.length > 1)
+    return h(
+      "div.page",
+      null,
+      title("Which one?", `${ids.length} ${here.section} begin with ${here.id}`),
+      h(
+        "ul",
+        null,
+        ids.slice(0, CANDIDATES_MAX).map((id) => h("li", null, link(here.section, id, id))),
+      ),
+    );
+  if (ids.length) {
+    here.id = ids[0];
+    amend({});
+  }
+  return section.one(here.id);
+}
+
+/** As on the command line, the start of an id will do. Return the ids that the address only begins. */
+function candidates() {
+  const { section, id } = here;
+  if ((section !== "tasks" && section !== "machines" && section !== "jobs") || rows[section].has(id))
+    return [];
+  return [...rows[section].keys()].filter((each) => each.startsWith(id));
 }
 
 function banner() {

@@ -6,7 +6,7 @@ import { derived, moment, rows } from "./replica.js";
 const HUES = [165, 250, 70, 305, 15, 130, 210, 345, 100, 275, 40, 190];
 const HISTORY_S = 3600;
 const HISTORY_STEPS = 90;
-const natural = new Intl.Collator("en", { numeric: true }).compare;
+export const natural = new Intl.Collator("en", { numeric: true }).compare;
 /** @type {Map<string, number>} */
 const hues = new Map();
 

@@ -4,7 +4,8 @@ import { href } from "./address.js";
 import { h } from "./dom.js";
 import { short } from "./format.js";
 import { matching } from "./lists.js";
-import { machineName, machines, schedules, services, tasks } from "./model.js";
+import { jobs, machineName, machines, schedules, services, tasks } from "./model.js";
+import { jobTexts } from "./pages/jobs.js";
 import { machineTexts } from "./pages/machines.js";
 import { scheduleTexts } from "./pages/schedules.js";
 import { serviceTexts } from "./pages/services.js";
@@ -26,6 +27,7 @@ const some = (kind, all, textsOf, nameOf) =>
 const results = () => [
   ...some("service", services(), serviceTexts, ({ id }) => id),
   ...some("machine", machines(), machineTexts, ({ id }) => machineName(id)),
+  ...some("job", jobs(), jobTexts, ({ id }) => short(id)),
   ...some("schedule", schedules(), scheduleTexts, ({ id }) => id),
   ...some("task", tasks(), taskTexts, ({ id, name }) => `${name} ${short(id)}`),
 ];
@@ -63,7 +65,7 @@ export function search() {
       id: "search",
       role: "combobox",
       autocomplete: "off",
-      placeholder: "Find a service, task, machine",
+      placeholder: "Find a service, task, job",
       "aria-label": "Find",
       "aria-expanded": String(isOpen),
       "aria-controls": "found",

@@ -2,11 +2,13 @@
 
 import { get, post } from "./api.js";
 import { h, kept, redraw } from "./dom.js";
+import { styled } from "./escapes.js";
 import { messageOf, quoted, short } from "./format.js";
-import { pause } from "./replica.js";
-import { command, section, stickToEnd, synod } from "./widgets.js";
+import { isLive, pause } from "./replica.js";
+import { command, note, section, stickToEnd, synod } from "./widgets.js";
 
 const FRAME_MS = 50;
+const IS_APPLE = /Mac|iP/.test(navigator.platform);
 /** As TERM=linux has them. @type {Record<string, string | undefined>} */
 const KEYS = {
   Enter: "\r",
@@ -78,23 +80,38 @@ class Session {
   }
 }
 
+/** Return the key that is pressed with Alt as Meta, if one is. @param {KeyboardEvent} event */
+function withMeta({ key, code }) {
+  if (key === "Backspace") return KEYS.Backspace;
+  const isAscii = /^[ -~]$/.test(key);
+  if (!IS_APPLE) return isAscii ? key : undefined;
+  return isAscii ? undefined : /^Key(.)$/.exec(code)?.[1].toLowerCase(); // Option also types @ and |
+}
+
 /** Return what a key sends, unless it is plain text or the browser's. @param {KeyboardEvent} event */
-function sequenceOf({ key, ctrlKey, altKey, shiftKey, metaKey, isComposing }, applicationKeys = false) {
+function sequenceOf(event, applicationKeys = false) {
+  const { key, ctrlKey, altKey, shiftKey, metaKey, isComposing } = event;
   if (metaKey || isComposing || (shiftKey && (ctrlKey || key === "Tab" || key === "Insert")))
     return undefined;
   if (ctrlKey && !altKey && /^[a-uw-z[\\\]]$/.test(key)) return String.fromCharCode(key.charCodeAt(0) & 0x1f);
+  if (altKey && !ctrlKey && withMeta(event)) return `\x1b${withMeta(event)}`;
   return ARROWS[key] ? `\x1b${applicationKeys ? "O" : "["}${ARROWS[key]}` : KEYS[key];
 }
 
-/** @param {string} name */
-function colour(name) {
-  if (name === "default") return "";
-  return /^[0-9a-f]{6}$/.test(name) ? `#${name}` : `var(--${name.replace("bright", "")})`;
-}
+/** @typedef {{key: string, session: Session, where: Params, line: string, stop: AbortController}} Opened */
+/** @typedef {{line: string, count: number, opened?: Opened}} Shell */
 
-/** @param {string} key @param {Params} where @param {string} line */
-function screen(key, where, line) {
-  const { session, signal } = kept(key, (signal) => ({ session: new Session(), signal }));
+/** Return a task's shell, which lasts while its page is open, whatever moment that shows. @param {string} id */
+export const shellOf = (id) =>
+  kept(`shell ${id}`, (signal) => {
+    /** @type {Shell} */
+    const shell = { line: "sh", count: 0 };
+    signal.addEventListener("abort", () => shell.opened?.stop.abort());
+    return shell;
+  });
+
+/** @param {Opened} opened */
+function screen({ key, session, where, line, stop: { signal } }) {
   /** @param {{target: HTMLInputElement, isComposing?: boolean}} event */
   function oninput({ target, isComposing }) {
     if (isComposing) return;
@@ -120,15 +137,7 @@ function screen(key, where, line) {
       keys.focus();
     } else if (session.columns !== before) session.type("");
   }
-  const lines = (session.screen?.lines ?? []).map((runs) =>
-    h(
-      "div",
-      null,
-      runs.map(([text, front, back, styles]) =>
-        h("span", { class: styles, style: { "--front": colour(front), "--back": colour(back) } }, text),
-      ),
-    ),
-  );
+  const lines = (session.screen?.lines ?? []).map((runs) => h("div", null, runs.map(styled)));
   const onclick = () => getSelection()?.isCollapsed && document.getElementById("keys")?.focus();
   return [
     h(
@@ -154,30 +163,39 @@ function screen(key, where, line) {
   ];
 }
 
-/** @param {Task} task @param {string} container */
-export function terminal({ id }, container) {
-  const key = `terminal ${id} ${container}`;
-  const state = kept(key, () => ({ line: "sh", opened: 0 }));
+/** @param {Shell} shell @param {string} id @param {string} container @param {boolean} mayExec */
+export function terminal(shell, id, container, mayExec) {
+  const { opened } = shell;
+  if (opened && !isLive())
+    return section(
+      "Terminal",
+      null,
+      note(opened.session.ended || "It is still open. Go back to Live to use it."),
+    );
+  if (!opened && !mayExec) return null;
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
     event.preventDefault();
-    state.opened++;
+    opened?.stop.abort();
+    const [key, where] = [`terminal ${++shell.count}`, { id, container }];
+    shell.opened = { key, where, line: shell.line, session: new Session(), stop: new AbortController() };
   };
   return section(
     "Terminal",
-    null,
-    h(
-      "form.filter",
-      { onsubmit },
-      h("input", {
-        "aria-label": "Command",
-        required: true,
-        value: state.line,
-        oninput: (event) => (state.line = event.target.value),
-      }),
-      h("button", null, "Exec"),
-    ),
-    state.opened > 0 && screen(`${key} ${state.opened}`, { id, container }, state.line),
-    command(`${synod(`exec ${short(id)} --container ${quoted(container)}`)} -- ${state.line}`),
+    opened && opened.where.container !== container && `in ${opened.where.container}`,
+    mayExec &&
+      h(
+        "form.filter",
+        { onsubmit },
+        h("input", {
+          "aria-label": "Command",
+          required: true,
+          value: shell.line,
+          oninput: (event) => (shell.line = event.target.value),
+        }),
+        h("button", null, "Exec"),
+      ),
+    opened && screen(opened),
+    command(`${synod(`exec ${short(id)} --container ${quoted(container)}`)} -- ${shell.line}`),
   );
 }

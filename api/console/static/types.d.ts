@@ -37,6 +37,8 @@ interface Task extends Amounts, Health {
 }
 interface Service extends Health {
   id: string;
+  /** Its Compose project, if it has one. */
+  project: string;
   definition: string;
   daemon: boolean;
   deleted: boolean;
@@ -154,6 +156,26 @@ type Deployment = {
   failed: number;
   state: string;
 };
+/** At a balancer, or at a port of a task. */
+type Address = {
+  protocol: string;
+  host: string;
+  port: number;
+  path: string;
+  balancer?: string;
+  served?: boolean;
+  states?: [string, number][];
+  task?: string;
+};
+type Definition = { id: string; state: string; created: number | null; images: string[] };
+type Setting = {
+  container: string;
+  name: string;
+  value: string | null;
+  was: string | null;
+  changed: boolean;
+};
+type LogLine = Said & { place: number };
 type ScheduledRun = { time: number; state: string; ended: number | null; reason: string; task: string };
 type Target = { address: string; cluster: string; task: string; state: string; reason: string };
 type Route = { listener: string; when: string; action: string; groups: string[] };
@@ -172,7 +194,7 @@ interface Answers {
   session: {
     user: string;
     region: string;
-    clusters: { name: string; mayRun: boolean }[];
+    clusters: { name: string; may: string[] }[];
     journal: boolean;
     balancers: boolean;
     /** Present while the journal is unreachable; null if it never answered. */
@@ -181,7 +203,16 @@ interface Answers {
   };
   timeline: { marks: [revision: number, time: number][] };
   machines: { may: string[]; address: string; attributes: [string, string][] };
-  services: { may: string[]; why: Why | null; events: Said[]; deployments: Deployment[] };
+  services: {
+    may: string[];
+    why: Why | null;
+    events: Said[];
+    deployments: Deployment[];
+    addresses: Address[];
+  };
+  deployments: { deployments: Deployment[]; compacted: boolean };
+  definitions: { families: Definition[]; more: boolean };
+  definition: Definition & { against: string | null; settings: Setting[]; revisions: Definition[] };
   tasks: {
     may: string[];
     why: Why | null;
@@ -190,10 +221,16 @@ interface Answers {
     startedBy: string;
     tags: [string, string][];
   };
-  jobs: { why: Why | null; steps: JobStep[] };
+  jobs: { may: string[]; why: Why | null; steps: JobStep[] };
   attempts: { attempts: JobAttempt[]; more: boolean };
   shares: { teams: Standing[]; waiting: Turn[] };
-  schedules: { next: number | null; overlap: string; description: string; runs: ScheduledRun[] };
+  schedules: {
+    may: string[];
+    next: number | null;
+    overlap: string;
+    description: string;
+    runs: ScheduledRun[];
+  };
   rollback: { definition: string; isSame: boolean };
   balancers: {
     balancers: ({ id: string; type: string; routes: Route[] } & Health)[];
@@ -205,7 +242,7 @@ interface Answers {
   teams: { all: boolean; users: User[] };
   nodes: { time: number; nodes: JournalNode[]; conflicts: Conflict[] };
   commits: { commits: Commit[] };
-  logs: { lines: Said[]; next: number };
+  logs: { lines: LogLine[]; next: number; older: boolean };
   usage: { tasks: Record<string, { time: number; cpuSeconds: number; memoryBytes: number }> };
   "terminal/open": { terminal: string };
   "terminal/screen": { lines: StyledText[][]; applicationKeys: boolean; version: number; ended: string };
@@ -233,5 +270,10 @@ interface Props {
   onscroll?: (event: Event & { target: HTMLElement }) => void;
   [attribute: string]: unknown;
 }
-/** A minor column is left out on a phone. */
-type Column<T> = [title: string, cell: (row: T) => Child, classes?: "minor" | "number" | "number minor"];
+/** A minor column is left out on a phone. Without `order`, a column sorts by its text, unless it is a number. */
+type Column<T> = [
+  title: string,
+  cell: (row: T) => Child,
+  classes?: "" | "minor" | "number" | "number minor",
+  order?: (row: T) => string | number,
+];

@@ -3,14 +3,14 @@
 import { href } from "./address.js";
 import { clusterName } from "./api.js";
 import { h, kept } from "./dom.js";
-import { clock, duration, quoted, short } from "./format.js";
+import { clock, duration, number, quoted, short } from "./format.js";
 import { hue, machineName } from "./model.js";
 import { isLive, moment, rows } from "./replica.js";
 
 const TONES = {
   good: "running,steady,serving,active,healthy,succeeded,completed,leader,follower,enabled".split(","),
   bad: "failed,failing,waiting,away,unhealthy,degraded,down,dead,not serving".split(","),
-  off: "stopped,paused,skipped,unused,unknown".split(","),
+  off: "stopped,replaced,inactive,paused,skipped,unused,unknown".split(","),
 };
 /** @param {string} state */
 export const isBad = (state) => TONES.bad.includes(state);
@@ -21,14 +21,23 @@ export const link = (section, id, text = short(id)) => h("a", { href: href(secti
 export const taskLink = (id) => h("code", null, rows.tasks.has(id) ? link("tasks", id) : short(id));
 /** @param {string} id */
 export const machineLink = (id) => link("machines", id, machineName(id));
+/** @param {string} name such as `web:2` @param {Child} [text] @param {string} [against] another definition */
+export function definitionLink(name, text = name, against = "") {
+  const [family, revision] = name.split(":");
+  if (!/^[\w-]+$/.test(family)) return text;
+  return h("a", { href: href("definitions", family, { revision, against }) }, text);
+}
 /** @param {string} name */
 export const swatch = (name) => h("i.swatch", { style: hue(name) });
 /** @param {Child[]} text */
 export const quiet = (...text) => h("span.quiet", null, text);
 /** @param {Child[]} text */
 export const note = (...text) => h("p.quiet", null, text);
+/** Text between backticks is a command. @param {string} text */
+export const withCode = (text) =>
+  text.split("`").map((part, place) => (place % 2 ? h("code", null, part) : part));
 /** @param {string} text */
-export const problem = (text) => text && h("p.problem", { role: "alert" }, text);
+export const problem = (text) => text && h("p.problem", { role: "alert" }, withCode(text));
 /** @param {number} time */
 export const ago = (time) => h("span.unbroken", { title: clock(time) }, `${duration(moment() - time)} ago`);
 /** @param {number} share @param {string} [state] of what is measured */
@@ -47,6 +56,15 @@ export function badge(state, text = state) {
   const tone = Object.entries(TONES).find(([, states]) => states.includes(state));
   return h("span.badge", { class: tone?.[0] }, text);
 }
+
+/** What no balancer checks any more is shown as last seen. @param {boolean} isChecked @param {string} state */
+export const targetBadge = (isChecked, state, text = state) =>
+  isChecked || state !== "healthy" ? badge(state, text) : badge("unknown", `${text} when last checked`);
+/** @param {boolean} isChecked @param {[string, number][]} states */
+export const targetCounts = (isChecked, states) =>
+  states.length
+    ? states.map(([state, some]) => [targetBadge(isChecked, state, `${number(some)} ${state}`), " "])
+    : badge("down", "no targets");
 
 /** @param {Child} name @param {Child} [remark] @param {Child[]} actions */
 export const title = (name, remark, ...actions) =>

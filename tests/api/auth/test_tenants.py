@@ -212,6 +212,24 @@ async def test_a_tenant_sees_and_touches_nothing_of_others(tmp_path, autojump_cl
         assert not found, "\n".join(sorted(found))
 
 
+async def test_the_console_shows_a_tenant_its_own_definitions_and_not_another_tenants(
+    tmp_path, autojump_clock
+):
+    async with shared_cluster(tmp_path) as it:
+
+        async def said(path):
+            request = AWSRequest("GET", f"http://api.example/_synod/console/{path}&cluster={CLUSTER}")
+            return await read(await it.app.respond(signed_by("data", "synod", request)))
+
+        await it.define("zebra-secret")
+        await it.define("data-own")
+        listed = await said("definitions?a=1")
+        assert "data-own:1" in listed and "zebra" not in listed
+        assert '"settings"' in await said("definition?id=data-own")
+        for query in ("id=zebra-secret", "against=zebra-secret&id=data-own"):
+            assert "no such task definition" in await said(f"definition?{query}")
+
+
 async def test_planted_holes_are_caught(tmp_path, autojump_clock, monkeypatch):
     async with shared_cluster(tmp_path) as it:
         work = await work_of(it, "zebra", "zebra")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import time
 from configparser import ConfigParser
@@ -83,9 +84,9 @@ def test_tasks_appear_as_tiles_to_scale_and_can_be_run_and_stopped(me, stage):
 
 
 def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
-    def settles_at(definition):
+    def settles_at(definition, *earlier):
         expect(me.the("table", "deployments").locator("tbody tr")).to_have_text(
-            [re.compile(f"^{definition}completed")]
+            [re.compile(f"^{definition}completed"), *(re.compile(f"^{it}replaced") for it in earlier)]
         )
 
     def deployment():
@@ -95,11 +96,18 @@ def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
     stage.serve("shop", 0)
     me.open("services/shop")
     settles_at("shop:1")
-    stage.define("shop")
+    variables = {"NOTE": MARKUP, "DB_PASSWORD": "hunter2"}
+    stage.define("shop", environment=[{"name": name, "value": value} for name, value in variables.items()])
     stage.ecs.update_service(service="shop", taskDefinition="shop:2")
-    settles_at("shop:2")
+    settles_at("shop:2", "shop:1")
+    me.the("link", "from shop:1").click()
+    expect(me.the("table", "changes").locator("ins")).to_have_text([MARKUP, "(hidden)"])
+    expect(me.the("table", "Container main")).to_contain_text("exec sleep 900")
+    check_fit_and_axe(me, 1280)
+    me.the("link", "Definitions").click()
+    me.the("table", "definitions").get_by_role("link", name="shop", exact=True).click()
     me.does("Roll back", "synod service rollback shop --to shop:1")
-    settles_at("shop:1")
+    settles_at("shop:1", "shop:2", "shop:1")
     before = deployment()
     me.does("Redeploy", "synod service restart shop")
     assert deployment() != before
@@ -107,6 +115,9 @@ def test_a_service_is_scaled_rolled_back_and_redeployed(me, stage):
     me.sees("1 of 1 wanted")
     me.open("journal?q=shop")
     me.sees("boss: service shop")
+    me.open("services/shop")
+    me.does("Delete", "synod service rm shop --force")
+    expect(me.the("table", "services")).not_to_contain_text("shop")
 
 
 def test_what_waits_says_why_and_what_would_help(me, stage):
@@ -175,6 +186,50 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
         me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
 
 
+def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, stage):
+    last = r"\033[?25l\033(B\033[31mred\033[0m \033]8;;http://x\033\\link\033]8;;\007\n10%%\r50%%\n"
+    stage.define("chatty", f"seq -f 'line %g.' 3000; printf '{last}'; exec sleep 900", cpu=16)
+    stage.serve("chatty", 1)
+    me.opens_a_task("chatty")
+    log = me.the("log", "Log lines")
+    lines = log.locator("div")
+    expect(lines.last).to_have_text(re.compile(r"^[\d:]+ 50%$"))
+    expect(lines.nth(-2)).to_have_text(re.compile(r"^[\d:]+ red link$"))
+    expect(log.get_by_text("red", exact=True)).to_have_css("color", "rgb(179, 38, 30)")
+    expect(log).to_contain_text("The last 500 lines.")
+    me.the("button", "Older lines").click()
+    expect(lines).to_have_count(1000)
+    expect(lines.first).to_contain_text("line 2003.")
+    expect(log.get_by_text("line 2503.")).to_be_in_viewport()
+    me.page.get_by_label("Search the log").fill("LINE 100.")
+    expect(lines).to_have_text([re.compile(r"line 100\.")])
+    height = log.bounding_box()["height"]
+    me.the("button", "Full height").click()
+    expect(log).not_to_have_css("height", f"{height:g}px")
+    with me.page.expect_download() as saved:
+        me.the("button", "Download").click()
+    expected = [*(f"line {n}." for n in range(1, 3001)), "red link", "50%"]
+    assert saved.value.path().read_text().splitlines() == expected
+    stage.ecs.delete_service(service="chatty", force=True)
+
+
+def test_no_escape_sequence_survives_in_a_log_line(me):
+    def runs(lines):
+        script = "async (lines) => lines.map((await import('./escapes.js')).runsOf)"
+        return me.page.evaluate(script, lines)
+
+    me.open("cluster")
+    assert runs(["long\r\x1b[Kab\bc", "\x1b[1;38;5;196;48;2;0;0;255ma\x1b[22;39;102mb", "abc\rX"]) == [
+        [["ac", "default", "default", ""]],
+        [["a", "ff0000", "0000ff", "bold"], ["b", "default", "green", ""]],
+        [["Xbc", "default", "default", ""]],
+    ]
+    rng, pieces = random.Random(0), ["\x1b[", "\x1b]", "38;", "48;5;", "999", *"\x1b\r\b\x07\x9b;:?2mKG界"]
+    for line in runs(["".join(rng.choices(pieces, k=12)) for _ in range(1000)]):
+        for text, *colours, _ in line:
+            assert text.isprintable() and all(re.fullmatch("[a-z]+|[0-9a-f]{6}", it) for it in colours)
+
+
 def test_a_shell_in_the_terminal_ends_with_its_page(me, stage):
     me.opens_a_task()
     me.the("button", "Exec").click()
@@ -186,6 +241,15 @@ def test_a_shell_in_the_terminal_ends_with_its_page(me, stage):
     expect(screen).to_contain_text(said)
     shell = Path("/proc", said.search(screen.inner_text())[1])
     assert shell.exists()
+    me.the("button", "Previous commit").click()
+    me.sees("It is still open")
+    me.the("slider", "Time").press("Home")
+    me.sees("There is no task")
+    me.the("button", "Live").click()
+    screen.click()
+    me.page.keyboard.type("cat -v\n")
+    me.page.keyboard.press("Alt+b")
+    expect(screen).to_contain_text(re.compile(r"ä42.*\^\[b"))
     audited = (stage.cluster.identity("api") / "audit/audit.log").read_text().splitlines()
     assert any("exec.begun" in line and "boss" in line for line in audited)
     me.open("cluster")
@@ -229,13 +293,27 @@ def test_schedules_jobs_and_balancers(me, stage):
     me.open("schedules")
     me.the("link", "backup").click()
     expect(me.the("table", "runs")).to_contain_text("started")
-    me.sees("synod cron pause backup")
+    me.does("Pause", "synod cron pause backup")
+    me.sees("paused")
+    expect(me.the("button", "Resume")).to_be_visible()
     me.open("jobs")
     me.the("table", "queue").get_by_role("link", name="backup").click()
     expect(me.the("region", "What would help")).to_contain_text("9000 MiB")
+    run_id = me.page.url.rpartition("/")[2]
+    me.open("cluster")
+    me.the("combobox", "Find").fill(run_id)
+    me.page.get_by_role("option").filter(has_text="job").click()
+    me.does("Unqueue", f"synod unqueue {run_id}")
+    until(lambda: "backup" not in stage.synod("queue"))
+    me.open("schedules/backup")
+    me.does("Delete", "synod cron rm backup")
+    me.sees("0 schedules")
     stage.define("front", portMappings=[{"containerPort": 8000}])
     stage.serve("front", 1)
     stage.synod("expose", "front", "--port", "8080", "--path", "/shop/*")
+    me.open("services/front")
+    expect(me.the("region", "Address").get_by_role("link").first).to_have_text(re.compile(":8080/shop/$"))
+    me.sees("no balancer serves this port")
     me.open("balancers")
     me.the("table", "balancers").get_by_role("link").click()
     expect(me.the("table", "rules")).to_contain_text("path-pattern /shop/*")
@@ -275,7 +353,9 @@ def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, sta
         check_fit_and_axe(me, width)
     me.open("teams")
     expect(me.the("table", "shares").get_by_role("row", name="data")).to_contain_text("2 tasks")
-    stage.synod("job", "cancel", "nightly", "--wait")
+    me.page.go_back()
+    me.does("Cancel", "synod job cancel nightly")
+    expect(me.the("button", "Retry")).to_be_visible()
 
 
 def check_fit_and_axe(me, width):
@@ -293,6 +373,20 @@ def test_the_keyboard_finds_and_filters(me):
     me.page.keyboard.press("Tab")
     me.page.keyboard.type("/north\n")
     expect(me.the("region", "Attributes")).to_contain_text("north")
+
+
+def test_lists_sort_by_a_column_and_the_start_of_an_id_will_do(me, stage):
+    stage.ecs.create_cluster(clusterName="sizes")
+    register(stage.ecs, "sizes")
+    for memory in (90, 100, 8):
+        stage.define(f"m{memory}", memory=memory)
+        task = stage.ecs.run_task(cluster="sizes", taskDefinition=f"m{memory}")["tasks"][0]["taskArn"][-32:]
+    me.open("tasks?cluster=sizes")
+    for column, order in (("Memory", (8, 90, 100)), ("Memory", (100, 90, 8)), ("Name", (8, 90, 100))):
+        me.the("button", column).click()
+        expect(me.the("table", "tasks").locator("tbody tr")).to_contain_text([f"m{n}:1" for n in order])
+    me.open(f"tasks/{task[:8]}?cluster=sizes")
+    expect(me.the("region", "About")).to_contain_text(task)
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("dark", 360), ("light", 1280)])

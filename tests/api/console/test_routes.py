@@ -11,10 +11,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from api.auth.policy.principals import ROOT, Attached, Principal
+from api.auth.policy.principals import ROOT
 from api.console import past, rows, terminal
 from api.console.routes import DATA
-from api.services import BUILTIN
 from cluster import keys, offers
 from cluster.records import QueuedRun
 from cluster.records.jobs import Dependency, Job, Step
@@ -24,7 +23,7 @@ from journal.http import Request
 from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.api.virtual import pin_digests
-from tests.support.api.console import console
+from tests.support.api.console import console, user
 
 
 async def history(journal):
@@ -41,13 +40,6 @@ async def history(journal):
                 }
                 found[commit.revision] = commit.time_ms, made
     return found
-
-
-def user(*statements):
-    document = {
-        "Statement": [dict(zip(("Effect", "Action", "Resource"), s, strict=True)) for s in statements]
-    }
-    return Principal("somebody", Attached(name="own", document=document).statements(BUILTIN))
 
 
 @pytest.mark.parametrize(("recent", "distance"), [(10_000, 10_000), (5, 20)])

@@ -11,19 +11,26 @@ from urllib.parse import urlencode
 import trio
 
 from api.auth.gate import OPEN
-from api.auth.policy.principals import ROOT
+from api.auth.policy.principals import ROOT, Attached, Principal
 from api.console.routes import DATA, console_routes
 from api.core.app import App
 from api.core.calls import Api
 from api.core.live import LiveState
 from api.core.settings import ApiSettings
-from api.services import SERVICES
+from api.services import BUILTIN, SERVICES
 from cluster.feed import share
 from journal.http import Request
 from journal.program.logs import get_logger
 from schedulers.main import controllers
 from tests.agent.world import CLUSTER, memory_runtime, world
 from tests.support.controllers import run_controllers
+
+
+def user(*statements):
+    document = {
+        "Statement": [dict(zip(("Effect", "Action", "Resource"), s, strict=True)) for s in statements]
+    }
+    return Principal("somebody", Attached(name="own", document=document).statements(BUILTIN))
 
 
 class Console:

@@ -1,23 +1,27 @@
 import { href } from "../address.js";
 import { h } from "../dom.js";
-import { count, number, short } from "../format.js";
+import { count, short } from "../format.js";
 import { list, table } from "../lists.js";
 import { watch } from "../watch.js";
-import { badge, empty, healthOf, link, missing, problem, quiet, section, synod, title } from "../widgets.js";
+import {
+  empty,
+  healthOf,
+  link,
+  missing,
+  problem,
+  quiet,
+  section,
+  synod,
+  targetBadge,
+  targetCounts,
+  title,
+} from "../widgets.js";
 
 /** @typedef {Answers["balancers"]} Balancing */
 
 /** @param {Balancing} all @param {Route[]} routes */
 const groupsOf = (all, routes) =>
   all.groups.filter(({ id }) => routes.some(({ groups }) => groups.includes(id)));
-/** What no balancer checks any more is shown as last seen. @param {Balancing} all @param {string} state */
-const target = (all, state, text = state) =>
-  all.checked || state !== "healthy" ? badge(state, text) : badge("unknown", `${text} when last checked`);
-/** @param {Balancing} all @param {Balancing["groups"][number]} group */
-const targetCounts = (all, { states }) =>
-  states.length
-    ? states.map(([state, some]) => [target(all, state, `${number(some)} ${state}`), " "])
-    : badge("down", "no targets");
 /** @param {Route[]} routes */
 const listeners = (routes) => [...new Set(routes.map(({ listener }) => listener))].join(", ");
 
@@ -36,7 +40,7 @@ const targetColumns = (all) => [
     ({ task, cluster }) =>
       task && h("code", null, h("a", { href: href("tasks", task, { cluster }) }, short(task))),
   ],
-  ["Health", ({ state, reason }) => [target(all, state), " ", quiet(reason)]],
+  ["Health", ({ state, reason }) => [targetBadge(all.checked, state), " ", quiet(reason)]],
 ];
 
 /** @type {Column<Balancing["processes"][number]>[]} */
@@ -67,7 +71,7 @@ function overview(all) {
           "Targets",
           ({ routes }) =>
             groupsOf(all, routes).map((group) =>
-              h("div", null, quiet(`${group.id} · `), targetCounts(all, group)),
+              h("div", null, quiet(`${group.id} · `), targetCounts(all.checked, group.states)),
             ),
         ],
       ],
@@ -107,7 +111,7 @@ export function balancerPage(id) {
     groupsOf(all, balancer.routes).map((group) =>
       section(
         `Target group ${group.id}`,
-        targetCounts(all, group),
+        targetCounts(all.checked, group.states),
         table("targets", group.targets, targetColumns(all)),
       ),
     ),

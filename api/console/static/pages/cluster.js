@@ -28,6 +28,7 @@ import { commitsPlot, conflicts, lost, NO_LEADER } from "./journal.js";
 
 const EVENTS_MAX = 8;
 const WAITING_MAX = 3;
+const NODES_TO_SURVIVE = 3;
 
 /** @template T @param {T[]} all @param {(item: T) => number} timeOf */
 const latest = (all, timeOf) => [...all].sort((a, b) => timeOf(b) - timeOf(a)).slice(0, EVENTS_MAX);
@@ -180,10 +181,26 @@ function journal() {
   );
 }
 
+function firstSteps() {
+  const survives = session.known?.journal && (samples().at(-1)?.nodes.length ?? 0) >= NODES_TO_SURVIVE;
+  return [
+    empty(
+      "Nothing is running yet. Start some tasks and watch them arrive.",
+      `${synod("run --count 3")} -- sleep 600`,
+    ),
+    survives &&
+      empty(
+        "Then kill the journal's leader: tasks keep running, and another node takes over. Every change is a commit, so the slider below can replay it all.",
+        "synod kill leader",
+      ),
+  ];
+}
+
 export function clusterPage() {
   const hasJournal = session.known?.journal;
-  const [conflict] = hasJournal ? conflicts() : [];
-  const first = `${synod("run --count 3")} -- sleep 600`;
+  // Processes that start together offer the same, and one of them wins: that is no news.
+  const conflict =
+    hasJournal && tasks().length > 0 && conflicts().find(({ label, winner }) => label !== winner);
   return [
     h("h1.unseen", null, "Cluster"),
     figures(),
@@ -196,14 +213,7 @@ export function clusterPage() {
         machines().length
           ? map()
           : empty("No machine has joined this cluster. Each one runs an agent.", "synod agent --help"),
-        machines().length > 0 &&
-          !tasks().length &&
-          isLive() &&
-          empty(
-            "Nothing is running yet. Start some tasks and watch them arrive. Then kill the journal's leader: they keep running. Every change is a commit, so the slider below can replay it all.",
-            first,
-            "synod kill leader",
-          ),
+        machines().length > 0 && !tasks().length && isLive() && firstSteps(),
       ),
       h(
         "div.side",

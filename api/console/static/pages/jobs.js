@@ -1,12 +1,14 @@
 // Jobs, what waits for room, and the tasks that belong to no service or job.
 
-import { runButton } from "../actions.js";
+import { jobActions } from "../actions.js";
+import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { duration, number, quoted } from "../format.js";
 import { graph, progress, stateBadge, timeline } from "../graph.js";
 import { filter, filterWords, matching, pagedTable } from "../lists.js";
-import { jobs, tasks } from "../model.js";
+import { jobs, sum, tasks } from "../model.js";
 import { derived, isLive, moment, rows } from "../replica.js";
+import { runButton } from "../starting.js";
 import { watch } from "../watch.js";
 import {
   ago,
@@ -31,15 +33,18 @@ const alone = derived("tasks", () => tasks().filter((task) => !task.ofService &&
 /** @param {Job} job */
 const took = ({ started, ended }) => started && duration((ended ?? moment()) - started);
 
+/** @param {Job} job */
+export const jobTexts = ({ id, name, state, team, owner }) => [id, name, state, team, owner];
+
 /** @type {Column<Job>[]} */
 const COLUMNS = [
   ["Job", ({ id }) => link("jobs", id)],
   ["State", ({ state }) => stateBadge(state)],
-  ["Tasks", ({ tasks }) => progress(tasks)],
+  ["Tasks", ({ tasks }) => progress(tasks), "", ({ tasks }) => sum(Object.values(tasks), Number)],
   ["Team", ({ team }) => teamName(team), "minor"],
-  ["Priority", ({ priority }) => number(priority), "number minor"],
-  ["Ran for", took, "number minor"],
-  ["Submitted", ({ created }) => ago(created), "number minor"],
+  ["Priority", ({ priority }) => number(priority), "number minor", ({ priority }) => priority],
+  ["Ran for", took, "number minor", ({ started, ended }) => (started ? (ended ?? moment()) - started : 0)],
+  ["Submitted", ({ created }) => ago(created), "number minor", ({ created }) => -created],
 ];
 
 /** @type {Column<JobStep>[]} */
@@ -50,13 +55,7 @@ const STEP_COLUMNS = [
 ];
 
 export function jobsPage() {
-  const found = matching(jobs(), filterWords(), ({ id, name, state, team, owner }) => [
-    id,
-    name,
-    state,
-    team,
-    owner,
-  ]);
+  const found = matching(jobs(), filterWords(), jobTexts);
   const started = matching(alone(), filterWords(), taskTexts);
   return h(
     "div.page",
@@ -92,13 +91,6 @@ function pictures(job, steps) {
   ];
 }
 
-/** @param {Job} job */
-function commands({ id, state, placed }) {
-  if (placed) return [`unqueue ${id}`];
-  const verb = { waiting: "cancel", running: "cancel", failed: "retry", cancelled: "retry" }[state];
-  return ["logs", verb].flatMap((each) => (each ? `job ${each} ${quoted(id)}` : []));
-}
-
 /** @param {string} id */
 export function jobPage(id) {
   const job = rows.jobs.get(id);
@@ -107,7 +99,11 @@ export function jobPage(id) {
   return h(
     "div.page",
     null,
-    title(`Job ${job.name}`, [stateBadge(job.state), job.ended && job.reason && ` ${job.reason}`]),
+    title(
+      `Job ${job.name}`,
+      [stateBadge(job.state), job.ended && job.reason && ` ${job.reason}`],
+      buttons(jobActions(job), more?.may),
+    ),
     problem(trouble),
     job.state === "waiting" && whyBox(more?.why),
     columns(
@@ -125,7 +121,7 @@ export function jobPage(id) {
           ["Submitted", ago(job.created)],
           ["Ran for", took(job)],
         ]),
-        isLive() && commands(job).map((words) => command(synod(words))),
+        isLive() && !job.placed && command(synod(`job logs ${quoted(id)}`)),
       ),
     ),
   );

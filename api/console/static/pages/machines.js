@@ -1,4 +1,5 @@
-import { buttons, drainAction } from "../actions.js";
+import { drainAction } from "../actions.js";
+import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, cpu, memory, number } from "../format.js";
 import { list } from "../lists.js";
@@ -29,9 +30,19 @@ const COLUMNS = [
   ["Machine", ({ id }) => machineLink(id)],
   ["State", ({ state }) => badge(state)],
   ["Zone", ({ zone }) => zone, "minor"],
-  ["CPU", (machine) => [meter(used(machine, "cpu")), `${cpu(machine.left.cpu)} left`], "minor"],
-  ["Memory", (machine) => [meter(used(machine, "memory")), `${memory(machine.left.memory)} left`], "minor"],
-  ["Tasks", (machine) => number(tasksOn(machine).length), "number"],
+  [
+    "CPU",
+    (machine) => [meter(used(machine, "cpu")), `${cpu(machine.left.cpu)} left`],
+    "minor",
+    ({ left }) => left.cpu,
+  ],
+  [
+    "Memory",
+    (machine) => [meter(used(machine, "memory")), `${memory(machine.left.memory)} left`],
+    "minor",
+    ({ left }) => left.memory,
+  ],
+  ["Tasks", (machine) => number(tasksOn(machine).length), "number", (machine) => tasksOn(machine).length],
 ];
 
 export const machinesPage = () =>

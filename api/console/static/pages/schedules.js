@@ -1,3 +1,5 @@
+import { scheduleActions } from "../actions.js";
+import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { clock, count, duration } from "../format.js";
 import { list } from "../lists.js";
@@ -8,7 +10,7 @@ import {
   ago,
   badge,
   columns,
-  command,
+  definitionLink,
   empty,
   facts,
   link,
@@ -38,13 +40,18 @@ const COLUMNS = [
   ["Schedule", ({ id }) => link("schedules", id)],
   ["State", (schedule) => badge(stateOf(schedule))],
   ["When", when, "minor"],
-  ["Definition", ({ definition }) => definition, "minor"],
-  ["Last run", ({ last }) => (last ? [badge(last.state), " ", quiet(ago(last.time))] : quiet("none yet"))],
+  ["Definition", ({ definition }) => definitionLink(definition), "minor"],
+  [
+    "Last run",
+    ({ last }) => (last ? [badge(last.state), " ", quiet(ago(last.time))] : quiet("none yet")),
+    "",
+    ({ last }) => -(last?.time ?? 0),
+  ],
 ];
 
 /** @type {Column<ScheduledRun>[]} */
 const RUNS = [
-  ["Due", ({ time }) => clock(time)],
+  ["Due", ({ time }) => clock(time), "", ({ time }) => time],
   ["Outcome", ({ state, reason }) => [badge(state), " ", quiet(reason)]],
   ["Task", ({ task }) => rows.tasks.has(task) && taskLink(task)],
   ["Ended after", ({ time, ended }) => ended && duration(ended - time), "number minor"],
@@ -68,7 +75,7 @@ export function schedulePage(id) {
   return h(
     "div.page",
     null,
-    title(id, badge(stateOf(schedule))),
+    title(id, badge(stateOf(schedule)), buttons(scheduleActions(schedule), more?.may)),
     problem(trouble),
     columns(
       section(
@@ -82,11 +89,10 @@ export function schedulePage(id) {
         facts([
           ["When", when(schedule)],
           ["Next", more?.next && clock(more.next)],
-          ["Definition", schedule.definition],
+          ["Definition", definitionLink(schedule.definition)],
           ["Overlap", more?.overlap],
           ["Description", more?.description],
         ]),
-        command(synod(`cron ${schedule.enabled ? "pause" : "resume"} ${id}`)),
       ),
     ),
   );

@@ -1,17 +1,22 @@
-import { buttons, serviceActions } from "../actions.js";
+import { serviceActions } from "../actions.js";
+import { get } from "../api.js";
+import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { count, number } from "../format.js";
-import { FOLLOWED_MAX, logs, usage } from "../inside.js";
 import { list, paged, table } from "../lists.js";
+import { FOLLOWED_MAX, logs } from "../logs.js";
 import { history, services, tasks } from "../model.js";
 import { plot } from "../plots.js";
-import { rows } from "../replica.js";
-import { watch } from "../watch.js";
+import { reachedAt } from "../reached.js";
+import { pastRevision, rows } from "../replica.js";
+import { usage } from "../usage.js";
+import { repeated, watch } from "../watch.js";
 import {
   ago,
   badge,
   columns,
   command,
+  definitionLink,
   empty,
   feed,
   healthOf,
@@ -29,6 +34,8 @@ import {
 } from "../widgets.js";
 import { liveFirst, taskList } from "./tasks.js";
 
+const DEPLOYMENTS_SHOWN = 5;
+
 /** @param {Service} service */
 export const serviceTexts = (service) => [service.id, service.definition, service.health];
 
@@ -42,19 +49,54 @@ const COLUMNS = [
       meter(running / wanted, health),
       `${number(running)} of ${number(wanted)}`,
     ],
+    "",
+    ({ running }) => running,
   ],
-  ["Definition", ({ definition }) => definition, "minor"],
-  ["Last event", ({ events: [last] }) => last && ago(last.time), "number minor"],
+  ["Definition", ({ definition }) => definitionLink(definition), "minor"],
+  [
+    "Last event",
+    ({ events: [last] }) => last && ago(last.time),
+    "number minor",
+    ({ events }) => -(events[0]?.time ?? 0),
+  ],
 ];
 
-/** @type {Column<Deployment>[]} */
-const DEPLOYMENTS = [
-  ["Definition", ({ definition }) => definition],
-  ["State", ({ state }) => badge(state)],
-  ["Running", ({ running }) => number(running), "number"],
-  ["Failed", ({ failed }) => number(failed), "number minor"],
-  ["Started", ({ created }) => ago(created), "number minor"],
-];
+/** The deployments of now, then those of the past. @param {string} id @param {Deployment[]} current */
+function deployments(id, current) {
+  const ids = current.map((each) => each.id);
+  const { value, trouble } = repeated(
+    `deployments ${id}`,
+    200,
+    async (/** @type {{of: string} & Answers["deployments"] | undefined} */ before, signal) =>
+      before?.of === ids.join()
+        ? before
+        : { of: ids.join(), ...(await get("deployments", { id, at: pastRevision() }, signal)) },
+  );
+  const all = [...current, ...(value?.deployments ?? []).filter((each) => !ids.includes(each.id))];
+  /** @param {Deployment} deployment */
+  function changes(deployment) {
+    const before = all[all.indexOf(deployment) + 1]?.definition;
+    return (
+      before &&
+      before !== deployment.definition &&
+      definitionLink(deployment.definition, `from ${before}`, before)
+    );
+  }
+  const [some, pager] = paged("deployments", all, DEPLOYMENTS_SHOWN);
+  return section(
+    "Deployments",
+    trouble || (value?.compacted && "older history is compacted"),
+    table("deployments", some, [
+      ["Definition", ({ definition }) => definitionLink(definition)],
+      ["State", ({ state }) => badge(state)],
+      ["Changes", changes, "minor"],
+      ["Running", ({ running }) => number(running), "number"],
+      ["Failed", ({ failed }) => number(failed), "number minor"],
+      ["Started", ({ created }) => ago(created), "number minor"],
+    ]),
+    pager,
+  );
+}
 
 export const servicesPage = () =>
   h(
@@ -82,10 +124,16 @@ export function servicePage(id) {
     null,
     title(
       [swatch(id), id],
-      [healthOf(service), ` · ${service.definition}`, service.daemon && " · one on each machine"],
+      [
+        healthOf(service),
+        " · ",
+        definitionLink(service.definition),
+        service.daemon && " · one on each machine",
+      ],
       buttons(serviceActions(service), more?.may),
     ),
     problem(trouble),
+    more && more.addresses.length > 0 && section("Address", null, reachedAt(more.addresses)),
     whyBox(more?.why, "Why tasks are missing"),
     h(
       "div.cards",
@@ -99,7 +147,7 @@ export function servicePage(id) {
     ),
     columns(
       [
-        section("Deployments", null, table("deployments", more?.deployments ?? [], DEPLOYMENTS)),
+        more && deployments(id, more.deployments),
         own.length > 0 &&
           section(
             "Logs",

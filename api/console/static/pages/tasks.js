@@ -1,18 +1,22 @@
-import { buttons, runButton, stopAction } from "../actions.js";
+import { stopAction } from "../actions.js";
 import { amend, here } from "../address.js";
+import { buttons } from "../dialog.js";
 import { h } from "../dom.js";
 import { cpu, memory, number, quoted, short } from "../format.js";
-import { logs, usage } from "../inside.js";
 import { list, table } from "../lists.js";
-import { placed, tasks } from "../model.js";
+import { logs } from "../logs.js";
+import { machineName, placed, tasks } from "../model.js";
 import { derived, isLive, rows } from "../replica.js";
-import { terminal } from "../terminal.js";
+import { runButton } from "../starting.js";
+import { shellOf, terminal } from "../terminal.js";
+import { usage } from "../usage.js";
 import { watch } from "../watch.js";
 import {
   ago,
   badge,
   columns,
   command,
+  definitionLink,
   empty,
   facts,
   feed,
@@ -49,8 +53,21 @@ const ordered = derived("tasks", () => liveFirst(tasks()));
 
 /** @type {Column<Task>[]} */
 export const TASK_COLUMNS = [
-  ["Task", ({ id }) => taskLink(id)],
-  ["Name", ({ name, ofService }) => [swatch(name), ofService ? link("services", name) : name]],
+  [
+    "Task",
+    ({ id, mesos }) => [
+      taskLink(id),
+      mesos?.task_id && h("div.quiet.small", { title: "Its Mesos task ID" }, mesos.task_id),
+    ],
+    "",
+    ({ id }) => id,
+  ],
+  [
+    "Name",
+    ({ name, ofService }) => [swatch(name), ofService ? link("services", name) : name],
+    "",
+    ({ name }) => name,
+  ],
   [
     "State",
     (task) =>
@@ -62,12 +79,14 @@ export const TASK_COLUMNS = [
             Boolean(task.health === "failed" && task.exit) && quiet(` exit ${task.exit}`),
           )
         : healthOf(task),
+    "",
+    ({ health }) => health,
   ],
-  ["Machine", ({ machine }) => machineLink(machine), "minor"],
-  ["Definition", ({ definition }) => definition, "minor"],
-  ["CPU", (task) => cpu(task.cpu), "number minor"],
-  ["Memory", (task) => memory(task.memory), "number minor"],
-  ["Placed", ({ created }) => ago(created), "number minor"],
+  ["Machine", ({ machine }) => machineLink(machine), "minor", ({ machine }) => machineName(machine)],
+  ["Definition", ({ definition }) => definitionLink(definition), "minor", ({ definition }) => definition],
+  ["CPU", (task) => cpu(task.cpu), "number minor", (task) => task.cpu],
+  ["Memory", (task) => memory(task.memory), "number minor", (task) => task.memory],
+  ["Placed", ({ created }) => ago(created), "number minor", ({ created }) => -created],
 ];
 
 /** @type {Column<Container>[]} */
@@ -105,6 +124,7 @@ export const tasksPage = () =>
 
 /** @param {string} id */
 export function taskPage(id) {
+  const shell = shellOf(id); // also at a moment when the task did not exist
   const task = rows.tasks.get(id);
   if (!task) return missing(`task ${short(id)}`);
   const { value: more, trouble } = watch("tasks", { id });
@@ -137,7 +157,7 @@ export function taskPage(id) {
             logs(id, [task], container),
             command(synod(`logs ${short(id)} --container ${quoted(container)} --follow`)),
           ),
-        container && mayExec && terminal(task, container),
+        terminal(shell, id, container, Boolean(container && mayExec)),
       ],
       [
         section(
@@ -151,7 +171,7 @@ export function taskPage(id) {
             ["Mesos task", task.mesos?.task_id],
             ["Executor", task.mesos?.executor_id],
             ["Machine", machineLink(task.machine)],
-            ["Definition", task.definition],
+            ["Definition", definitionLink(task.definition)],
             ["Claims", `${cpu(task.cpu)}, ${memory(task.memory)}`],
             ["Started by", more?.startedBy],
             ...(more?.tags ?? []),

@@ -1,0 +1,81 @@
+"""Task definitions, for those to whom ECS would describe them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from api.auth.policy.charging import shown_families
+from api.auth.policy.needs import Need
+from api.console import settings, wire
+from api.console.past import Past
+from api.console.rows import Json
+from api.core.routes import Visit
+from cluster.records import TaskDefinition
+from cluster.state import ClusterState
+
+LIST = Need("ecs:ListTaskDefinitions")
+FAMILIES_MAX = 2_000
+REVISIONS_MAX = 200
+
+
+async def families(past: Past, visit: Visit) -> Json:
+    """List the newest active revision of each family."""
+    visit.require(wire.viewer_of(visit).entry, LIST)
+    async with past.at(wire.number(visit, "at")) as state:
+        names = state.list_families(limit=FAMILIES_MAX + 1, keep=_shown(visit, state)).items
+        newest = [at.record for name in names[:FAMILIES_MAX] if (at := state.definition(name))]
+    return {"families": [_row(visit, record) for record in newest], "more": len(names) > FAMILIES_MAX}
+
+
+async def definition(past: Past, visit: Visit) -> Json:
+    """Describe a ``revision`` of the family ``id``, or else its newest.
+
+    It is compared with the definition ``against``, or else with the revision before it.
+    """
+    family, number = wire.name(visit, "id"), wire.number(visit, "revision")
+    visit.require(wire.viewer_of(visit).entry)
+    async with past.at(wire.number(visit, "at")) as state:
+        revisions = [at.record for at in state.revisions(family)]
+        shown = _permitted(visit, state, f"{family}:{number or (revisions[-1].revision if revisions else 1)}")
+        if against := visit.request.query.get("against"):
+            earlier: TaskDefinition | None = _permitted(visit, state, against)
+        else:
+            before = (it for it in reversed(revisions) if it.revision < shown.revision)
+            earlier = next((it for it in before if visit.may(_to_describe(visit, it.name))), None)
+    listed = revisions[-REVISIONS_MAX:] if visit.may(LIST) else [shown]
+    return {
+        **_row(visit, shown),
+        "against": earlier and earlier.name,
+        "settings": settings.compared(shown, earlier),
+        "revisions": [_row(visit, record) for record in reversed(listed)],
+    }
+
+
+def _shown(visit: Visit, state: ClusterState) -> Callable[[str], bool]:
+    """A family that is a tenant's today, or was then, is hidden from others."""
+    today, then = shown_families(visit.who, visit.api.live.state), shown_families(visit.who, state)
+    return lambda family: today(family) and then(family)
+
+
+def _to_describe(visit: Visit, name: str) -> Need:
+    return Need("ecs:DescribeTaskDefinition", wire.viewer_of(visit).arns.definition(name))
+
+
+def _permitted(visit: Visit, state: ClusterState, name: str) -> TaskDefinition:
+    at = state.definition(name)
+    if at is not None and not _shown(visit, state)(at.record.family):
+        at = None
+    visit.require(_to_describe(visit, at.record.name if at else name))
+    if at is None:
+        raise wire.not_found("such task definition")
+    return at.record
+
+
+def _row(visit: Visit, record: TaskDefinition) -> Json:
+    is_open = visit.may(_to_describe(visit, record.name))
+    return {
+        "id": record.name,
+        "state": record.status.lower().replace("_", " "),
+        "created": record.registered_at if is_open else None,
+        "images": [each.image for each in record.container_definitions if is_open and each.image],
+    }
