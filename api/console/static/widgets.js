@@ -8,8 +8,10 @@ import { hue, machineName } from "./model.js";
 import { isLive, moment, rows } from "./replica.js";
 
 const TONES = {
-  good: "running,steady,serving,active,healthy,succeeded,completed,leader,follower,enabled".split(","),
-  bad: "failed,failing,waiting,away,unhealthy,degraded,down,dead,not serving".split(","),
+  good: "running,steady,serving,active,healthy,succeeded,finished,completed,leader,follower,enabled".split(
+    ",",
+  ),
+  bad: "failed,failing,exited,waiting,away,unhealthy,degraded,down,dead,not serving".split(","),
   off: "stopped,replaced,inactive,paused,skipped,unused,unknown".split(","),
 };
 /** @param {string} state */

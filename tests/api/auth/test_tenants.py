@@ -212,9 +212,7 @@ async def test_a_tenant_sees_and_touches_nothing_of_others(tmp_path, autojump_cl
         assert not found, "\n".join(sorted(found))
 
 
-async def test_the_console_shows_a_tenant_its_own_definitions_and_not_another_tenants(
-    tmp_path, autojump_clock
-):
+async def test_the_console_shows_a_tenant_no_definition_of_another(tmp_path, autojump_clock):
     async with shared_cluster(tmp_path) as it:
 
         async def said(path):

@@ -291,7 +291,7 @@ def test_schedules_jobs_and_balancers(me, stage):
     with connect(stage.cluster.endpoints, **stage.cluster.terms) as journal:
         journal.offer(offers.put_schedule("default", "backup", due, 0))
     me.open("schedules")
-    me.the("link", "backup").click()
+    me.the("link", "backup").first.click()
     expect(me.the("table", "runs")).to_contain_text("started")
     me.does("Pause", "synod cron pause backup")
     me.sees("paused")
@@ -369,7 +369,7 @@ def check_fit_and_axe(me, width):
 def test_the_keyboard_finds_and_filters(me):
     me.open("services")
     me.page.get_by_label("Filter services").press_sequentially("WEB")
-    expect(me.the("table", "services").get_by_role("link")).to_have_text(["web"])
+    expect(me.the("table", "services").get_by_role("link")).to_have_text(["web", "web:1"])
     me.page.keyboard.press("Tab")
     me.page.keyboard.type("/north\n")
     expect(me.the("region", "Attributes")).to_contain_text("north")

@@ -71,7 +71,8 @@ class Console:
 
     async def ecs(self, operation, **params):
         headers = {"x-amz-target": f"AmazonEC2ContainerServiceV20141113.{operation}"}
-        body = json.dumps({"cluster": CLUSTER, **params}).encode()
+        where = {} if "TaskDefinition" in operation else {"cluster": CLUSTER}
+        body = json.dumps({**where, **params}).encode()
         reply = await self.app.respond(Request("POST", "/", "", headers, body))
         assert reply.status == 200, reply.body
         await trio.sleep(3)

@@ -59,7 +59,9 @@ function figures() {
   const { running, others } = tally();
   const queued = sum(jobs(), (job) => job.waiting);
   const waiting = sum(services(), (service) => service.unplaced) + queued;
-  const missing = sum(services(), (each) => Math.max(0, each.wanted - each.running - each.pending));
+  const missing = sum(services(), (each) =>
+    each.health === "finished" ? 0 : Math.max(0, each.wanted - each.running - each.pending),
+  );
   const by = measure();
   const { has, left } = room(by);
   const claimed = history(tasks())[by];
