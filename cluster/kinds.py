@@ -126,6 +126,9 @@ class Kind(StrEnum):
         "cluster/<cluster>/service/<service>/task/<task>", "records.ServiceTask",
         "the index of its tasks; put with a task, deleted with the report that it stopped",
         scheduler="put delete", agent="delete, of its own tasks")
+    PROJECT = "project", Declaration(
+        "cluster/<cluster>/project/<project>", "records.projects.Project",
+        "the services of a Compose project", named_by="name")
     TOKEN = "token", Declaration(
         "cluster/<cluster>/token/<digest>", "records.Token",
         "the result of the request with this `clientToken`")

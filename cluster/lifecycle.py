@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from cluster.handover import lingering
 from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutState, ServiceStatus
 from cluster.records.services import Condition, Dependency, DeploymentRollout
 from cluster.state import ClusterState, ServiceView
@@ -52,6 +53,8 @@ def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
 
 def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait | None:
     name, condition = dependency.service, dependency.condition
+    if condition is Condition.HANDED_OVER:
+        return _wait_for_handover(state, cluster, name)
 
     def wait(trouble: str = "") -> Wait:
         reason = f"{WAITS} {name} to {_GOALS[condition]}"
@@ -74,6 +77,17 @@ def _wait_for(state: ClusterState, cluster: str, dependency: Dependency) -> Wait
     if condition is Condition.HEALTHY and progress.succeeded:
         return wait("it has exited")
     return wait()
+
+
+def _wait_for_handover(state: ClusterState, cluster: str, name: str) -> Wait | None:
+    tasks = lingering(state, cluster, name)
+    if not tasks and not state.has_unreadable_tasks(cluster, name):
+        return None
+    reason = f"{WAITS} {name} to stop writing to its data"
+    for task in tasks:
+        if (instance := state.instance(cluster, task.instance)) and not instance.connected:
+            return Wait(f"{reason}: start the agent of instance {instance.id[:8]}, or deregister it")
+    return Wait(reason)
 
 
 def _count(state: ClusterState, view: ServiceView, condition: Condition) -> int:

@@ -301,7 +301,9 @@ class Whereabouts:
         has_predecessor = home.record.has_predecessor if home else one.has_predecessor
         if not has_predecessor or instance in copies(state, cluster, name):
             return None
-        earlier = _predecessor(state, cluster, one.volume, instance)
+        earlier = _predecessor(
+            state, cluster, as_recorded(one.volume, home.record if home else None), instance
+        )
         return earlier if earlier and not earlier.stopped else None
 
     def _still_writes(self, view: TaskView, name: str) -> bool:
@@ -314,6 +316,11 @@ def home_of(volume: Pinned, instance: str) -> VolumeHome:
     """Return the first record of a volume."""
     family = volume.family if volume.replaces else ""
     return VolumeHome(name=volume.name, instance=instance, family=family, replaces=volume.replaces)
+
+
+def as_recorded(volume: Pinned, home: VolumeHome | None) -> Pinned:
+    """Return a volume with the family whose data it starts with: another, if its container has moved."""
+    return replace(volume, family=home.family) if home and home.family else volume
 
 
 def _home_problem(state: ClusterState, cluster: str, home: VolumeHome) -> str:

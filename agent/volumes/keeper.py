@@ -30,7 +30,7 @@ from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
 from cluster.state import At
 from cluster.update import transact
-from cluster.volumes import SHOWN, in_use
+from cluster.volumes import SHOWN, as_recorded, in_use
 from journal.client import Journal
 from journal.client.transactions import Transaction
 from journal.errors import JournalError, PermissionDenied
@@ -257,7 +257,7 @@ class VolumeKeeper:
         """Return the data that a new volume starts with. Raises ``VolumeError`` if that is unavailable."""
         if home is not None and not home.has_predecessor:
             return None
-        found = await self._predecessor(volume)
+        found = await self._predecessor(as_recorded(volume, home))
         if found is None and home is not None:
             raise VolumeError(
                 "the task whose data it was to start with is gone; to start without that data:"

@@ -41,6 +41,7 @@ OPERATIONS = {
         ),
         "deploy": ("CreateService", "EditService"),
         "apps": ("ApplyApps",),
+        "projects": ("ApplyProject", "WaitProject", "ListProjects", "DeleteProject"),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": (
             *("ListSchedules", "ListRuns", "PutSchedule", "PutJobSchedule", "EnableSchedule"),

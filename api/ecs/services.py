@@ -28,6 +28,7 @@ from api.ecs.run_task import (
 )
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.handover import takes_back
 from cluster.keys import NameInvalid, check_name
 from cluster.records import (
     Deployment,
@@ -103,10 +104,7 @@ async def create_service(call: Call) -> Mapping[str, Any]:
     deployment = deployment_id(call.api.rng.getrandbits(63))
 
     def decide(state: ClusterState) -> Offer | None:
-        require_cluster(state, cluster)
-        wanted = _new(call, state, deployment)
-        refuse_unsupported(call)
-        check_names(state, cluster, wanted)
+        wanted = created(call, state, cluster, deployment)
         view = state.service(cluster, name)
         if view is None or view.desired is None:
             return offers.create_service(cluster, wanted, at=state.revision)
@@ -123,6 +121,15 @@ async def create_service(call: Call) -> Mapping[str, Any]:
 
     await call.commit(decide)
     return _shown(call, cluster, name)
+
+
+def created(call: Call, state: ClusterState, cluster: str, deployment: str) -> Service:
+    """Return the record that a call of CreateService asks for, checked. Raises ``ApiError``."""
+    require_cluster(state, cluster)
+    wanted = _new(call, state, deployment)
+    refuse_unsupported(call)
+    check_names(state, cluster, wanted)
+    return wanted
 
 
 def _new(call: Call, state: ClusterState, deployment: str) -> Service:
@@ -217,15 +224,25 @@ async def update_service(call: Call, *, image_digests: Mapping[str, str] | None 
         now = SERVICES.require(call, cluster, view.name)
         if now.desired is None or now.service.status is not ServiceStatus.ACTIVE:
             raise ApiError("ServiceNotActiveException", "Service was not ACTIVE.")
-        new = _changed(call, state, now, deployment, image_digests or {})
-        refuse_unsupported(call)
-        check_names(state, cluster, new, now.service)
+        new = updated(call, state, now, deployment, image_digests or {})
+        if why := takes_back(state, now, new.task_definition):
+            raise invalid(f"Task definition {new.task_definition} {why}. Change the Compose file instead.")
         if new == now.service:
             return None
         return offers.change_service(cluster, now.service, new, now.desired.revision)
 
     await call.commit(decide)
     return _shown(call, cluster, view.name)
+
+
+def updated(
+    call: Call, state: ClusterState, view: ServiceView, deployment: str, digests: Mapping[str, str]
+) -> Service:
+    """Return the record that a call of UpdateService asks for, checked. Raises ``ApiError``."""
+    new = _changed(call, state, view, deployment, digests)
+    refuse_unsupported(call)
+    check_names(state, view.cluster, new, view.service)
+    return new
 
 
 def _changed(

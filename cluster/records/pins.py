@@ -23,7 +23,7 @@ from cluster.records.definitions import (
 REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""
 COMPOSE_PROJECT, COMPOSE_VOLUME = "com.docker.compose.project", "com.docker.compose.volume"
-_COMPOSE_MEMORY_MIB = 256
+COMPOSE_MEMORY_MIB = 256
 """What ``synod apply`` reserved, before there was the label, for a Compose service that names no memory."""
 
 
@@ -124,5 +124,5 @@ def _is_unlabelled_compose(definition: TaskDefinition, shared: list[Volume]) -> 
     if project == definition.family or definition.cpu is not None or definition.memory is not None:
         return False
     return any(volume.name.startswith(f"{project}_") for volume in shared) or any(
-        each.memory is None and each.memory_reservation == _COMPOSE_MEMORY_MIB for each in containers
+        each.memory is None and each.memory_reservation == COMPOSE_MEMORY_MIB for each in containers
     )

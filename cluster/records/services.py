@@ -93,6 +93,8 @@ class Condition(StrEnum):
     STARTED = "STARTED"
     HEALTHY = "HEALTHY"
     SUCCEEDED = "SUCCEEDED"
+    HANDED_OVER = "HANDED_OVER"
+    """Those that it no longer wants have stopped: see ``cluster.handover``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,10 +12,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
+from api.apply.steps import Service, name_of, settled
 from api.aws import model, shapes
 from api.aws.errors import ApiError
 from api.compose.compose import Project, convert
-from api.ecs.definitions import CONTAINERS_MAX, cpu_units, memory_mib
+from api.ecs.definitions import CONTAINERS_MAX
 from api.ecs.errors import invalid
 from api.ecs.expressions import check_constraint
 from api.files.json_text import InputInvalid
@@ -23,7 +24,6 @@ from api.files.read import read
 from api.files.shape import Unfit, as_map, integer, join, said, structure, text
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
-from cluster.records import TaskDefinition
 from journal.text import printable
 
 UNDERSTOOD = (
@@ -47,22 +47,6 @@ class Definition:
     @property
     def family(self) -> str:
         return str(self.params["family"])
-
-
-@dataclass(frozen=True, slots=True)
-class Service:
-    """A service that a file describes."""
-
-    params: Mapping[str, Any]
-    """Of CreateService, its cluster aside."""
-    cluster: str
-    source: str
-    project: str = ""
-    """The Compose project that it is part of, if any."""
-
-    @property
-    def name(self) -> str:
-        return str(self.params["serviceName"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,11 +186,6 @@ class _Found:
         self.services.append(Service(params, named, self._source))
 
 
-def name_of(arn: str) -> str:
-    """Return what an ARN names, be it one of this cluster's account or of that where it was copied."""
-    return arn.rpartition("/")[2]
-
-
 def _of_deployment(service: Mapping[str, Any]) -> dict[str, Any]:
     """Return what an answer says of a service's present deployment only."""
     deployments = service.get("deployments")
@@ -245,25 +224,3 @@ def _check_containers(params: Mapping[str, Any], where: str) -> None:
 def _check_constraints(params: Mapping[str, Any]) -> None:
     for constraint in params.get("placementConstraints", []):
         check_constraint(constraint, invalid)
-
-
-def settled(params: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a task definition with all defaults in their places, so that two can be compared.
-
-    Raises ``RecordInvalid`` or ``ApiError`` where it is none.
-    """
-    fields = {name: value for name, value in params.items() if name != "tags"}
-    if fields.get("cpu"):
-        fields["cpu"] = cpu_units(fields["cpu"])
-    if fields.get("memory"):
-        fields["memory"] = memory_mib(fields["memory"])
-    record = TaskDefinition.from_map({**fields, "revision": 1}).to_map()
-    same_port = record.get("networkMode") in ("host", "awsvpc")
-    for container in record["containerDefinitions"]:
-        for mapping in container.get("portMappings", []):
-            if same_port and mapping.get("hostPort") == mapping.get("containerPort"):
-                mapping["hostPort"] = 0
-    for volume in record.get("volumes", []):
-        if volume.get("efsVolumeConfiguration"):
-            volume["efsVolumeConfiguration"].setdefault("rootDirectory", "/")
-    return {name: value for name, value in record.items() if name in fields}

@@ -11,9 +11,10 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from api.apply.steps import Service
 from api.compose.compose import service_name
 from cluster.keys import DEFAULT_CLUSTER
-from synod.apply.files import Described, Service
+from synod.apply.files import Described
 
 Json = Mapping[str, Any]
 

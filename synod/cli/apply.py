@@ -14,16 +14,17 @@ import click
 from botocore import xform_name
 from botocore.exceptions import BotoCoreError, ClientError
 
+from api.apply.difference import Change
+from api.apply.difference import changes as differences
+from api.apply.steps import CREATE, KEEP, UPDATE, Step, name_of
 from api.commands import SERVICE
 from api.compose.compose import Project, service_name
 from api.files.read import FILE_BYTES_MAX, text_of
 from cluster.keys import DEFAULT_CLUSTER
 from journal.security.access import IDENTITY_VARIABLE
 from journal.text import printable
-from synod.apply.difference import Change
-from synod.apply.difference import changes as differences
-from synod.apply.files import Described, describe, name_of, together
-from synod.apply.plan import CREATE, KEEP, UPDATE, Step, There, lost_volumes, needed, plan
+from synod.apply.files import Described, describe, together
+from synod.apply.plan import There, lost_volumes, needed, plan
 from synod.apply.regroup import writers
 from synod.cli.api_client import KeyTarget, api_client, api_target
 from synod.cli.client import call

@@ -187,6 +187,7 @@ RECORDS: dict[bytes, Any] = {
         "minimumHealthyPercent": 100,
         "maximumPercent": 200,
     },
+    Kind.PROJECT.key(C, "shop"): {"name": "shop", "members": [{"name": "web", "service": "shop-web"}]},
     Kind.APP_GROUP.key(C, "shop"): {"id": "/shop", "dependencies": ["/web"]},
     Kind.APP_DEPLOYMENT.key(C, "d"): {
         "version": 1,

@@ -33,6 +33,7 @@ from tests.agent.world import CLUSTER
 from tests.support.api.blox_requests import of_blox
 from tests.support.api.callers import CALLERS, USERS, guarded, signed_by
 from tests.support.api.console import console
+from tests.support.api.projects import member, spec
 from tests.support.api.signed import basic
 
 WRITERS = {"admin", "team"}
@@ -46,7 +47,7 @@ OTHERWISE = {
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
-    ".*/synod/Wait(Tasks|Job|Run)": READERS,
+    ".*/synod/Wait(Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
     RESET: {"admin"},
 }
@@ -126,6 +127,7 @@ def of_commands(app, task):
         "job": "x",
         "framework": "x",
         "documents": {"app.json": json.dumps({"id": f"{CLUSTER}-x", "cmd": "x", "instances": 0})},
+        "spec": spec(f"{CLUSTER}-x", member("a", count=0)),
         "submission": read_job(b"tasks: {a: {command: 'true'}}", "x", "/x").to_params(),
     }
     called = [

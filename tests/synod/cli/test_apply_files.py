@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from api.apply.difference import changes
 from api.compose.compose import Project
 from api.compose.compose_values import shell_words
 from api.files.json_text import InputInvalid
 from api.files.read import DEPTH_MAX, VALUES_MAX, read
-from synod.apply.difference import changes
 from synod.apply.files import Described, describe, together
 from synod.apply.plan import PlanInvalid, There, lost_volumes, needed, plan
 

@@ -1,0 +1,6 @@
+"""What is to change so that what files describe is there.
+
+* ``steps``: for one task definition or service; ``difference`` finds it.
+* ``project``: for a Compose project, as one offer; ``adoption`` recognizes those of earlier releases.
+* ``rehearsal``: ECS's operations, run on a copy of the state.
+"""

@@ -1,0 +1,121 @@
+"""The services that earlier releases made of a Compose file, and what a project takes from them. PURE.
+
+They have no ``project``. Each is named after its first container, and has one for every Compose service that
+depended on another or shared a volume with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from api.apply.steps import PlanInvalid
+from cluster.handover import unstopped, uses_in, uses_of
+from cluster.projects import is_active, service_name
+from cluster.records import TaskDefinition
+from cluster.records.pins import COMPOSE_MEMORY_MIB, has_own_volume, pinned_volumes, shared_volumes
+from cluster.runtimes import needs_container
+from cluster.state import ClusterState, ServiceView
+from cluster.volumes import Whereabouts
+from journal.offers import Offer
+
+_BY_CONTAINER = ("loadBalancers", "serviceRegistries")
+
+
+def earlier_services(state: ClusterState, cluster: str, project: str) -> Iterator[ServiceView]:
+    """Yield the services that have the names and the defaults which those releases gave to a project's."""
+    for view in state.services(cluster):
+        service = view.service
+        at = state.definition(service.task_definition)
+        if service.project or at is None or not view.name.startswith(f"{project}-"):
+            continue
+        definition, containers = at.record, at.record.container_definitions
+        if not view.name == definition.family == service_name(project, containers[0].name):
+            continue
+        if definition.cpu is not None or definition.memory is not None or needs_container(definition):
+            continue
+        if (
+            service.deployment_configuration.maximum_percent == 100
+            or any(it.memory is None and it.memory_reservation == COMPOSE_MEMORY_MIB for it in containers)
+            or any(volume.name.startswith(f"{project}_") for volume in shared_volumes(definition))
+        ):
+            yield view
+
+
+def is_succeeded(state: ClusterState, view: ServiceView, wanted: Mapping[str, TaskDefinition]) -> bool:
+    """Say whether the file has an earlier service's name, one of its containers, or data that it writes.
+
+    Nothing else shows that it came from this file: two folders may have had the same name.
+    """
+    data = {use.data for definition in wanted.values() for use in uses_of(definition)}
+    names = [view.service.task_definition, *(each.task_definition for each in view.service.deployments)]
+    return view.name in wanted or any(use.data in data for use in uses_in(state, names))
+
+
+def holders(state: ClusterState, views: Sequence[ServiceView], wanted: TaskDefinition) -> list[ServiceView]:
+    """Return the services that run a definition's container until now."""
+
+    def has_it(view: ServiceView) -> bool:
+        at = state.definition(view.service.task_definition)
+        return at is not None and bool(_containers(at.record) & _containers(wanted))
+
+    return [view for view in views if is_active(view) and has_it(view)]
+
+
+def inherited(
+    now: ServiceView | None, sources: Sequence[ServiceView], wanted: Mapping[str, TaskDefinition], name: str
+) -> dict[str, Any]:
+    """Return what was set by hand and follows a container from ``sources`` to the service ``name``, as
+    parameters: its count, and what sends requests to it. What follows another one is taken from ``now``."""
+    found: dict[str, Any] = {}
+    others = [view for view in sources if view.name != name]
+    if others and all(view.service.is_replica for view in sources):
+        found["desiredCount"] = max(view.service.desired_count for view in sources)
+    own = _containers(wanted[name])
+    elsewhere = {each for definition in wanted.values() for each in _containers(definition)} - own
+    for key in _BY_CONTAINER:
+        before = now.service.to_map().get(key, []) if now and is_active(now) else []
+        after = [each for each in before if each.get("containerName") not in elsewhere]
+        for view in others:
+            entries = view.service.to_map().get(key, [])
+            after += [each for each in entries if each.get("containerName") in own and each not in after]
+        if after != before:
+            found[key] = after
+    return found
+
+
+def anonymous_data(
+    state: ClusterState, cluster: str, views: Sequence[ServiceView], wanted: TaskDefinition
+) -> tuple[list[Offer], list[str]]:
+    """Return the offers that have a member's anonymous volumes start with the data that they had in another
+    family's task, and notes. Raises ``PlanInvalid``."""
+    pins, notes = list[Offer](), []
+    for volume in pinned_volumes(wanted):
+        if not volume.replaces or state.volume(cluster, volume.name):
+            continue
+        had = [
+            (bool(unstopped(state, cluster, view.name)), at.record.family)
+            for view in views
+            if (at := state.definition(view.service.task_definition))
+            if has_own_volume(at.record, volume.replaces)
+        ]
+        if not had:
+            continue
+        runs, family = max(had)
+        if not runs:
+            notes.append(
+                f"no task of {family} runs: unless volume {volume.name} exists, it starts with the data of"
+                " the last stopped task, or empty if that task is no longer kept"
+            )
+        where = Whereabouts(state, cluster, [replace(volume, family=family)])
+        [location] = where.locations
+        if family != wanted.family and location.has_predecessor:
+            if location.problem:
+                raise PlanInvalid(f"volume {volume.name} {location.problem}")
+            pins += where.found()
+    return pins, notes
+
+
+def _containers(definition: TaskDefinition) -> set[str]:
+    return {each.name for each in definition.container_definitions}

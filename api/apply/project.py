@@ -1,0 +1,333 @@
+"""Applying a Compose project: its definitions, its services and its record change in one offer.
+
+So a command that is killed has changed everything or nothing, and of two at once one comes after the other.
+What takes time is left to the service scheduler: see ``cluster.lifecycle`` and ``cluster.handover``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from api.apply import adoption, steps
+from api.apply.difference import Change, changes
+from api.apply.rehearsal import Rehearsal
+from api.apply.steps import CREATE, KEEP, REMOVE, UPDATE, PlanInvalid, Step
+from api.auth.policy.charging import check_service_change, denied, shown_families
+from api.aws.errors import ApiError
+from api.compose.project import Member, ProjectSpec
+from api.ecs.definitions import checked_definition
+from api.ecs.find import require_cluster
+from cluster import keys, offers
+from cluster.handover import Handover, handover, lingering, unstopped, uses_in
+from cluster.keys import Kind, check_name
+from cluster.lifecycle import progress_of
+from cluster.offers.common import put_if
+from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
+from cluster.offers.tasks import stopping
+from cluster.projects import is_active, projects_of, service_name, services_of
+from cluster.records import Service, ServiceStatus, StopCode, TaskDefinition
+from cluster.records.projects import Project, ProjectMember
+from cluster.records.services import Condition, Dependency
+from cluster.state import ServiceView
+from journal.offers import Offer, prefix_range
+
+MEMBERS_MAX = 100
+_DEFAULTS: Mapping[str, Any] = {
+    "desiredCount": 1,
+    "placementConstraints": [],
+    "placementStrategy": [],
+}
+_CONFIGURATION = "deploymentConfiguration"
+_CONFIGURATION_DEFAULTS: Mapping[str, Any] = {
+    "maximumPercent": 200,
+    "minimumHealthyPercent": 100,
+    "deploymentCircuitBreaker": {"enable": False, "rollback": False},
+}
+"""What a parameter returns to when the file no longer has it."""
+
+
+@dataclass(slots=True)
+class Plan:
+    offer: Offer | None = None
+    steps: list[Step] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    definitions: list[TaskDefinition] = field(default_factory=list)
+
+
+def check_spec(spec: ProjectSpec) -> None:
+    """Raise ``ValueError`` unless a project names only services and families of its own."""
+    check_name(spec.name, "project")
+    if not 0 < len(spec.members) <= MEMBERS_MAX:
+        raise ValueError(f"a project has 1 to {MEMBERS_MAX} services, not {len(spec.members)}")
+    seen: dict[str, str] = {}
+    for member in spec.members:
+        name = check_name(service_name(spec.name, member.name), "service")
+        given = member.service.get("serviceName"), member.service.get("taskDefinition")
+        if (*given, member.definition.get("family")) != (name, name, name):
+            raise ValueError(f"{member.name}: serviceName, taskDefinition and family must be {name}")
+        if name in seen:
+            raise ValueError(f"{seen[name]} and {member.name} would both be service {name}")
+        for each in member.starts_after:
+            if each.condition is Condition.HANDED_OVER or (each.required and each.service not in seen):
+                raise ValueError(f"{member.name}: cannot wait for {each.service[:100]}: no earlier member")
+        seen[name] = member.name
+
+
+async def plan_project(rehearsal: Rehearsal, spec: ProjectSpec, team: str) -> Plan:
+    """Return what makes a project as ``spec`` has it. Raises ``PlanInvalid`` and ``ApiError``."""
+    return await _Planning(rehearsal, spec, team).result()
+
+
+class _Planning:
+    def __init__(self, rehearsal: Rehearsal, spec: ProjectSpec, team: str) -> None:
+        self._do, self._spec, self._team = rehearsal, spec, team
+        self._state, self._cluster = rehearsal.state, rehearsal.cluster
+        self._members = {service_name(spec.name, member.name): member for member in spec.members}
+        self._record = projects_of(self._state, self._cluster).get(spec.name)
+        self._plan = Plan()
+        self._wanted: dict[str, TaskDefinition] = {}
+        self._views: list[ServiceView] = []
+        """The services that the file replaces, also deleted ones."""
+        self._idle: list[ServiceView] = []
+        """Those of profiles that are not active."""
+        self._deployed: set[str] = set()
+
+    async def result(self) -> Plan:
+        described = {name: await self._do.describe_service(name) for name in self._members}
+        require_cluster(self._state, self._cluster)
+        for name, member in self._members.items():
+            with _about(name):
+                self._do.check("RegisterTaskDefinition", member.definition)
+                self._do.check("CreateService", member.service)
+                self._wanted[name] = checked_definition(replace(self._do.call, params=member.definition))
+        await self._find_services()
+        self._choose_team()
+        moves = handover(self._state, self._views, self._wanted)
+        for name, member in self._members.items():
+            with _about(name):
+                definition = await self._definition(member)
+                await self._service(member, described[name], definition, moves)
+        for view in self._views:
+            if view.name not in self._members and is_active(view):
+                await self._do.delete(_of_project(view, self._spec.name))
+                self._plan.steps.append(Step("service", view.name, REMOVE, ""))
+        self._plan.offer = await self._offer()
+        return self._plan
+
+    def _find_services_of_file(self) -> Iterator[ServiceView]:
+        project = self._spec.name
+        inactive = {*self._spec.inactive, *(service_name(project, each) for each in self._spec.inactive)}
+        for view in services_of(self._state, self._cluster, project):
+            if view.name in inactive and view.name not in self._members:
+                self._idle.append(view)
+            else:
+                yield view
+        for view in adoption.earlier_services(self._state, self._cluster, project):
+            if adoption.is_succeeded(self._state, view, self._wanted):
+                yield view
+            elif is_active(view) and view.name not in inactive and self._may_see(view):
+                self._plan.notes.append(
+                    f"service {view.name} is left alone: an earlier release may have made it of this file;"
+                    f" if so, remove it with `synod service rm {view.name} --force`"
+                )
+
+    def _may_see(self, view: ServiceView) -> bool:
+        return shown_families(self._do.call.who, self._state)(view.name)
+
+    async def _find_services(self) -> None:
+        self._views = list(self._find_services_of_file())
+        own = {view.name for view in self._views}
+        for view in filter(is_active, (*self._views, *self._idle)):
+            await self._do.allowed("DescribeServices", {"cluster": self._cluster, "services": [view.name]})
+        for name in self._members:
+            found = self._state.service(self._cluster, name)
+            if found and found.service.status is not ServiceStatus.INACTIVE and name not in own:
+                owner = found.service.project
+                whose = f"project {owner}" if owner else "no project"
+                raise PlanInvalid(
+                    f"service {name} exists, and belongs to {whose}; remove it, or rename this project (-p)"
+                )
+
+    def _choose_team(self) -> None:
+        """New members are charged as the others are."""
+        teams = {view.service.team for view in (*self._views, *self._idle) if is_active(view)}
+        if self._team and teams - {self._team}:
+            charged = min(teams - {self._team})
+            whom = f"team {charged}" if charged else "no team"
+            raise PlanInvalid(f"project {self._spec.name} is charged to {whom}; to change that, take it down")
+        self._team = self._team or max(teams, default="")
+
+    async def _definition(self, member: Member) -> TaskDefinition:
+        family = member.definition["family"]
+        there = await self._do.describe_definition(family)
+        if there is not None and not shown_families(self._do.call.who, self._state)(family):
+            raise denied(f"The task definition {family} is another team's.")
+        step = steps.definition_step(member.definition, "", there)
+        for _, params in step.calls:
+            await self._do.register(params)
+        at = self._state.definition(family)
+        assert at is not None
+        self._plan.steps.append(replace(step, name=at.record.name))
+        self._plan.definitions.append(at.record)
+        pins, notes = adoption.anonymous_data(self._state, self._cluster, self._views, at.record)
+        self._do.offers += pins
+        self._plan.notes += notes
+        return at.record
+
+    def _parameters(self, member: Member, name: str, view: ServiceView | None) -> dict[str, Any]:
+        """Return what a member's service is to have; whatever else it has stays."""
+        known = self._record.record.members if self._record and view and is_active(view) else ()
+        stated = {key for each in known if each.service == name for key in each.stated}
+        sources = adoption.holders(self._state, self._views, self._wanted[name])
+        params = {key: value for key, value in _DEFAULTS.items() if key in stated}
+        params |= adoption.inherited(view, sources, self._wanted, name)
+        if member.service.get("schedulingStrategy") == "DAEMON":
+            params.pop("desiredCount", None)
+        elif view is not None and is_active(view):
+            params["schedulingStrategy"] = "REPLICA"
+        params |= member.service
+        if reset := {key: value for key, value in _CONFIGURATION_DEFAULTS.items() if key in stated}:
+            params[_CONFIGURATION] = reset | params.get(_CONFIGURATION, {})
+        return params
+
+    async def _service(
+        self, member: Member, there: Mapping[str, Any] | None, definition: TaskDefinition, moves: Handover
+    ) -> None:
+        name = definition.family
+        view = self._state.service(self._cluster, name)
+        wanted = steps.Service(self._parameters(member, name, view), self._cluster, "")
+        step = steps.service_step(wanted, there, definition.name, self._team)
+        calls = dict(step.calls)
+        if view is not None and step.action != CREATE:
+            self._plan.steps.append(await self._update(member, view, step, moves))
+            return
+        new = self._as_member(await self._do.create(calls["CreateService"]), member, moves)
+        known = view.desired if view else None
+        replaced: dict[str, Any] = {"before": known.record, "revision": known.revision} if known else {}
+        self._do.offers.append(offers.create_service(self._cluster, new, at=self._state.revision, **replaced))
+        self._deployed.add(name)
+        self._team = new.team
+        found = (*step.changes, *changes({}, _rules(new)))
+        self._plan.steps.append(replace(step, changes=found))
+
+    async def _update(self, member: Member, view: ServiceView, step: Step, moves: Handover) -> Step:
+        before, params = view.service, dict(dict(step.calls).get("UpdateService", {}))
+        found = [each for each in step.changes if not each.place.startswith("tags.")]
+        if "taskDefinition" not in params and (why := self._why_again(member, view)):
+            params["forceNewDeployment"] = True
+            found.append(Change("deployment", None, f"a new one, because {why}"))
+        new = await self._do.update(view, params) if params else before
+        new = self._without(self._as_member(new, member, moves), moves)
+        found += changes(_rules(before), _rules(new))
+        if not found and new.deployments == before.deployments and _givers(new) <= _givers(before):
+            return replace(step, action=KEEP, changes=())
+        if not params:
+            await self._do.update(view, {})
+        if _rules(new) != _rules(before):
+            check_service_change(self._do.call.who, self._cluster, new)
+        assert view.desired is not None
+        self._do.offers.append(offers.change_service(self._cluster, before, new, view.desired.revision))
+        if new.primary and before.primary and new.primary.id != before.primary.id:
+            self._deployed.add(view.name)
+        return replace(step, action=UPDATE, changes=tuple(found))
+
+    def _why_again(self, member: Member, view: ServiceView) -> str:
+        """Return why a member that has not changed is deployed all the same; "" if it is not."""
+        if (progress := progress_of(view)).given_up:
+            return f"it exited with code {progress.exit_code}"
+        return next((f"{name} is updated" for name in member.restarts_with if name in self._deployed), "")
+
+    def _as_member(self, service: Service, member: Member, moves: Handover) -> Service:
+        """Return a service with what ECS has no parameters for."""
+        own = {*self._members, *(view.name for view in self._idle)}
+        givers = {name for name in _givers(service) if lingering(self._state, self._cluster, name)}
+        givers |= moves.awaited.get(service.service_name, set())
+        waits = [Dependency(service=name, condition=Condition.HANDED_OVER) for name in sorted(givers)]
+        waits += [each for each in member.starts_after if each.service in own]
+        return replace(service, project=self._spec.name, starts_after=tuple(waits), restart=member.restart)
+
+    def _without(self, service: Service, moves: Handover) -> Service:
+        """Return a service without the deployments that have what it gives up, and stop their tasks."""
+        name, state = service.service_name, self._state
+        if not (given_up := moves.given_up.get(name)):
+            return service
+        kept = tuple(it for it in service.deployments if not uses_in(state, [it.task_definition]) & given_up)
+        if kept == service.deployments:
+            return service
+        reason, now = f"Project {self._spec.name} has moved its work to another service", self._do.call.now()
+        for task in unstopped(state, self._cluster, name):
+            is_kept = any(each.id == task.task.started_by for each in kept)
+            if not is_kept and (stop := stopping(task, StopCode.USER_INITIATED, reason, now)):
+                self._do.offers.append(stop)
+        no_new_task = prefix_range(keys.service_tasks_of(self._cluster, name))
+        self._do.offers.append(Offer(mutations=(), ranges=(no_new_task,), at=state.revision))
+        return replace(service, deployments=kept)
+
+    async def _offer(self) -> Offer | None:
+        name, state, now = self._spec.name, self._state, self._do.call.now()
+        before = self._record.record if self._record else Project(name=name, created_at=now)
+        members = [
+            ProjectMember(name=it.name, service=service, stated=_stated(it))
+            for service, it in self._members.items()
+        ]
+        idle = {view.name for view in self._idle if is_active(view)}
+        members += [each for each in before.members if each.service in idle]
+        if not self._do.offers and {*members} == {*before.members}:
+            return None
+        if not self._do.offers:  # the record alone changes
+            for service in self._members:
+                await self._do.allowed("UpdateService", {"cluster": self._cluster, "service": service})
+        record = replace(before, members=tuple(members), team=self._team, updated_at=now)
+        revision = self._record.revision if self._record else 0
+        read = {*self._members, *(view.name for view in self._views)}
+        unchanged = Offer(
+            (), reads=tuple(keys.service(self._cluster, it) for it in sorted(read)), at=state.revision
+        )
+        written = put_if(Kind.PROJECT.key(self._cluster, name), revision, record)
+        offer = offers.together(written, unchanged, *self._do.offers, label=f"apply project {name}")
+        operations, size = size_of(offer)
+        if operations > OPERATIONS_MAX or size > BYTES_MAX:
+            raise PlanInvalid(
+                f"project {name} changes too much at once: {operations} operations and {size} bytes, where"
+                f" {OPERATIONS_MAX} and {BYTES_MAX} fit; apply it in parts"
+            )
+        return offer
+
+
+def _of_project(view: ServiceView, project: str) -> ServiceView:
+    """Return a service that is to be removed with its project's name: its tasks may have to be waited for."""
+    assert view.desired is not None
+    return replace(view, desired=replace(view.desired, record=replace(view.service, project=project)))
+
+
+def _stated(member: Member) -> tuple[str, ...]:
+    given = {*member.service, *member.service.get(_CONFIGURATION, ())}
+    return tuple(sorted(given & {*_DEFAULTS, *_CONFIGURATION_DEFAULTS}))
+
+
+def _givers(service: Service) -> set[str]:
+    return {each.service for each in service.starts_after if each.condition is Condition.HANDED_OVER}
+
+
+def _rules(service: Service) -> dict[str, Any]:
+    """Return what a service has of its project, in the words in which differences are shown."""
+    waits = [it for it in service.starts_after if it.condition is not Condition.HANDED_OVER]
+    restart = service.restart
+    retries = "" if restart is None or restart.retries is None else f":{restart.retries}"
+    return {
+        "project": service.project,
+        "startsAfter": [f"{it.service} {it.condition}{'' if it.required else ' (optional)'}" for it in waits],
+        "restart": "always" if restart is None else "no" if restart.retries == 0 else f"on-failure{retries}",
+    }
+
+
+@contextmanager
+def _about(service: str) -> Iterator[None]:
+    """Have the errors of ECS's checks name the service."""
+    try:
+        yield
+    except ApiError as error:
+        raise ApiError(error.code, f"{service}: {error.message}", status=error.status) from None

@@ -1,0 +1,193 @@
+"""Compose projects: the operations of ``synod apply`` and ``synod project``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+from api.apply.project import Plan, check_spec, plan_project
+from api.apply.rehearsal import Rehearsal
+from api.commands.session import Json, Misused, Rejected, Session, validating
+from api.compose.project import ProjectSpec
+from cluster import offers
+from cluster.health import service_health
+from cluster.keys import Kind, check_name
+from cluster.offers.common import delete_if
+from cluster.ops import ServiceNotFound, near
+from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, services_of
+from cluster.records import ServiceStatus
+from cluster.records.projects import Project
+from cluster.runtimes import needs_container, no_docker
+from cluster.state import ClusterState, Phase, ServiceView
+from journal.offers import Offer
+from schedulers.service.placing import desired_count
+
+UNCHANGED = "Nothing was changed."
+UP, STARTING, FAILED = "up", "starting", "failed"
+
+
+async def apply_project(
+    session: Session, *, cluster: str, spec: str, team: str = "", dry_run: bool = False
+) -> Json:
+    """Apply ``spec``, the JSON of a ``ProjectSpec``. Returns the ``steps`` and ``notes``."""
+    with validating():
+        try:
+            given = json.loads(spec)
+        except RecursionError:
+            raise Misused("the JSON is nested too deeply") from None
+        if not isinstance(given, dict):
+            raise Misused("spec: expected a JSON object")
+        wanted = ProjectSpec.from_map(given)
+    return await _apply(session, cluster, wanted, team, dry_run)
+
+
+async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, dry_run: bool) -> Json:
+    with validating():
+        check_name(cluster, "cluster")
+        check_spec(spec)
+    await session.feed()
+    call = await session.context()
+
+    async def decide(_state: ClusterState) -> tuple[Offer | None, Plan]:
+        rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
+        try:
+            plan = await plan_project(rehearsal, spec, team)
+        except ValueError as error:
+            raise Misused(str(error), UNCHANGED) from None
+        plan.notes += rehearsal.warnings
+        if any(map(needs_container, plan.definitions)) and (why := no_docker(rehearsal.state, cluster)):
+            if plan.offer is not None and not dry_run:
+                way_out = "To run the file's commands as processes instead: `synod apply --processes`."
+                raise Rejected(why, f"{UNCHANGED} {way_out}")
+            plan.notes.append(why)
+        return None if dry_run else plan.offer, plan
+
+    plan = await call.change(decide)
+    if plan.offer is not None and not dry_run:
+        await session.warn_no_scheduler()
+    steps = [
+        {"kind": it.kind, "name": it.name, "action": it.action, "is_new": it.is_new}
+        | {"changes": [change._asdict() for change in it.changes]}
+        for it in plan.steps
+    ]
+    return {"cluster": cluster, "project": spec.name, "dry_run": dry_run, "steps": steps, "notes": plan.notes}
+
+
+async def list_projects(session: Session, *, cluster: str, name: str = "") -> Json:
+    """Return the projects whose services the caller may see; with ``name``, that one or an error."""
+    await session.permissions.require_own_work("ecs:ListServices", cluster)
+    await session.require_cluster(cluster)
+    state = (await session.feed()).state
+    found = [_find(session, state, cluster, name)] if name else _visible(session, state, cluster)
+    rows = [_row(state, cluster, project) for project in found]
+    return {"cluster": cluster, "revision": state.revision, "projects": rows}
+
+
+async def wait_project(session: Session, *, cluster: str, name: str, quiet: bool = False) -> Json:
+    """Return a ``project`` once it is up, or as soon as it has a ``failure``. Notes what its members do."""
+    await list_projects(session, cluster=cluster, name=name)
+    await session.send({"resume": ("WaitProject", {"cluster": cluster, "name": name, "quiet": quiet})})
+    said: dict[str, str] = {}
+    row: Json = {}
+
+    def is_settled(state: ClusterState) -> bool:
+        row.update(_row(state, cluster, _find(session, state, cluster, name)))
+        for member in row["members"]:
+            now = ": ".join(filter(None, (member["health"], member["health_reason"])))
+            if said.get(member["name"]) != now and not quiet:
+                session.note(f"synod: {member['name']}: {now}")
+            said[member["name"]] = now
+        return bool(row["state"] != STARTING)
+
+    await (await session.feed()).until(is_settled)
+    return {"cluster": cluster, "project": row, "failure": row["failure"]}
+
+
+async def delete_project(session: Session, *, cluster: str, name: str, wait: bool = False) -> Json:
+    """Delete a project's services and its record at once. Its volumes and task definitions stay."""
+    if name not in projects_of((await session.feed()).state, cluster):
+        await session.permissions.require("ecs:DeleteService", f"service/{cluster}/{name}-*", cluster)
+    await list_projects(session, cluster=cluster, name=name)
+    call = await session.context()
+
+    async def decide(_state: ClusterState) -> tuple[Offer, list[str]]:
+        rehearsal = Rehearsal(call, cluster, session.permissions.require_all)
+        state = rehearsal.state
+        project = _find(session, state, cluster, name)
+        revision = projects_of(state, cluster)[name].revision
+        views = {view.name: view for view in services_of(state, cluster, name) if is_active(view)}
+        for view in views.values():
+            await rehearsal.delete(view)
+        for member in () if views else project.members:  # the record alone is left
+            await rehearsal.allowed("DeleteService", {"cluster": cluster, "service": member.service})
+        gone = delete_if(Kind.PROJECT.key(cluster, name), revision, f"delete project {name}")
+        return offers.together(gone, *rehearsal.offers), sorted(views)
+
+    removed = await call.change(decide)
+    await session.warn_no_scheduler()
+    if wait:
+        await (await session.feed()).until(_has_stopped(cluster, name))
+    return {"cluster": cluster, "project": name, "services": removed}
+
+
+def _has_stopped(cluster: str, name: str) -> Callable[[ClusterState], bool]:
+    return lambda state: all(
+        view.service.status is not ServiceStatus.DRAINING for view in services_of(state, cluster, name)
+    )
+
+
+def _visible(session: Session, state: ClusterState, cluster: str, name: str = "") -> list[Project]:
+    sees = session.permissions.visible("services", cluster)
+    found = (at.record for each, at in projects_of(state, cluster).items() if name in ("", each))
+
+    def is_visible(project: Project) -> bool:
+        names = [view.name for view in services_of(state, cluster, project.name) if is_active(view)]
+        return all(map(sees, names or (each.service for each in project.members)))
+
+    return list(filter(is_visible, found))
+
+
+def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Project:
+    for project in _visible(session, state, cluster, name) if name else ():
+        return project
+    known = [each.name for each in _visible(session, state, cluster)]
+    raise ServiceNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
+
+
+def _row(state: ClusterState, cluster: str, project: Project) -> Json:
+    views = {view.name: view for view in services_of(state, cluster, project.name)}
+    once = one_shots(list(views.values()))
+    members = [
+        {"name": each.name, "service": each.service, **_member(state, views.get(each.service), once)}
+        for each in project.members
+    ]
+    failed = [each for each in members if each["failure"]]
+    own = next((each for each in failed if each["health"] != "waiting"), next(iter(failed), None))
+    is_ready = all(each["is_up"] for each in members)
+    return {
+        "project": project.name,
+        "state": FAILED if own else UP if is_ready else STARTING,
+        "failure": f"{own['name']}: {own['failure']}" if own else "",
+        "team": project.team,
+        "members": members,
+        "created_at": project.created_at,
+        "updated_at": project.updated_at,
+    }
+
+
+def _member(state: ClusterState, view: ServiceView | None, once: set[str]) -> Json:
+    if view is None:
+        gone = {"health": "deleted", "health_reason": "", "failure": "it was deleted"}
+        return {"definition": "", "desired": 0, "running": 0, "is_up": False, **gone}
+    desired = desired_count(state, view)
+    health = service_health(state, view, desired)
+    tasks = state.service_tasks(view.cluster, view.name)
+    return {
+        "definition": view.service.task_definition,
+        "desired": desired,
+        "running": sum(task.phase is Phase.RUNNING for task in tasks),
+        "is_up": is_up(health, is_one_shot=view.name in once and desired > 0),
+        "health": str(health.state),
+        "health_reason": health.reason,
+        "failure": failure_of(state, view, health),
+    }

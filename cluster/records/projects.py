@@ -1,0 +1,30 @@
+"""Compose projects. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from cluster.codec import Record
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectMember(Record):
+    name: str
+    """As in the file."""
+    service: str
+    stated: tuple[str, ...] = ()
+    """The service's parameters that the file set. One that it no longer sets returns to its default."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Project(Record):
+    """What was last applied. It is written in one offer with its services, so two applies cannot mix.
+
+    Whether a service belongs to a project is said by ``Service.project``: names can change hands.
+    """
+
+    name: str
+    members: tuple[ProjectMember, ...] = ()
+    team: str = ""
+    created_at: float = 0.0
+    updated_at: float = 0.0

@@ -1,0 +1,289 @@
+"""Projects behind the API's gate, with schedulers and agents, on virtual time."""
+
+from __future__ import annotations
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from cluster.confinement import CONFINES
+from cluster.lifecycle import awaited
+from cluster.records import ServiceStatus
+from tests.agent.world import CLUSTER, memory_runtime
+from tests.support.api.projects import STOP_FIRST, definition, member, spec
+from tests.support.api.tenants import Refused, allowing, shared_cluster
+
+ONCE = {"retries": 0}
+SETTLED_S = 6
+OTHERS = {
+    "looker": [allowing("ecs:Describe*", "ecs:List*")],
+    "maker": [allowing("ecs:Describe*", "ecs:List*", "ecs:Register*", "ecs:Create*", "ecs:Update*")],
+}
+
+
+class Site:
+    def __init__(self, shared):
+        self.shared, self.command, self.aws = shared, shared.command, shared.aws
+        self.runtimes, self.agents = {}, {}
+
+    async def start(self, name):
+        runtime = self.runtimes.setdefault(f"i-{name}", memory_runtime())
+        attrs = {"here": "", CONFINES: "docker"}
+        self.agents[name] = await self.shared.here.start_agent(runtime, name, attrs=attrs)
+        self.agents[name].agent.confines = "docker"
+
+    async def apply(self, *members, name="shop", by="admin", inactive=(), settle=True, **more):
+        """Return what was done to each service that changed."""
+        self.said = await self.command(
+            by, "ApplyProject", spec=spec(name, *members, inactive=inactive), **more
+        )
+        await trio.sleep(SETTLED_S if settle else 0)
+        steps = self.said["steps"]
+        return {
+            it["name"]: it["action"] for it in steps if it["kind"] == "service" and it["action"] != "keep"
+        }
+
+    def service(self, name):
+        return self.shared.state.service(CLUSTER, name).service
+
+    def running(self, name=None):
+        tasks = self.shared.state.tasks(CLUSTER, group=name and f"service:{name}")
+        return [task for task in tasks if not task.stopped]
+
+    def writers(self, path):
+        """Return the containers that have a path mounted, and may be running."""
+        records = (self.shared.state.definition(task.task.task_definition).record for task in self.running())
+        return [
+            f"{record.family}/{container.name}"
+            for record in records
+            for container in record.container_definitions
+            if any(it.container_path == path for it in container.mount_points)
+        ]
+
+    async def end(self, name, code):
+        [task] = self.running(f"shop-{name}")
+        self.runtimes[task.instance].finish(task.id, name, exit_code=code)
+        await trio.sleep(SETTLED_S)
+
+    async def row(self, name="shop"):
+        return (await self.command("admin", "ListProjects", name=name))["projects"][0]
+
+    async def merged(self, family, *containers, count=1, **more):
+        """Create a service as 45a87bd made it of a Compose file."""
+        await self.aws("admin", "RegisterTaskDefinition", **definition(family, *containers))
+        params = {"desiredCount": count, "deploymentConfiguration": STOP_FIRST, **more}
+        await self.aws("admin", "CreateService", serviceName=family, taskDefinition=family, **params)
+        await trio.sleep(SETTLED_S)
+
+
+@asynccontextmanager
+async def site(path):
+    """Fails if any revision has two writers of ``/data``."""
+    async with shared_cluster(path, schedulers=2, others=OTHERS) as shared, trio.open_nursery() as nursery:
+        it = Site(shared)
+        await it.start("c")
+        nursery.start_soon(
+            shared.here.feed.until, lambda _: len(it.writers("/data")) > 1 and pytest.fail("two")
+        )
+        yield it
+        nursery.cancel_scope.cancel()
+
+
+async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, autojump_clock):
+    db, web = member("db"), member("web", after={"db": "STARTED"})
+    async with site(tmp_path) as it:
+        made = {"shop-db": "create", "shop-web": "create"}
+        assert await it.apply(db, web, dry_run=True) == made and not it.running()
+        assert await it.apply(db, web) == made and (await it.row())["state"] == "up"
+        [database] = it.running("shop-db")
+        await it.aws("admin", "UpdateService", service="shop-web", desiredCount=3)
+        await trio.sleep(SETTLED_S)
+        revision = it.shared.state.revision
+        assert await it.apply(db, web, settle=False) == {} and it.shared.state.revision == revision
+
+        assert await it.apply(db, member("web", command=["y"])) == {"shop-web": "update"}
+        assert it.running("shop-db") == [database] and len(it.running("shop-web")) == 3
+        await it.apply(db, member("web", count=2))
+        assert len(it.running("shop-web")) == 2
+        await it.apply(db, member("web", restarts_with=["db"]))
+        [front] = it.running("shop-web")
+        assert len(await it.apply(member("db", command=["y"]), member("web", restarts_with=["db"]))) == 2
+        assert it.running("shop-web")[0].id != front.id
+
+        assert await it.apply(db, inactive=["web"]) == {"shop-db": "update"} and it.running("shop-web")
+        assert await it.apply(db) == {"shop-web": "remove"} and not it.running("shop-web")
+        assert (await it.command("admin", "DeleteProject", name="shop"))["services"] == ["shop-db"]
+        await trio.sleep(SETTLED_S)
+        assert not it.running() and not (await it.command("admin", "ListProjects"))["projects"]
+        assert await it.apply(db) == {"shop-db": "create"}
+
+
+async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        async with trio.open_nursery() as nursery:
+            for own in "xyz":
+                nursery.start_soon(it.apply, member("both", command=[own]), member(own))
+        [winner] = (each["name"] for each in (await it.row())["members"] if each["name"] != "both")
+        assert sorted(task.task.service for task in it.running()) == ["shop-both", f"shop-{winner}"]
+        record = it.shared.state.definition(it.service("shop-both").task_definition).record
+        assert record.container_definitions[0].command == (winner,)
+
+
+async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_clock):
+    members = member("seed", restart=ONCE), member("web", after={"seed": "SUCCEEDED"}, restart=ONCE)
+    async with site(tmp_path) as it:
+        await it.apply(*members)
+        assert "project" not in await it.command("admin", "WaitProject", name="shop")
+        assert any("web: wait" in note for note in it.shared.notes)
+        await it.end("seed", 3)
+        failure = (await it.command("admin", "WaitProject", name="shop"))["failure"]
+        assert failure.startswith("seed: ") and "code 3" in failure
+        assert await it.apply(*members) == {"shop-seed": "update"}
+        await it.end("seed", 0)
+        assert (await it.command("admin", "WaitProject", name="shop"))["project"]["state"] == "up"
+        assert await it.apply(*members) == {} and len(it.running()) == 1
+        await it.aws("admin", "DeleteService", service="shop-web", force=True)
+        assert (await it.row())["failure"] == "web: it was deleted"
+
+
+async def test_a_service_that_is_not_the_projects_is_left_alone(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("db"), name="shop-admin")
+        with pytest.raises(Refused, match="shop-admin-db exists, and belongs to project shop-admin"):
+            await it.apply(member("web"), member("admin-db"))
+        assert not it.shared.state.definition("shop-web")
+        await it.merged("shop-web", ("web", [], {}), deploymentConfiguration={})
+        with pytest.raises(Refused, match="shop-web exists, and belongs to no project"):
+            await it.apply(member("web"))
+        await it.merged("shop-old", ("old", [], {}))
+        assert await it.apply(member("new")) == {"shop-new": "create"}
+        assert "shop-old is left alone" in it.said["notes"][0] and len(it.running()) == 4
+
+
+async def test_a_project_needs_the_rights_of_its_changes_and_is_charged(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        assert await it.apply(member("a"), by="looker", dry_run=True)
+        with pytest.raises(Refused, match="RegisterTaskDefinition"):
+            await it.apply(member("a"), by="looker")
+        await it.apply(member("a"), member("b"), by="maker")
+        with pytest.raises(Refused, match="DeleteService"):
+            await it.apply(member("a"), by="maker")
+        with pytest.raises(Refused, match="DeleteService"):
+            await it.command("maker", "DeleteProject", name="shop")
+        with pytest.raises(Refused, match="UpdateService"):
+            await it.apply(member("a", restart=ONCE), member("b"), by="looker")
+        with pytest.raises(Refused, match="GetParameters"):
+            await it.apply(member("a", secrets=[{"name": "A", "valueFrom": "/a"}]), member("b"), by="maker")
+
+        await it.apply(member("a"), name="data", by="data")
+        assert (it.service("data-a").team, it.service("data-a").confined) == ("data", True)
+        with pytest.raises(Refused, match="shares this cluster's machines"):
+            await it.apply(member("a", privileged=True), name="data", by="data")
+        for name in ("data", "shop", "other"):
+            with pytest.raises(Refused, match="not authorized"):
+                await it.apply(member("z"), name=name, by="zebra")
+        with pytest.raises(Refused, match=r"has no project data, nor any other"):
+            await it.command("zebra", "DeleteProject", name="data")
+        assert [each["project"] for each in (await it.command("data", "ListProjects"))["projects"]] == [
+            "data"
+        ]
+        await it.apply(member("a"), member("b"), name="data")
+        assert it.service("data-b").team == "data" == (await it.row("data"))["team"]
+        with pytest.raises(Refused, match="is charged to team data"):
+            await it.apply(member("c"), name="data", team="zebra")
+        await it.command("data", "DeleteProject", name="data")
+
+
+async def test_a_spec_that_is_wrong_is_refused_with_its_place(tmp_path, autojump_clock):
+    other = json.loads(spec("shop", member("a")))
+    other["members"][0]["service"]["serviceName"] = "bank"
+    async with site(tmp_path) as it:
+        for text, words in {
+            "[]": "expected a JSON object",
+            "{": "Expecting",
+            '{"name": "shop"}': "members",
+            spec("a/b", member("a")): "project 'a/b'",
+            spec("shop"): "1 to 100 services",
+            spec("shop", member("a"), member("a")): "would both be service shop-a",
+            spec("shop", member("a", after={"b": "STARTED"})): "cannot wait for shop-b",
+            spec("shop", member("a", count="two")): "shop-a: desiredCount",
+            spec("shop", member("a", image=7)): r"shop-a: containerDefinitions\[0\].image",
+            spec("shop", member("a", colour=1)): "colour",
+            json.dumps(other): "must be shop-a",
+        }.items():
+            with pytest.raises(Refused, match=words):
+                await it.command("admin", "ApplyProject", spec=text)
+        assert not it.shared.state.services(CLUSTER)
+
+
+async def test_a_renamed_writer_waits_for_a_machine_that_is_away(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("db", writes=["/data"]))
+        await it.agents["c"].kill()
+        await it.start("d")
+        assert await it.apply(member("pg", writes=["/data"])) == {"shop-pg": "create", "shop-db": "remove"}
+        await trio.sleep(25)
+        assert it.service("shop-db").status is ServiceStatus.INACTIVE  # its task was given up, and runs on
+        assert await it.apply(member("pg", writes=["/data"])) == {}
+        await it.apply(member("pg", writes=["/data"], command=["y"]))
+        await it.apply(member("sql", writes=["/data"]))
+        assert it.writers("/data") == ["shop-db/db"]
+        assert "start the agent of instance i-c" in (await it.row())["members"][0]["health_reason"]
+        await it.start("c")
+        await trio.sleep(SETTLED_S)
+        assert it.writers("/data") == ["shop-sql/sql"]
+
+        [task] = it.running()
+        await it.agents[task.instance[2:]].kill()
+        await it.apply(member("last", writes=["/data"]))
+        await it.aws("admin", "DeregisterContainerInstance", containerInstance=task.instance, force=True)
+        await trio.sleep(SETTLED_S)
+        assert it.running("shop-last")
+
+
+async def test_data_that_moves_between_members_does_not_move_back_by_itself(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("a", writes=["/data"]), member("b"))
+        await it.apply(member("b", writes=["/data"]), member("a", after={"b": "STARTED"}))
+        assert it.writers("/data") == ["shop-b/b"] and (await it.row())["state"] == "up"
+        with pytest.raises(Refused, match="would write to /data, as service shop-b does"):
+            await it.aws("admin", "UpdateService", service="shop-a", taskDefinition="shop-a:1")
+
+
+@pytest.mark.parametrize("order", [("web", "db"), ("db", "web")])
+async def test_a_merged_service_is_split_and_never_fallen_back_on(tmp_path, autojump_clock, order):
+    ports = {"portMappings": [{"containerPort": 80}]}
+    containers = {"web": ("web", [], ports), "db": ("db", ["/data"], {})}
+    exposed = {"targetGroupArn": "arn:aws:elasticloadbalancing:us-east-1:0:targetgroup/g/1"}
+    exposed |= {"containerName": "web", "containerPort": 80}
+    first = f"shop-{order[0]}"
+    members = member("db", writes=["/data"]), member("web", after={"db": "STARTED"}, **ports)
+    async with site(tmp_path) as it:
+        await it.merged(first, *map(containers.get, order), loadBalancers=[exposed])
+        assert await it.apply(*members) == {first: "update", f"shop-{order[1]}": "create"}
+        assert it.writers("/data") == ["shop-db/db"] and len(it.running()) == 2
+        assert [each.to_map() for each in it.service("shop-web").load_balancers] == [exposed]
+        assert not it.service("shop-db").load_balancers
+        assert await it.apply(*members) == {}
+        with pytest.raises(Refused, match="Change the Compose file"):
+            await it.command("admin", "RollBackService", name=first)
+
+
+async def test_a_split_that_fails_does_not_bring_the_merged_task_back(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.merged("shop-web", ("web", [], {}), ("db", ["/data"], {}))
+        await it.apply(member("db", writes=["/data"]), member("web", memoryReservation=5000))
+        await trio.sleep(30)
+        assert it.writers("/data") == ["shop-db/db"] and not it.running("shop-web")
+
+
+async def test_a_database_that_was_scaled_away_for_a_merge_runs_again(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.merged("shop-db", ("db", ["/data"], {}), count=0)
+        await it.merged("shop-app", ("app", [], {}), ("db", ["/data"], {}))
+        await it.apply(member("db", writes=["/data"], command=["y"]), settle=False)
+        assert "shop-app" in awaited(it.shared.state, it.shared.state.service(CLUSTER, "shop-db")).reason
+        await trio.sleep(SETTLED_S)
+        assert it.writers("/data") == ["shop-db/db"] and len(it.running()) == 1
