@@ -77,7 +77,7 @@ from agent.volumes.keeper import VolumeKeeper
 from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
-from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES, PROBES
+from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES, OPTIONS, PROBES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
@@ -434,6 +434,7 @@ def registration_of(
         **({RUNTIMES: str(options.runtime)} if len(options.runtime.each) > 1 else {}),
         JOB_DIRECTORIES.attribute: SHARED if options.shared_jobs else "",
         PROBES.attribute: "",
+        OPTIONS.attribute: "",
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},
         **options.attributes,
     }

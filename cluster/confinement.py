@@ -40,6 +40,14 @@ LOG_DRIVERS = frozenset({"awslogs", "json-file", "local", "journald", "none"})
 """The other drivers make the engine, which is root, open files and sockets that the definition names."""
 SCHEDULING_LIMITS = frozenset({"rtprio", "nice"})
 """Ulimits that would let a task starve the machine's other processes."""
+OPTIONS = frozenset(
+    {
+        *("cpuLimit", "cpuset", "noEntrypoint", "stopSignal", "groupAdd", "domainname", "dnsOptions"),
+        *("hostAddresses", "networkOf", "health", "files", "mountOptions", "logDriver"),
+    }
+)
+"""Of ``ContainerOptions``, those that are safe with any value."""
+OPTIONS_IF_POSITIVE = frozenset({"pidsLimit", "oomScoreAdj"})
 
 _TMPFS_OPTION = re.compile(
     r"defaults|r[ow]|(no)?(exec|suid|atime|diratime|relatime|strictatime)|nodev|a?sync|dirsync"
@@ -164,6 +172,9 @@ def _privileges(container: ContainerDefinition, definition: TaskDefinition) -> I
         # A copy of a sandboxed definition has only the mark, which confinement would drop: it must not start.
         if option not in SECURITY_OPTIONS and (option != MARK or definition.sandbox is None):
             yield f"security option {_quoted(option)}"
+    for name, value in container.options.changed().items():
+        if name not in OPTIONS and not (name in OPTIONS_IF_POSITIVE and value > 0):
+            yield f"option {_quoted(name)}"
     for limit in container.ulimits:
         if limit.name in SCHEDULING_LIMITS:
             yield f"ulimit {limit.name}"

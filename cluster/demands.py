@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
 from cluster.networks import REACH
 from cluster.records import TaskDefinition, TaskOverride
+from cluster.records.container_options import OPTIONS_LABEL
 from cluster.runtimes import (
     DOCKER,
     PROCESS,
@@ -67,6 +68,9 @@ MESOS_SANDBOXES = Demand(
 NETWORKS = Demand(REACH, None, reason="cannot provide networks: it has no Docker, or its agent is too old")
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
+OPTIONS = Demand(
+    "synod.container-options", None, reason="cannot set a container's options: its agent is too old"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,6 +185,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield PROBES
     if definition.networks:
         yield NETWORKS
+    if any(OPTIONS_LABEL in it.docker_labels for it in definition.container_definitions):
+        yield OPTIONS
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:

@@ -23,6 +23,7 @@ from cluster.records import (
     TaskDefinition,
     TaskOverride,
 )
+from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.sandboxes import RANGES
 
 ATTRIBUTE = "synod.sandbox"
@@ -131,6 +132,8 @@ def _of_container(container: ContainerDefinition) -> Iterator[str]:
     yield from _others(container, _OF_CONTAINER)
     if container.docker_labels.get(NETWORKS_LABEL):
         yield f"networks (label {NETWORKS_LABEL})"
+    if OPTIONS_LABEL in container.docker_labels:
+        yield f"the label {OPTIONS_LABEL}"
     if container.readonly_root_filesystem is False:
         yield "readonlyRootFilesystem false"
     if set(container.docker_security_options) - {MARK}:

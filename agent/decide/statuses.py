@@ -93,14 +93,11 @@ def differs(before: TaskStatus, status: TaskStatus) -> bool:
 
 def task_health(containers: Sequence[ContainerDefinition], states: States) -> HealthStatus | None:
     """Return the health of a task: that of its essential containers with a health check; None without."""
-    found = {states[c.name].health or HealthStatus.UNKNOWN for c in containers if c.essential and checks(c)}
+    found = {
+        states[c.name].health or HealthStatus.UNKNOWN for c in containers if c.essential and c.is_checked
+    }
     worst_first = (HealthStatus.UNHEALTHY, HealthStatus.UNKNOWN, HealthStatus.HEALTHY)
     return next((health for health in worst_first if health in found), None)
-
-
-def checks(container: ContainerDefinition) -> bool:
-    """Say whether a container has a health check."""
-    return container.health_check is not None and container.health_check.command[0] != "NONE"
 
 
 def _with_known_health(states: States, before: TaskStatus | None) -> States:
@@ -131,7 +128,7 @@ def _container_status(
         reason=(state.reason if is_over else None) or (waits_for if last is LastStatus.PENDING else None),
         runtime_id=state.runtime_id,
         image_digest=state.image_digest,
-        health_status=(state.health or HealthStatus.UNKNOWN) if checks(container) else None,
+        health_status=(state.health or HealthStatus.UNKNOWN) if container.is_checked else None,
         network_bindings=state.network_bindings,
         network_interfaces=state.network_interfaces,
         restart_count=state.attempt,

@@ -22,6 +22,7 @@ from agent.docker.fetch import Fetchers
 from agent.docker.firelens import routed
 from agent.docker.log_driver import LogDefaults
 from agent.docker.notes import Notes
+from agent.docker.options import with_options
 from agent.docker.ports import pick_bindings, pick_ports, pick_ranges, ports_note
 from agent.docker.sandbox import Sandboxes
 from agent.host.cgroups import Cgroups
@@ -110,6 +111,7 @@ class Creator:
             host_ports=pick_ports(local, container),
             logs=self.logs,
         )
+        config = with_options(config, local, container)
         config = with_directories(config, local, self._task_folder(local.id))
         config = mesos.with_sandbox(config, local, self._task_folder(local.id), bindings, self.address())
         config = routed(config, local, container, self._task_folder(local.id) / ".firelens")

@@ -24,6 +24,7 @@ from cluster.records import (
     TaskDefinition,
     Volume,
 )
+from cluster.records.container_options import port_key
 from cluster.records.pins import pinned_volumes
 
 LABEL = "io.synod."
@@ -281,9 +282,11 @@ def resources(local: LocalTask, container: ContainerDefinition, *, has_parent: b
             found["MemorySwappiness"] = linux.swappiness  # without maxSwap it means nothing, as in ECS
     if container.memory_reservation:
         found["MemoryReservation"] = max(container.memory_reservation, MEMORY_MIB_MIN) * MIB
-    if task_cpu and not has_parent:
+    own_us = round(container.options.cpu_limit * CPU_PERIOD_US)
+    task_us = max(task_cpu * CPU_PERIOD_US // CPU_UNITS_A_CORE, 1000) if task_cpu else 0
+    if own_us or (task_us and not has_parent):
         found["CpuPeriod"] = CPU_PERIOD_US
-        found["CpuQuota"] = max(task_cpu * CPU_PERIOD_US // CPU_UNITS_A_CORE, 1000)
+        found["CpuQuota"] = min(filter(None, (own_us, task_us)))
     return found
 
 
@@ -330,7 +333,8 @@ def binds(local: LocalTask, container: ContainerDefinition) -> list[str]:
         volume = volume_of(local, mount)
         if volume.file_system is not None:
             continue
-        found.append(f"{_source(local, volume)}:{mount.container_path}{':ro' if mount.read_only else ''}")
+        how = ["ro"] * mount.read_only + [*container.options.mount_options.get(mount.container_path, ())]
+        found.append(f"{_source(local, volume)}:{mount.container_path}{':' if how else ''}{','.join(how)}")
     return found
 
 
@@ -436,5 +440,7 @@ def _port_bindings(
             host = str(mapping.host_port) if mapping.host_port else ""
             if first is not None and not host:
                 host = str(first + number)
-            found.setdefault(f"{port}/{mapping.protocol}", []).append({"HostPort": host})
+            only = container.options.host_addresses.get(port_key(mapping.host_port, port, mapping.protocol))
+            bindings = [{"HostIp": address, "HostPort": host} for address in only or ()]
+            found.setdefault(f"{port}/{mapping.protocol}", []).extend(bindings or [{"HostPort": host}])
     return found

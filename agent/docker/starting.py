@@ -18,7 +18,7 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import Unfit
-from agent.docker import spec
+from agent.docker import options, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
 from agent.docker.creation import Creator
@@ -144,6 +144,8 @@ class Starter:
             found["Id"] if found is not None else await self.creator.create(local, container, image)
         )
         found = found or await self.api.inspect(container_id) or {}
+        if found and found["State"]["Status"] == "created":
+            await options.complete(self.api, container, found)
         if local.task.service and (paths := image_volumes(found)):
             why = (
                 "the image declares a VOLUME, whose data goes with the task unless a volume is mounted there"

@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from cluster.codec import Record, empty_map
+from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import NameInvalid, check_name
 from cluster.records.common import KeyValue
+from cluster.records.container_options import NO_OPTIONS, OPTIONS_LABEL, ContainerOptions, options_in
 from cluster.records.health_checks import HealthCheck as HealthCheck
 
 STOP_TIMEOUT_S_DEFAULT = 30
@@ -261,6 +262,19 @@ class ContainerDefinition(Record):
         return self.entry_point + self.command
 
     @property
+    def options(self) -> ContainerOptions:
+        """Only of a checked record."""
+        label = self.docker_labels.get(OPTIONS_LABEL)
+        return NO_OPTIONS if label is None else options_in(label)
+
+    @property
+    def is_checked(self) -> bool:
+        """Say whether it has a health check: its own, or its image's if its options ask for that."""
+        if self.health_check is None:
+            return self.options.health is not None
+        return self.health_check.command[0] != "NONE"
+
+    @property
     def dependencies(self) -> tuple[ContainerDependency, ...]:
         """Return what it waits for: ``dependsOn``, and START of what it links to or has volumes from."""
         given = {dependency.container_name for dependency in self.depends_on}
@@ -306,8 +320,11 @@ class ContainerDefinition(Record):
     def problem(self) -> str | None:
         try:
             check_name(self.name, "container")
-        except NameInvalid as error:
+            network_of = self.options.network_of
+        except (NameInvalid, RecordInvalid) as error:
             return str(error)
+        if network_of and all(each.container_name != network_of for each in self.depends_on):
+            return f"label {OPTIONS_LABEL}: networkOf {network_of[:60]!r} is not in dependsOn"
         if self.stop_timeout is not None and self.stop_timeout < STOP_TIMEOUT_S_MIN:
             return f"stopTimeout {self.stop_timeout} is below {STOP_TIMEOUT_S_MIN} s"
         if self.start_timeout is not None and self.start_timeout < 1:

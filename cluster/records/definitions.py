@@ -337,7 +337,7 @@ def _dependency_problem(definition: TaskDefinition) -> str | None:
             if other is None or other is container:
                 what = "dependsOn" if dependency in container.depends_on else "links"
                 return f"container {container.name}: {what} {name!r} is not defined"
-            if condition is DependencyCondition.HEALTHY and other.health_check is None:
+            if condition is DependencyCondition.HEALTHY and not (other.health_check or other.is_checked):
                 return f"container {container.name}: dependsOn {name} HEALTHY, which has no healthCheck"
             if other.essential and condition in _ENDS:
                 return f"container {container.name}: dependsOn {name} {condition}, which is essential"

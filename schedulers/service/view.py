@@ -163,8 +163,7 @@ def is_checked(state: ClusterState, view: TaskView) -> bool:
     """Say whether a task tells by itself whether it is healthy."""
     definition = state.definition(view.task.task_definition)
     return definition is not None and any(
-        c.essential and c.health_check is not None and c.health_check.command[0] != "NONE"
-        for c in definition.record.container_definitions
+        c.essential and c.is_checked for c in definition.record.container_definitions
     )
 
 

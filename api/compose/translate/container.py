@@ -1,0 +1,151 @@
+"""What a service runs, as whom, and how it is checked and logged. PURE."""
+
+from __future__ import annotations
+
+import math
+import re
+
+from api.compose.translate.draft import Draft
+from api.files.shape import said
+from cluster.records.container_options import LOG_DRIVERS, CheckTimes
+from cluster.records.health_checks import ECS_RANGES
+
+STOP_MS_DEFAULT = 10_000
+_OWN_LABELS = "io.synod."
+_LOG_DRIVERS = (
+    *("json-file", "syslog", "journald", "gelf", "fluentd", "awslogs", "splunk"),
+    *LOG_DRIVERS,
+)
+_CHECK_DEFAULTS_MS = {"interval": 30_000, "timeout": 30_000, "startPeriod": 0}
+_ARCHITECTURES = {"amd64": "X86_64", "x86_64": "X86_64", "arm64": "ARM64", "aarch64": "ARM64"}
+
+
+def describe(draft: Draft) -> None:
+    for step in (_image, _program, _rights, _namespaces, _logging, _health):
+        step(draft)
+
+
+def _image(draft: Draft) -> None:
+    given = draft.given
+    is_built = given.get("build") is not None
+    if not given.text("image"):
+        hint = ": it was not built; push it to a registry, and name it" if is_built else ""
+        raise given.refuse("image", f"missing{hint}")
+    if is_built:
+        given.note("build", f"ignored: the image {given.text('image')} is pulled")
+    draft.set(name=draft.name, image=given.text("image"))
+    if given.text("pull_policy") not in ("", "missing", "if_not_present", "build"):
+        given.note("pull_policy", "ignored: each agent's --pull decides when images are pulled")
+    if platform := given.text("platform"):
+        system, architecture, *_ = *platform.lower().split("/"), ""
+        if system != "linux" or architecture not in ("", *_ARCHITECTURES):
+            raise given.refuse("platform", f"expected linux/amd64 or linux/arm64, got {said(platform)}")
+        if architecture:
+            draft.of_task["runtimePlatform"] = {"cpuArchitecture": _ARCHITECTURES[architecture]}
+
+
+def _program(draft: Draft) -> None:
+    given = draft.given
+    entrypoint, labels = given.texts("entrypoint"), given.settings("labels")
+    for name in labels:
+        if name.startswith(_OWN_LABELS):
+            raise given.refuse("labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own")
+    grace_ms = given.milliseconds("stop_grace_period")
+    draft.set(
+        command=given.texts("command"),
+        entryPoint=[] if draft.is_process and entrypoint == [""] else entrypoint,
+        environment=[
+            {"name": name, "value": it} for name, it in sorted(given.settings("environment").items())
+        ],
+        workingDirectory=given.text("working_dir"),
+        pseudoTerminal=given.flag("tty"),
+        interactive=given.flag("stdin_open"),
+        dockerLabels=labels,
+        stopTimeout=max(1, math.ceil((STOP_MS_DEFAULT if grace_ms is None else grace_ms) / 1000)),
+    )
+    draft.set_linux(initProcessEnabled=given.flag("init"))
+    if not draft.is_process:
+        draft.set_option(given, "entrypoint", no_entrypoint=given.get("entrypoint") == [])
+    draft.set_option(given, "stop_signal", stop_signal=given.text("stop_signal"))
+
+
+def _rights(draft: Draft) -> None:
+    given = draft.given
+    draft.set(
+        user=given.text("user"),
+        privileged=given.flag("privileged"),
+        readonlyRootFilesystem=given.flag("read_only"),
+        dockerSecurityOptions=given.texts("security_opt"),
+        systemControls=[{"namespace": n, "value": it} for n, it in sorted(given.settings("sysctls").items())],
+    )
+    for option in given.texts("security_opt"):
+        if re.match(r"seccomp[=:](?!unconfined$|builtin$)|systempaths[=:]", option):
+            raise given.refuse("security_opt", f"{said(option)} is not supported")
+    draft.set_linux(capabilities={way: it for way in ("add", "drop") if (it := given.texts(f"cap_{way}"))})
+    draft.set_option(given, "group_add", group_add=tuple(given.texts("group_add")))
+    draft.set_option(given, "runtime", oci_runtime=given.text("runtime"))
+
+
+def _namespaces(draft: Draft) -> None:
+    given = draft.given
+    if given.choice("pid", ("host",)):
+        draft.of_task["pidMode"] = "host"
+    if (ipc := given.choice("ipc", ("host", "none", "private", "shareable"))) in ("host", "none"):
+        draft.of_task["ipcMode"] = ipc
+    for key in ("cgroup", "userns_mode", "uts"):
+        if given.choice(key, ("host", "private")) == "host":
+            shared = (*draft.options.host_namespaces, key.removesuffix("_mode"))
+            draft.set_option(given, key, host_namespaces=shared)
+
+
+def _logging(draft: Draft) -> None:
+    given = draft.given.part("logging")
+    driver = given.choice("driver", _LOG_DRIVERS) or "json-file"
+    if driver in LOG_DRIVERS:
+        draft.set_option(given, "driver", log_driver=driver)
+        driver = "json-file"
+    if given:
+        draft.set(logConfiguration={"logDriver": driver, "options": given.settings("options")})
+
+
+def _health(draft: Draft) -> None:
+    """The definition gets the nearest check that ECS allows, and the options the exact numbers."""
+    given = draft.given.part("healthcheck")
+    test = given.texts("test")
+    times = CheckTimes(
+        interval_ms=given.milliseconds("interval") or 0,
+        timeout_ms=given.milliseconds("timeout") or 0,
+        start_period_ms=given.milliseconds("start_period") or 0,
+        start_interval_ms=given.milliseconds("start_interval") or 0,
+        retries=given.integer("retries") or 0,
+    )
+    if given.flag("disable") or test[:1] == ["NONE"]:
+        draft.set(healthCheck={"command": ["NONE"]})
+        return
+    if not test:
+        if times != CheckTimes():
+            draft.set_option(given, "", health=times)
+        return
+    if test[0] not in ("CMD", "CMD-SHELL"):
+        raise given.refuse("test", f"expected CMD, CMD-SHELL or NONE first, got {said(test[0])}")
+    asked_ms = (times.interval_ms, times.timeout_ms, times.start_period_ms)
+    asked = {
+        name: (each or default) / 1000
+        for (name, default), each in zip(_CHECK_DEFAULTS_MS.items(), asked_ms, strict=True)
+    } | {"retries": times.retries or 3}
+    taken = {name: min(max(math.ceil(asked[name]), low), high) for name, (low, high) in ECS_RANGES.items()}
+    draft.set(healthCheck={"command": test, **taken})
+    if taken != asked and draft.is_process:
+        changed = ", ".join(f"{name} {taken[name]}" for name in taken if taken[name] != asked[name])
+        given.note("", f"a process is checked within ECS's ranges, so with {changed}")
+    elif taken != asked or times.start_interval_ms:
+        draft.set_option(given, "start_interval", health=times)
+
+
+def rely_on_health(draft: Draft) -> bool:
+    """Make a service's health known, by its image's check if it has no other. False: it cannot be."""
+    if "healthCheck" in draft.container:
+        return bool(draft.container["healthCheck"]["command"] != ["NONE"])
+    if not draft.is_process:
+        draft.set_option(draft.given, "healthcheck", health=draft.options.health or CheckTimes())
+    return not draft.is_process

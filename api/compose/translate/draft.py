@@ -1,0 +1,68 @@
+"""One Compose service on its way to a container. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from api.compose.translate.section import Section
+from api.files.shape import said
+from cluster.records.container_options import NO_OPTIONS, ContainerOptions
+
+
+@dataclass(slots=True)
+class Draft:
+    name: str
+    given: Section
+    is_process: bool
+    container: dict[str, Any] = field(default_factory=dict)
+    options: ContainerOptions = NO_OPTIONS
+    of_task: dict[str, Any] = field(default_factory=dict)
+    """Fields of the task definition."""
+    volumes: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """Of the task definition, by name."""
+
+    def set(self, **fields: Any) -> None:
+        """Set the container's fields that have a value."""
+        self.container.update({name: value for name, value in fields.items() if value})
+
+    def set_linux(self, **fields: Any) -> None:
+        if given := {name: value for name, value in fields.items() if value not in (None, [], {})}:
+            self.container.setdefault("linuxParameters", {}).update(given)
+
+    def set_option(self, where: Section, key: str, **options: Any) -> None:
+        """Set the options that have a value, for the key of a section."""
+        given = {name: value for name, value in options.items() if value}
+        if given and self.is_process:
+            where.note(key, "ignored: it needs a container, and the service runs as a process")
+        elif given:
+            self.options = replace(self.options, **given)
+            if problem := self.options.problem():
+                raise where.refuse(key, problem)
+
+    @property
+    def deploy(self) -> Section:
+        return self.given.part("deploy")
+
+    @property
+    def is_global(self) -> bool:
+        modes = ("replicated", "global", "replicated-job", "global-job")
+        return self.deploy.choice("mode", modes).startswith("global")
+
+    @property
+    def replicas(self) -> int | None:
+        scale, replicas = self.given.integer("scale"), self.deploy.integer("replicas")
+        return scale if replicas is None else replicas
+
+    @property
+    def is_single(self) -> bool:
+        return not self.is_global and (self.replicas or 0) <= 1
+
+
+class Drafts(dict[str, Draft]):
+    """A project's, by their services' names."""
+
+    def named_by(self, where: Section, key: str, name: str) -> Draft:
+        if name not in self:
+            raise where.refuse(key, f"there is no service {said(name)}")
+        return self[name]

@@ -1,0 +1,283 @@
+"""A service's volumes, bind mounts, tmpfs, secrets and configs. PURE.
+
+The names and labels of volumes are how their data is found again: they must never change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from dataclasses import dataclass, replace
+from typing import Any
+
+from api.compose.translate.draft import Draft, Drafts
+from api.compose.translate.section import Section, mib
+from api.files.shape import said
+from cluster.records.container_options import File
+from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
+from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
+
+TMPFS_MIB = 64
+"""Of a tmpfs without a size: a definition needs one."""
+_FILES = {"secrets": "/run/secrets", "configs": "/"}
+_DATABASES = {
+    "postgres": "/var/lib/postgresql",
+    "mysql": "/var/lib/mysql",
+    "mariadb": "/var/lib/mysql",
+    "mongo": "/data",
+    "redis": "/data",
+    "valkey": "/data",
+    "rabbitmq": "/var/lib/rabbitmq",
+}
+"""Well-known images with a ``VOLUME``, and where it is. Images are not read here."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Mount:
+    volume: dict[str, Any]
+    """Of the task definition."""
+    target: str
+    read_only: bool
+    options: tuple[str, ...] = ()
+
+    @property
+    def configuration(self) -> dict[str, Any]:
+        return dict(self.volume.get("dockerVolumeConfiguration", {}))
+
+    @property
+    def host_path(self) -> str:
+        """Return where on a machine its data is, unless a pin knows that or every machine reaches it."""
+        options = self.configuration.get("driverOpts", {})
+        if "bind" in options.get("o", "").split(","):
+            return str(options.get("device", ""))
+        if options.get("type") == "tmpfs":
+            return f"tmpfs:{self.volume['name']}"
+        return str(self.volume.get("host", {}).get("sourcePath", ""))
+
+
+class Volumes:
+    """Those of one project."""
+
+    def __init__(self, drafts: Drafts, model: Section, project: str) -> None:
+        self._drafts, self._model, self._project = drafts, model, project
+        self._lenders = {
+            it.partition(":")[0] for d in drafts.values() for it in d.given.texts("volumes_from")
+        }
+        self._mounts: dict[str, dict[str, _Mount]] = {}
+
+    def mount_all(self) -> None:
+        for draft in self._drafts.values():
+            _tmpfs(draft)
+            mounts = [*self._of(draft).values(), *self._files(draft)]
+            draft.set(mountPoints=[_point(draft, mount) for mount in mounts])
+            options = {mount.target: mount.options for mount in mounts if mount.options}
+            draft.set_option(draft.given, "volumes", mount_options=options)
+            path = _DATABASES.get(re.split("[:@]", draft.container["image"].rpartition("/")[2])[0])
+            if path and not draft.is_process and not any(_overlap(path, it.target) for it in mounts):
+                draft.given.note("", f"the image's data in {path} is lost with each task: mount a volume")
+        self._keep_together()
+
+    def _of(self, draft: Draft, asking: tuple[str, ...] = ()) -> dict[str, _Mount]:
+        """Return a service's mounts by their targets: those of ``volumes_from``, and over them its own."""
+        given = draft.given
+        if draft.name in asking:
+            raise given.refuse("volumes_from", f"a cycle: {' -> '.join((*asking, draft.name))}")
+        if draft.name in self._mounts:
+            return self._mounts[draft.name]
+        found = {}
+        for line in given.texts("volumes_from"):
+            name, _, how = line.partition(":")
+            if name == "container" and how not in ("", "ro", "rw"):
+                raise given.refuse("volumes_from", f"{said(line)}: only a service's volumes can be mounted")
+            other = self._drafts.named_by(given, "volumes_from", name)
+            given.note("volumes_from", f"it gets the volumes that {name} lists, but no VOLUME of its image")
+            for target, mount in self._of(other, (*asking, draft.name)).items():
+                if mount.volume.get("host") == {}:
+                    raise given.refuse("volumes_from", f"each replica of {name} has its own {target}")
+                found[target] = replace(mount, read_only=mount.read_only or how == "ro")
+        for each in given.parts("volumes"):
+            if each.choice("type", ("volume", "bind", "tmpfs")) != "tmpfs":
+                found[each.text("target")] = self._mount(draft, each)
+        self._mounts[draft.name] = found
+        return found
+
+    def _mount(self, draft: Draft, given: Section) -> _Mount:
+        source, target, bind = given.text("source"), _target(given), given.part("bind")
+        options = [bind.text("selinux"), bind.text("propagation")]
+        options.append("nocopy" if given.part("volume").flag("nocopy") else "")
+        if bind.flag("create_host_path") is False:
+            bind.note("create_host_path", "ignored: a missing path is created as a directory")
+        if given.text("type") == "bind":
+            volume = _bind(source, given)
+        else:
+            volume = self._named(source, given) if source else self._anonymous(draft, target, given)
+        return _Mount(volume, target, bool(given.flag("read_only")), tuple(filter(None, options)))
+
+    def _named(self, name: str, user: Section) -> dict[str, Any]:
+        """Return a volume that outlives its tasks, under the name that Compose gives it."""
+        given = self._model.entry("volumes", name, user)
+        external = bool(given.flag("external"))
+        configuration: dict[str, Any] = {"scope": "shared", "autoprovision": not external}
+        if driver := given.text("driver"):
+            configuration["driver"] = driver
+        if options := given.settings("driver_opts"):
+            configuration["driverOpts"] = options
+        labels = given.settings("labels")
+        if PINNED not in labels:
+            why = ""
+            if driver not in ("", "local") or options:
+                why = "it has a driver or options, so its data is assumed to be reachable from every machine"
+            elif any(self._mounts_globally(draft, name) for draft in self._drafts.values()):
+                why = "a global service mounts it, so each machine has its own"
+            if why:
+                given.note("", f"not pinned to one machine: {why}")
+            labels[PINNED] = NO if why else YES
+        configuration["labels"] = {**labels, COMPOSE_PROJECT: self._project, COMPOSE_VOLUME: name}
+        full = given.text("name") or (name if external else f"{self._project}_{name}")
+        return {"name": full, "dockerVolumeConfiguration": configuration}
+
+    @staticmethod
+    def _mounts_globally(draft: Draft, volume: str) -> bool:
+        return draft.is_global and any(it.text("source") == volume for it in draft.given.parts("volumes"))
+
+    def _anonymous(self, draft: Draft, target: str, given: Section) -> dict[str, Any]:
+        """Return a volume without a name. As in Compose, a service's next container gets its data."""
+        own = _volume_name(f"{draft.name}-{target}")
+        if not draft.is_single:
+            given.note("", f"each replica has its own {target}, and loses it when it is replaced")
+            return {"name": own, "host": {}}
+        pinned = YES if draft.name in self._lenders else EXCLUSIVE
+        return self._pinned(
+            own, f"{draft.name}:{posixpath.normpath(target)}", {PINNED: pinned, REPLACES: own}
+        )
+
+    def _pinned(self, name: str, identity: str, labels: dict[str, str]) -> dict[str, Any]:
+        digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()
+        labels = {**labels, COMPOSE_PROJECT: self._project}
+        return {
+            "name": f"{self._project[:100]}_{name[:100]}-{digest[:8]}",
+            "dockerVolumeConfiguration": {"scope": "shared", "autoprovision": True, "labels": labels},
+        }
+
+    def _keep_together(self) -> None:
+        """Services that share a machine's path, which one of them writes, get an empty pinned volume.
+
+        Nothing mounts it, but all that have it run at its home. It is one for the project, since a service
+        with two such volumes could find them on two machines.
+        """
+        paths = [
+            (draft, mount.host_path, mount.read_only)
+            for draft in self._drafts.values()
+            for mount in self._mounts[draft.name].values()
+            if mount.host_path and not draft.is_global
+        ]
+        anchor = self._pinned("host-paths", "", {PINNED: YES})
+        for writer, written, read_only in paths:
+            for other, path, _ in () if read_only else paths:
+                if other is not writer and _overlap(written, path):
+                    for draft in (writer, other):
+                        draft.volumes[anchor["name"]] = anchor
+                        draft.given.note(
+                            "volumes", f"it shares {written}, so it runs where the volume {anchor['name']} is"
+                        )
+
+    def _files(self, draft: Draft) -> list[_Mount]:
+        """Return the mounts of secrets and configs that are files. The others are copied in."""
+        mounts = []
+        for kind, folder in _FILES.items():
+            for each in draft.given.parts(kind):
+                source = self._model.entry(kind, each.text("source"), each)
+                target = posixpath.normpath(
+                    posixpath.join(folder, each.text("target") or each.text("source"))
+                )
+                uid, gid, mode = each.integer("uid"), each.integer("gid"), each.mode("mode")
+                path, variable, content = (
+                    source.text("file"),
+                    source.text("environment"),
+                    source.get("content"),
+                )
+                if path:
+                    mounts.append(_Mount(_bind(path, each), target, read_only=True))
+                    if (uid, gid, mode) != (None, None, None):
+                        each.note("", "uid, gid and mode are ignored, as in Compose: the file keeps its own")
+                    continue
+                if content is None:
+                    source.account()
+                    raise source.refuse(
+                        "", f"the variable {variable} is not set" if variable else "it is empty"
+                    )
+                if draft.given.flag("read_only"):
+                    raise each.refuse("", "only a file can be given to a service that is read_only")
+                if kind == "secrets":
+                    source.note("", "its value is stored in the task definition, like a variable's")
+                file = File(path=target, content=source.text("content"), uid=uid or 0, gid=gid or 0)
+                file = file if mode is None else replace(file, mode=mode)
+                if problem := file.problem():
+                    raise each.refuse("", problem)
+                draft.set_option(each, "", files=(*draft.options.files, file))
+        return mounts
+
+
+def _target(given: Section) -> str:
+    if not (target := given.text("target")).startswith("/") or ":" in target:
+        raise given.refuse("target", f"expected an absolute path without a colon, got {said(target)}")
+    return target
+
+
+def _bind(path: str, given: Section) -> dict[str, Any]:
+    if not path.startswith("/"):
+        raise given.refuse("", f"expected an absolute path, got {said(path)}")
+    path = posixpath.normpath(path)
+    given.note("", f"{path} must exist on each machine that may run it")
+    return {"name": _volume_name(path), "host": {"sourcePath": path}}
+
+
+def _point(draft: Draft, mount: _Mount) -> dict[str, Any]:
+    point: dict[str, Any] = {"sourceVolume": add(draft.volumes, mount.volume), "containerPath": mount.target}
+    return {**point, "readOnly": True} if mount.read_only else point
+
+
+def add(volumes: dict[str, dict[str, Any]], volume: dict[str, Any]) -> str:
+    """Add a volume to a task's, and return its name there."""
+    while "host" in volume and volumes.get(volume["name"], volume) != volume:
+        volume = {**volume, "name": volume["name"] + "-"}  # another path that differs in signs only
+    volumes.setdefault(volume["name"], volume)
+    return str(volume["name"])
+
+
+def _tmpfs(draft: Draft) -> None:
+    given, found = draft.given, []
+    for line in given.texts("tmpfs"):
+        path, _, rest = line.partition(":")
+        if not path.startswith("/"):
+            raise given.refuse("tmpfs", f"expected an absolute path, got {said(path)}")
+        options = [each for each in rest.split(",") if each]
+        sizes = [mib(each[5:], given.at("tmpfs")) for each in options if each.startswith("size=")]
+        found.append((path, sizes[-1] if sizes else 0, [it for it in options if not it.startswith("size=")]))
+    for each in given.parts("volumes"):
+        if each.text("type") == "tmpfs":
+            mode = each.part("tmpfs").mode("mode")
+            options = [*([f"mode={mode:o}"] if mode else []), *(["ro"] if each.flag("read_only") else [])]
+            found.append((_target(each), each.part("tmpfs").mib("size"), options))
+    for path in (path for path, size, _ in found if not size):
+        given.note("", f"the tmpfs {path} has no size, and gets {TMPFS_MIB} MiB")
+    draft.set_linux(
+        tmpfs=[
+            {
+                "containerPath": path,
+                "size": size or TMPFS_MIB,
+                **({"mountOptions": options} if options else {}),
+            }
+            for path, size, options in found
+        ]
+    )
+
+
+def _overlap(one: str, other: str) -> bool:
+    one, other = one.rstrip("/") + "/", other.rstrip("/") + "/"
+    return one.startswith(other) or other.startswith(one)
+
+
+def _volume_name(path: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_-]+", "-", path).strip("-")[-200:] or "root"
