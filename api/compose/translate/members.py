@@ -21,7 +21,7 @@ from cluster.records.services import Condition, Dependency
 from cluster.runtimes import CONTAINER, RUNTIME_LABEL
 from journal.text import printable
 
-SERVICES_MAX = 200
+SERVICES_MAX = 100
 _IN_TASK = {Condition.STARTED: "START", Condition.HEALTHY: "HEALTHY", Condition.SUCCEEDED: "SUCCESS"}
 
 

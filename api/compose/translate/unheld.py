@@ -63,7 +63,11 @@ IGNORED = {
     ),
     **_under(
         "services.volumes",
-        {"bind.recursive": "submounts are mounted too", "volume.labels": "label the top-level volume"},
+        {
+            "bind.recursive": "submounts are mounted too",
+            "volume.labels": "the volume does not get them",
+            "source bind volume tmpfs image": "it is for another type of mount",
+        },
     ),
     **_under(
         "services",

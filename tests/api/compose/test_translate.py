@@ -1,0 +1,352 @@
+"""What each key of a Compose file becomes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from api.aws import model, shapes
+from api.compose.load import File, Source, load, schema
+from api.compose.project import Member, ProjectSpec
+from api.compose.translate import Translated, translate
+from api.files.shape import Unfit
+from cluster.confinement import tenant_refusal
+from cluster.demands import OPTIONS, demands_of
+from cluster.networks import NETWORKS_LABEL
+from cluster.records import ContainerDefinition, TaskDefinition
+from cluster.records.container_options import CheckTimes, ContainerOptions
+from cluster.records.container_options import File as Copied
+from cluster.records.pins import pinned_volumes
+from cluster.records.services import Condition, Dependency, Restart
+from cluster.runtimes import needs_container
+from cluster.sandbox import refusal
+
+
+def model_of(top: str = "", **services: str) -> dict[str, Any]:
+    """``services``: the keys of each besides its image, in YAML's flow style."""
+    lines = [f"  {name}: {{image: busybox, {keys}}}" for name, keys in services.items()]
+    text = "\n".join(["name: shop", "services:", *lines, top])
+    return load([File("compose.yaml", text.encode())], Source("/srv/shop", {"KEY": "s3cret"})).model
+
+
+def made(top: str = "", processes: bool = False, **services: str) -> Translated:
+    found = translate(model_of(top, **services), processes)
+    assert ProjectSpec.from_map(found.spec.to_map()).to_map() == found.spec.to_map()
+    operations = model.load("ecs").operations
+    for each in found.spec.members:
+        shapes.check(operations["RegisterTaskDefinition"].input, dict(each.definition))
+        shapes.check(operations["CreateService"].input, dict(each.service))
+    return found
+
+
+def member(found: Translated, name: str = "web") -> Member:
+    return next(each for each in found.spec.members if each.name == name)
+
+
+def definition(found: Translated, name: str = "web") -> TaskDefinition:
+    return TaskDefinition.from_map({**member(found, name).definition, "revision": 1})
+
+
+def container(found: Translated, name: str = "web") -> ContainerDefinition:
+    return definition(found, name).container_definitions[0]
+
+
+def test_each_service_is_a_member_after_those_that_it_depends_on():
+    found = made(
+        web="depends_on: {seed: {condition: service_completed_successfully},"
+        " zdb: {condition: service_healthy, restart: true}, off: {required: false}}",
+        seed="depends_on: [zdb]",
+        zdb="restart: always",
+        off="profiles: [debug]",
+    )
+    assert [each.name for each in found.spec.members] == ["zdb", "seed", "web"]
+    assert member(found).starts_after == (
+        Dependency(service="shop-seed", condition=Condition.SUCCEEDED),
+        Dependency(service="shop-zdb", condition=Condition.HEALTHY),
+    )
+    assert member(found).restarts_with == ("shop-zdb",)
+    assert needs_container(definition(found))
+    assert (container(found).links, container(found).stop_timeout) == ((), 10)
+    assert container(found, "zdb").is_checked, "by its image's HEALTHCHECK"
+    assert not container(found, "seed").is_checked
+
+
+@pytest.mark.parametrize(
+    ("keys", "restart"),
+    [
+        ("", Restart(retries=0)),
+        ("restart: no", Restart(retries=0)),
+        ("restart: always", None),
+        ("restart: unless-stopped", None),
+        ("restart: on-failure", Restart(retries=None)),
+        ("restart: 'on-failure:3'", Restart(retries=3)),
+        ("restart: always, deploy: {restart_policy: {condition: none}}", Restart(retries=0)),
+        ("deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}", Restart(retries=2)),
+        ("deploy: {restart_policy: {condition: any}}", None),
+        ("deploy: {mode: global}", None),
+    ],
+)
+def test_restart_policies(keys: str, restart: Restart | None):
+    assert member(made(web=keys)).restart == restart
+
+
+@pytest.mark.parametrize(
+    ("deploy", "percent"),
+    [
+        ("", (0, 100)),
+        ("replicas: 4", (75, 100)),
+        ("replicas: 4, update_config: {parallelism: 2}", (50, 100)),
+        ("replicas: 4, update_config: {parallelism: 0}", (0, 100)),
+        ("replicas: 4, update_config: {order: start-first}", (100, 200)),
+        ("replicas: 3, update_config: {order: start-first, parallelism: 1}", (100, 134)),
+    ],
+)
+def test_an_update_replaces_as_many_tasks_at_once_as_the_file_says(deploy: str, percent: tuple[int, int]):
+    given = member(made(web=f"deploy: {{{deploy}}}")).service["deploymentConfiguration"]
+    assert (given["minimumHealthyPercent"], given["maximumPercent"]) == percent
+
+
+def test_names_are_by_network():
+    found = made(
+        "networks: {front: , back: {name: inner}}",
+        web="networks: {front: {aliases: [www]}, back: }, links: ['db:sql'], container_name: site",
+        db="networks: [back], hostname: pg",
+        plain="",
+        alone="network_mode: none",
+    )
+    assert {
+        it.name: container(found, it.name).docker_labels.get(NETWORKS_LABEL) for it in found.spec.members
+    } == {
+        "web": "inner=web,site;shop_front=web,site,www",
+        "db": "inner=db,pg,sql",
+        "plain": "shop_default=plain",
+        "alone": None,
+    }
+
+
+def test_a_service_with_the_network_of_another_joins_its_task():
+    found = made(
+        web="", side="network_mode: 'service:web', depends_on: [db]", db="", last="depends_on: [side]"
+    )
+    assert [each.name for each in found.spec.members] == ["db", "web", "last"]
+    side = definition(found).container_definitions[1]
+    assert (side.options.network_of, side.essential) == ("web", False)
+    assert member(found, "last").starts_after == (Dependency(service="shop-web"),)
+
+
+def test_volumes_have_the_names_and_labels_of_earlier_releases():
+    found = made("volumes: {data: }", web="volumes: ['data:/data', /cache, './conf:/conf:ro']")
+    ours = {"com.docker.compose.project": "shop"}
+    assert {
+        it.name: it.docker_volume_configuration and it.docker_volume_configuration.labels
+        for it in definition(found).volumes
+    } == {
+        "shop_data": {**ours, "io.synod.pinned": "true", "com.docker.compose.volume": "data"},
+        "shop_web--cache-7afa528c": {
+            **ours,
+            "io.synod.pinned": "exclusive",
+            "io.synod.replaces": "web--cache",
+        },
+        "srv-shop-conf": None,
+    }
+
+
+@pytest.mark.parametrize(
+    ("web", "other", "together"),
+    [
+        ("volumes: ['data:/a']", "volumes: ['data:/b:ro']", True),
+        ("volumes: ['./x:/a']", "volumes: ['./x/y:/b:ro']", True),
+        ("volumes: [/a]", "volumes_from: ['web:ro']", True),
+        ("volumes: ['./x:/a']", "volumes_from: [web]", True),
+        ("volumes: ['path:/a']", "volumes: ['path:/b']", True),
+        ("volumes: ['./x:/a:ro']", "volumes: ['./x:/b:ro']", False),
+        ("volumes: ['./x:/a']", "volumes: ['./xy:/b']", False),
+    ],
+)
+def test_services_that_share_data_share_a_pinned_volume(web: str, other: str, together: bool):
+    found = made(
+        "volumes: {data: , path: {driver_opts: {type: none, o: bind, device: /x}}}", web=web, other=other
+    )
+    one, two = (
+        {it.name for it in pinned_volumes(definition(found, name)) if not it.exclusive}
+        for name in ("web", "other")
+    )
+    assert bool(one & two) is together
+
+
+@pytest.mark.parametrize(
+    ("keys", "options"),
+    [
+        ("cpus: 0.25", {"cpu_limit": 0.25}),
+        ("deploy: {resources: {limits: {cpus: 8, pids: 5}}}", {"cpu_limit": 8, "pids_limit": 5}),
+        ("cpu_quota: 5000, cpu_period: 10000", {"cpu_limit": 0.5}),
+        ("entrypoint: []", {"no_entrypoint": True}),
+        ("entrypoint: ''", {"no_entrypoint": True}),
+        ("stop_signal: SIGINT, group_add: [12]", {"stop_signal": "SIGINT", "group_add": ("12",)}),
+        ("logging: {driver: local}", {"log_driver": "local"}),
+        ("volumes: ['./x:/x:z']", {"mount_options": {"/x": ("z",)}}),
+        (
+            "ports: ['127.0.0.1:81:80', '[::1]:81:80']",
+            {"host_addresses": {"81:80/tcp": ("127.0.0.1", "::1")}},
+        ),
+        (
+            "healthcheck: {test: x, interval: 500ms, retries: 50}",
+            {"health": CheckTimes(interval_ms=500, retries=50)},
+        ),
+        ("healthcheck: {interval: 1m}", {"health": CheckTimes(interval_ms=60_000)}),
+        ("secrets: [key]", {"files": (Copied(path="/run/secrets/key", content="s3cret"),)}),
+        (
+            "configs: [{source: text, target: /etc/a, uid: '7', mode: 0440}]",
+            {"files": (Copied(path="/etc/a", content="$1", uid=7, mode=0o440),)},
+        ),
+    ],
+)
+def test_what_ecs_has_no_field_for_is_an_option(keys: str, options: dict[str, Any]):
+    top = "secrets: {key: {environment: KEY}}\nconfigs: {text: {content: $$1}}"
+    found = made(top, web=keys)
+    assert container(found).options == ContainerOptions(**options)
+    assert definition(found).claim().cpu == 0
+    assert OPTIONS in demands_of(definition(found))
+    assert refusal(definition(found))
+    as_process = made(top, processes=True, web=keys)
+    assert not container(as_process).docker_labels
+    assert keys.startswith("entrypoint") or any(it.startswith("services.web") for it in as_process.notes)
+
+
+def test_a_check_within_the_ranges_of_ecs_needs_no_option():
+    found = made(web="healthcheck: {test: x, interval: 10s}")
+    assert container(found).health_check.timeout == 30
+    assert OPTIONS not in demands_of(definition(found))
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "uts: host",
+        "userns_mode: host",
+        "runtime: other",
+        "oom_score_adj: -1",
+        "pids_limit: -1",
+        "cgroup: host",
+    ],
+)
+def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
+    assert "option" in tenant_refusal(definition(made(web=keys)), "shop")
+    assert tenant_refusal(definition(made(web="cpus: 1, pids_limit: 9, entrypoint: []")), "shop") is None
+
+
+@pytest.mark.parametrize(
+    ("web", "db", "error"),
+    [
+        ("depends_on: {db: {condition: service_healthy}}", "healthcheck: {disable: true}", "no health check"),
+        (
+            "depends_on: {db: {condition: service_completed_successfully}}",
+            "restart: always",
+            "never completes",
+        ),
+        ("restart: sometimes", "", "web.restart: expected no, always"),
+        ("network_mode: 'container:x'", "", "web.network_mode: expected bridge"),
+        ("pid: 'service:db'", "", "web.pid: expected host"),
+        ("volumes_from: ['container:x']", "", "only a service's volumes"),
+        ("volumes_from: [db]", "volumes: [/a], scale: 2", "each replica of db has its own /a"),
+        ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "", "subpath: not supported"),
+        ("labels: {io.synod.networks: 'x=y'}", "", "are Synod's own"),
+        ("hostname: 'a;other=b'", "", "web.hostname: "),
+        ("links: ['db:web']", "", "already names another service"),
+        ("ports: ['127.0.0.1:1:1', '127.0.0.2:1:2']", "", "services.web: .*the same hostPort"),
+        ("cpus: 0.001", "", "web.cpus: the CPU limit"),
+        ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
+    ],
+)
+def test_what_cannot_hold_is_refused(web: str, db: str, error: str):
+    with pytest.raises(Unfit, match=error):
+        made(web=web, db=db)
+
+
+def test_what_is_ignored_is_named_with_its_effect():
+    found = made("networks: {back: {internal: true}}", web="networks: [back], post_start: [{command: ls}]")
+    assert set(found.notes) == {
+        "networks.back.internal: ignored: its containers can reach the outside",
+        "services.web.post_start: ignored: the commands are not run",
+        "256 MiB of memory are reserved for web",
+    }
+
+
+def every_key(form: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
+    """Yield the paths of a form's keys, with 0 for a list and "it" for a name."""
+    kind = {each.__name__ for each in type(form).__mro__}
+    if "Fields" in kind:
+        for key, inner in form.forms.items():
+            yield from every_key(inner, (*path, key))
+    elif kind & {"Many", "Named"}:
+        yield from every_key(form.form, (*path, 0 if "Many" in kind else "it"))
+    else:
+        yield path
+
+
+def test_every_key_that_is_loaded_is_known():
+    resolved = ("extends", "env_file", "label_file")
+    paths = [it for it in every_key(schema.FILE) if it[0] != "include" and not set(it) & set(resolved)]
+    assert len(paths) > 200
+    for path in paths:
+        it = {
+            "image": "busybox",
+            "networks": {"it": {}},
+            "volumes": [{"type": "volume", "source": "it", "target": "/a"}],
+            "ports": [{"target": 80}],
+            "depends_on": {"it": {}} if "depends_on" in path else {},
+            "devices": [{"source": "/a"}],
+            **{kind: [{"source": "it"}] for kind in ("secrets", "configs")},
+        }
+        given = {"name": "shop", "services": {"it": it}, "networks": {"it": {}}, "volumes": {"it": {}}}
+        inner = given = given | {kind: {"it": {"file": "/a"}} for kind in ("secrets", "configs")}
+        for key, following in pairwise(path):
+            inner = inner[0] if key == 0 else inner.setdefault(key, [{}] if following == 0 else {})
+        inner[path[-1]] = "1"
+        error = ""
+        try:
+            translate(given)
+        except Unfit as unfit:
+            error = str(unfit)
+        assert "unknown field" not in error, path
+
+
+def test_any_value_anywhere_is_translated_or_refused():
+    def places(value: Any) -> Iterator[tuple[Any, Any]]:
+        for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+            yield value, key
+            yield from places(value[key])
+
+    odd = [
+        None,
+        True,
+        -1,
+        1e300,
+        10**40,
+        "",
+        "web",
+        "service:web",
+        "a:b",
+        "\0",
+        "9" * 5000,
+        [],
+        [[]],
+        {"a": {}},
+    ]
+    for seed in range(300):
+        rng = random.Random(seed)
+        given = model_of(
+            "volumes: {data: }\nconfigs: {text: {content: a}}",
+            web="ports: ['127.0.0.1:1:2'], volumes: ['data:/a', './b:/b'], links: [db], cpus: 1, tmpfs: /t,"
+            " configs: [text], healthcheck: {test: x, interval: 1s}, ulimits: {nproc: 1}, mem_limit: 1g",
+            db="deploy: {replicas: 1, restart_policy: {condition: any}}, extra_hosts: ['a=::1'], gpus: all",
+        )
+        inside, key = rng.choice(list(places(given)))
+        inside[key] = rng.choice(odd)
+        with suppress(Unfit):
+            translate(given)
