@@ -130,10 +130,10 @@ def options_in(label: str) -> ContainerOptions:
     """Return what the label's value says. Raises ``RecordInvalid``."""
     where = f"label {OPTIONS_LABEL}"
     if len(label) > CHARACTERS_MAX:
-        raise RecordInvalid(f"{where} has over {CHARACTERS_MAX} characters")
+        raise RecordInvalid(where, f"has over {CHARACTERS_MAX} characters")
     try:
         given = json.loads(label)
         json.dumps(given, ensure_ascii=False).encode()  # JSON can spell half of a surrogate pair
     except (ValueError, RecursionError):
-        raise RecordInvalid(f"{where} is not valid JSON") from None
+        raise RecordInvalid(where, "is not valid JSON") from None
     return ContainerOptions.from_map(given, where)

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
+import httpx
 
 from tests.dockerd import IMAGE, Dockerd
 
 
-def docker(engine: Dockerd, *words: str) -> str:
-    command = ["docker", "--host", f"unix://{engine.socket}", *words]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
-
-
 def derived_image(engine: Dockerd, name: str, *instructions: str) -> None:
     """``instructions``: as in a Dockerfile, of those that change no file."""
-    container = docker(engine, "create", IMAGE, "true")
-    docker(engine, "commit", *(f"--change={each}" for each in instructions), container, name)
-    docker(engine, "rm", container)
+    repository, _, tag = name.partition(":")
+    transport = httpx.HTTPTransport(uds=str(engine.socket))
+    with httpx.Client(transport=transport, base_url="http://docker", timeout=60) as api:
+        created = api.post("/containers/create", json={"Image": IMAGE, "Cmd": ["true"]})
+        container = created.raise_for_status().json()["Id"]
+        asked = {"container": container, "repo": repository, "tag": tag, "changes": instructions}
+        api.post("/commit", params=asked, json={}).raise_for_status()
+        api.delete(f"/containers/{container}").raise_for_status()
