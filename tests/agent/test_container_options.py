@@ -46,7 +46,7 @@ async def test_limits_addresses_and_signals_reach_the_engine(engine: Dockerd, tm
         )
         ports = (PortMapping(container_port=80), PortMapping(container_port=81))
         local, runtime = machine.task("sleep", "600", port_mappings=ports, **options), machine.agent()
-        state = await started(runtime, local)
+        state = await started(runtime, of_task(local, cpu=None))
         assert [each.bind_ip for each in state.network_bindings] == ["127.0.0.1", "0.0.0.0"]
         given = (await machine.found(local))["HostConfig"]
         assert (given["CpuQuota"] / given["CpuPeriod"], given["PidsLimit"]) == (0.25, 20)
