@@ -275,7 +275,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
                 agent,
                 around,
                 engine,
-                opened,
+                opened.docker,
+                opened.processes,
                 network,
                 log,
             )

@@ -101,11 +101,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.write_line(f"left running by a test, killed: {process}", red=True)
 
 
+os.environ["SYNOD_DETECT"] = (
+    "no"  # `synod up` leaves the machine's Docker and HAProxy alone, unless a test asks
+)
+
+
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
     """A person's own SYNOD_* variables must not decide what a test sees."""
     for name in os.environ:
-        if name.startswith("SYNOD_") and name != "SYNOD_REWRITE":
+        if name.startswith("SYNOD_") and name not in ("SYNOD_REWRITE", "SYNOD_DETECT"):
             monkeypatch.delenv(name)
 
 

@@ -13,9 +13,10 @@ from agent.control.surroundings import Surroundings
 from agent.dns.listening import Listening, parse_server
 from agent.dns.server import DnsServer
 from agent.dns.upstream import Upstream
+from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
 from agent.net.network import TaskNetwork
-from agent.runtimes import Opened
+from agent.process import ProcessRuntime
 from agent.serve.task_metadata import engine_bridge
 from journal.endpoints import endpoint_of
 
@@ -26,14 +27,14 @@ async def serve_names(
     agent: Agent,
     surroundings: Surroundings,
     engine: DockerApi | None,
-    runtimes: Opened,
+    docker: DockerRuntime | None,
+    processes: ProcessRuntime | None,
     network: TaskNetwork | None,
     log: FilteringBoundLogger,
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
     """Serve until cancelled; started once the agent knows what to tell containers. Raises ``AgentError``."""
-    processes = runtimes.processes
     with Listening(log) as listening:
         await listening.at(parse_server(listen))
         agent.resolvers = await listening.for_containers(
@@ -53,6 +54,6 @@ async def serve_names(
             "dns.listening", at=",".join(endpoint_of(*address) for address in sorted(listening.addresses))
         )
         task_status.started()
-        gateways = runtimes.docker.bridges.gateways if runtimes.docker else tuple
+        gateways = docker.bridges.gateways if docker else tuple
         server = DnsServer(surroundings.names, agent.cluster, upstream, listening.local, gateways)
         await server.serve(listening.sockets)

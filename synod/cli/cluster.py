@@ -8,7 +8,7 @@ import shlex
 import signal
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,7 +22,6 @@ from synod.cli.options import (
     RUNTIME_CHOICES,
     Seconds,
     dir_option,
-    docker_socket_option,
     examples,
     json_option,
     option,
@@ -33,9 +32,9 @@ from synod.cli.status import show_views
 from synod.cli.up_dialects import dialect_options, take_dialects
 from synod.local import LocalCluster
 from synod.local.api import view_api, wait_api
-from synod.local.balancers import balancer_plan
 from synod.local.cluster import NoCluster
 from synod.local.dialects import dialect_lines, plan_dialect, wait_dialects
+from synod.local.finds import use_docker, use_haproxy
 from synod.local.instances import forget_removed
 from synod.local.kinds import KINDS, kind_of
 from synod.local.programs import view_programs
@@ -69,7 +68,7 @@ class Layout(NamedTuple):
         "synod up --nodes 5 --detach        grow a cluster of 3, running or not",
         "synod up --api-port 9000           serve the API there instead of at 8400",
         "synod up --rejoin voter            a node that loses its data rejoins under a new number",
-        "synod up --runtime docker          run tasks in Docker containers",
+        "synod up --runtime docker          run every task in containers",
         "synod up --tls require             require authentication, even from this machine",
         "synod up --chaos                   inject faults under load, and check consistency",
     )
@@ -94,9 +93,14 @@ class Layout(NamedTuple):
 @option(
     "--runtime",
     type=click.Choice(RUNTIME_CHOICES),
-    help="Container runtime of new agents.  [default: process]",
+    help="What agents run tasks with; a task that can run either way gets the first. Kept across restarts."
+    "  [default: process,docker where Docker is found, else process]",
 )
-@docker_socket_option
+@option(
+    "--docker-socket",
+    type=click.Path(path_type=Path),
+    help="The Docker engine's socket.  [default: as before; that of DOCKER_HOST; /var/run/docker.sock]",
+)
 @option(
     "--rejoin",
     type=click.Choice(["learner", "voter"]),
@@ -122,7 +126,17 @@ class Layout(NamedTuple):
     help="local: processes use TLS, and clients on this machine may use plaintext. require: TLS only. "
     "off: no certificates. Kept across restarts.  [default: local]",
 )
-@option("--balancer", is_flag=True, help="Run a load balancer (HAProxy) at 127.0.0.1. Kept across restarts.")
+@option(
+    "--balancer/--no-balancer",
+    default=None,
+    help="Run a load balancer (HAProxy) at 127.0.0.1. Kept across restarts.  [default: if it is found]",
+)
+@option(
+    "--detect/--no-detect",
+    default=True,
+    envvar="SYNOD_DETECT",
+    help="Look for Docker and HAProxy, and use what is found (env SYNOD_DETECT).",
+)
 @dialect_options
 @option("--detach", is_flag=True, help="Return when the cluster is ready, and leave it running.")
 @timeout_option(30.0, "How long to wait until the cluster is ready.")
@@ -132,12 +146,13 @@ class Layout(NamedTuple):
 def up(
     folder: Path,
     runtime: str | None,
-    docker_socket: Path,
+    docker_socket: Path | None,
     rejoin: str | None,
     dns: int | None,
     healthy_after: float | None,
     tls: str | None,
-    balancer: bool,
+    balancer: bool | None,
+    detect: bool,
     detach: bool,
     timeout_s: float,
     chaos: bool,
@@ -160,8 +175,12 @@ def up(
     layout = Layout(**given)
     cluster = _plan(folder, layout)
     cluster.set_tls(tls)
-    if balancer:
-        cluster.set_extra(*balancer_plan(cluster.folder))
+    agents = _agents(cluster, layout)
+    with_docker = partial(use_docker, cluster, runtime=runtime, given=docker_socket, looks=detect)
+    of_haproxy = use_haproxy(cluster, balancer, looks=detect and bool(agents))
+    for line in filter(None, (with_docker(agents), of_haproxy)):
+        if not as_json:
+            click.echo(line, err=True)
     for dialect in dialects:
         plan_dialect(cluster, *dialect)
     if rejoin:
@@ -170,10 +189,7 @@ def up(
         cluster.set_dns(dns)
     if healthy_after is not None:
         cluster.set_healthy_after(healthy_after)
-    engine = (
-        None if runtime is None else (str(docker_socket.absolute()) if "docker" in runtime else "", runtime)
-    )
-    start = partial(_start, cluster, layout, engine, timeout_s, as_json)
+    start = partial(_start, cluster, layout, with_docker, timeout_s, as_json)
     with _signals_as_interrupts():
         if detach:
             start()
@@ -282,17 +298,24 @@ def _contradiction(cluster: LocalCluster, nodes: int | None, base_port: int | No
     return "", ""
 
 
+def _agents(cluster: LocalCluster, layout: Layout) -> list[int]:
+    return cluster.agents if layout.agents is None else cluster.first_agents(layout.agents)
+
+
 def _start(
-    cluster: LocalCluster, layout: Layout, engine: tuple[str, str] | None, timeout_s: float, quiet: bool
+    cluster: LocalCluster,
+    layout: Layout,
+    with_docker: Callable[[list[int]], str],
+    timeout_s: float,
+    quiet: bool,
 ) -> None:
     """Start what does not run (of the agents: the first ``agents``) and wait until it is ready; then
     let the cluster grow to ``nodes``. The API is served on ``api_port``, or where it was before.
-    ``engine``: the Docker socket of the agents, "" for processes, None for as before.
 
     What was started by a start that fails or is interrupted is stopped again; what ran before is
     not touched.
     """
-    nodes, agents, schedulers, _base_port, api_port = layout
+    nodes, _, schedulers, _base_port, api_port = layout
     before, planned = cluster.running(), {f"node-{node}" for node in cluster.nodes}
     try:
         cluster.require_api_port(api_port)
@@ -304,8 +327,10 @@ def _start(
             if cluster.grow(nodes or 0, timeout_s, on_wait=tell):
                 cluster.wait_ready(timeout_s, on_wait=tell)
             removed = forget_removed(cluster, timeout_s)
-            for number in cluster.agents if agents is None else cluster.first_agents(agents):
-                cluster.start_agent(number, None, None, None, *engine or ())
+            if removed:  # new agents may take their places
+                with_docker(_agents(cluster, layout))
+            for number in _agents(cluster, layout):
+                cluster.start_agent(number)
             if api_port == 0:
                 cluster.drop_api()
             elif api_port or cluster.api_endpoint:

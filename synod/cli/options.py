@@ -236,7 +236,7 @@ docker_socket_option = option(
     "--docker-socket",
     type=click.Path(path_type=Path),
     default=Path("/var/run/docker.sock"),
-    help="With --runtime docker: the engine's socket.",
+    help="With Docker in --runtime: the engine's socket.",
 )
 program_options = options(
     address_option("--http-listen", help="Address for /metrics, /livez and /readyz.  [default: not served]"),

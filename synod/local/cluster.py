@@ -161,18 +161,14 @@ class LocalCluster(ClusterPlan):
         memory: int | None = None,
         attributes: Mapping[str, str] | None = None,
         docker_socket: str | None = None,
-        runtime: str | None = None,
+        runtime: str = "docker",
     ) -> int:
         """Start one agent and return its pid; a new number joins the plan. Units: 1024 cpu is one core,
         memory in MiB. ``docker_socket``: of the engine that runs its containers; ``runtime``: its
-        ``--runtime`` then, if not ``docker``. What is not given stays as planned."""
+        ``--runtime`` with that. What is not given stays as planned."""
         with self._file.locked():
             state = self._file.read()
-            plan = next((plan for plan in state.agents if plan.agent == agent), None)
-            if plan is None:
-                plan = AgentPlan(agent, state.agent_cpu, state.agent_memory)
-                state.agents.append(plan)
-                state.agents.sort(key=lambda each: each.agent)
+            plan = state.agent(agent)
             alive = self._alive(state).get(plan.name)
             if alive:
                 return alive.pid
@@ -184,7 +180,7 @@ class LocalCluster(ClusterPlan):
             plan.memory = memory if memory is not None else plan.memory
             plan.attributes = dict(attributes) if attributes is not None else plan.attributes
             plan.docker_socket = docker_socket if docker_socket is not None else plan.docker_socket
-            if runtime is not None:
+            if docker_socket is not None:
                 state.runtimes[plan.name] = runtime
             return self._spawn_agent(state, plan).pid
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -238,6 +238,33 @@ class ClusterPlan:
         ``voter``. Not undone: the folder of one that did needs to be told so ever after."""
         with self._file.changing() as state:
             state.rejoin = way
+
+    def set_runtime(self, agents: Iterable[int], runtime: str, docker_socket: str) -> None:
+        """Give agents a ``--runtime`` from their next start on; a new number joins the plan."""
+        with self._file.changing() as state:
+            for number in agents:
+                plan = state.agent(number)
+                # A running agent's socket is needed to stop its containers.
+                is_running = plan.name in state.running and state.running[plan.name].alive
+                if docker_socket or not is_running:
+                    plan.docker_socket, state.runtimes[plan.name] = docker_socket, runtime
+
+    def runtime_of(self, agent: int) -> tuple[str, str]:
+        """Return an agent's ``--runtime``, and its Docker socket or ""."""
+        state = self._file.read()
+        plan = state.agent(agent)
+        return state.runtimes.get(
+            plan.name, "docker"
+        ) if plan.docker_socket else "process", plan.docker_socket
+
+    @property
+    def declined(self) -> list[str]:
+        """Return what ``synod up`` is not to use, even where it finds it."""
+        return self._file.read().declined
+
+    def set_declined(self, program: str, is_declined: bool) -> None:
+        with self._file.changing() as state:
+            state.declined = sorted({*state.declined} - {program}) + [program] * is_declined
 
     def forget_instances(self, instances: Collection[str]) -> None:
         """Start those agents no more whose container instances were removed. They end by themselves."""

@@ -155,6 +155,13 @@ class State:
     def has_identities(self) -> bool:
         return self.tls not in ("", "off")
 
+    def agent(self, number: int) -> AgentPlan:
+        """Return an agent's plan; a new number gets one."""
+        if all(plan.agent != number for plan in self.agents):
+            self.agents.append(AgentPlan(number, self.agent_cpu, self.agent_memory))
+            self.agents.sort(key=lambda each: each.agent)
+        return next(plan for plan in self.agents if plan.agent == number)
+
     def dump(self) -> str:
         return json.dumps({"format": FORMAT, **asdict(self)}, indent=2) + "\n"
 
