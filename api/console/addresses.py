@@ -24,7 +24,7 @@ def of_service(state: ClusterState, viewer: Viewer, view: ServiceView) -> list[J
 
 def _balanced(state: ClusterState, view: ServiceView) -> Iterator[Json]:
     own = {targets.group_of_arn(entry.target_group_arn) for entry in view.service.load_balancers}
-    processes = [at.record for at in state.balancer_processes.values() if at.record.serves]
+    processes = [at.record for _, at in sorted(state.balancer_processes.items()) if at.record.serves]
     for listener in sorted((at.record for at in state.listeners.values()), key=lambda it: it.port):
         serving = [each for each in processes if listener.port in each.ports]
         for rule in (*listener.rules, default_rule(listener)):
@@ -33,7 +33,7 @@ def _balanced(state: ClusterState, view: ServiceView) -> Iterator[Json]:
                 states = Counter(it["State"] for name in groups for it in health_in(state, name).values())
                 yield {
                     "protocol": listener.protocol.lower(),
-                    "host": asked.get("host-header") or (serving[0].address if serving else ""),
+                    "host": asked.get("host-header") or next((it.address or it.host for it in serving), ""),
                     "port": listener.port,
                     "path": asked.get("path-pattern", ""),
                     "balancer": listener.balancer,

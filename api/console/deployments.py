@@ -8,6 +8,7 @@ from api.console import wire
 from api.console.past import Past
 from api.console.rows import Json
 from api.core.routes import Visit
+from cluster.progress import tasks_progress
 from cluster.records import Deployment, DeploymentRollout, RolloutState
 from cluster.rollback import versions_of
 from cluster.state import ClusterState, ServiceView
@@ -17,11 +18,15 @@ EARLIER_MAX = 20
 
 
 def current(state: ClusterState, view: ServiceView) -> list[Json]:
-    return [
-        _row(each, view.rollout.deployment(each.id))
-        | {"running": state.counts(view.cluster, started_by=each.id).running}
-        for each in view.service.deployments
-    ]
+    listed = []
+    for each in view.service.deployments:
+        row = _row(each, view.rollout.deployment(each.id))
+        row["running"] = state.counts(view.cluster, started_by=each.id).running
+        if row["state"] == "in progress":
+            tasks = state.service_tasks(view.cluster, view.name)
+            row["progress"] = tasks_progress(state, [it for it in tasks if it.task.started_by == each.id])
+        listed.append(row)
+    return listed
 
 
 async def earlier(past: Past, visit: Visit) -> Json:

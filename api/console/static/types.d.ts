@@ -155,6 +155,8 @@ type Deployment = {
   running: number;
   failed: number;
   state: string;
+  /** Such as `1 pulling, 2 healthy`, while it is in progress. */
+  progress?: string;
 };
 /** At a balancer, or at a port of a task. */
 type Address = {

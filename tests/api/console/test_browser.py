@@ -16,11 +16,10 @@ from cluster.records import QueuedRun, Schedule
 from journal.sync import connect
 from scripts.console.stage import DEADLINE_S, staged
 from tests.api.world import register
-from tests.support.api.browser import Person
+from tests.support.api.browser import Person, check_fit_and_axe
 from tests.support.api.browser import browser as browser
 from tests.support.waiting import until
 
-AXE = Path(__file__).with_name("node") / "node_modules/axe-core/axe.min.js"
 MARKUP = "<img src=x><b>bold</b>"
 
 
@@ -72,7 +71,8 @@ def new_user(stage, name, *policy):
 def test_tasks_appear_as_tiles_to_scale_and_can_be_run_and_stopped(me, stage):
     stage.define("twice", cpu=256)
     me.open("tasks")
-    me.does("Run", "aws ecs run-task --cluster default --task-definition twice --count 1", definition="twice")
+    line = "aws ecs run-task --cluster default --task-definition twice --count 1"
+    me.does("Run", line, "Run a definition", definition="twice")
     me.open("cluster")
     big, small = (
         me.the("region", "north").get_by_title(re.compile(f"^{n} .*running")) for n in ("twice", "web")
@@ -130,12 +130,12 @@ def test_what_waits_says_why_and_what_would_help(me, stage):
         "one more instance with 128 CPU units, 9000 MiB"
     )
     me.open("tasks")
-    me.the("button", "Run").click()
+    me.the("button", "Run a definition").click()
     me.page.get_by_label("Task definition").fill("huge")
     me.page.keyboard.press("Enter")
     expect(me.page.get_by_role("alert")).to_contain_text("0 tasks started")
     me.page.keyboard.press("Escape")
-    expect(me.the("button", "Run")).to_be_focused()
+    expect(me.the("button", "Run a definition")).to_be_focused()
 
 
 def test_a_service_whose_tasks_fail_leads_to_their_logs(me, stage):
@@ -356,14 +356,6 @@ def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, sta
     me.page.go_back()
     me.does("Cancel", "synod job cancel nightly")
     expect(me.the("button", "Retry")).to_be_visible()
-
-
-def check_fit_and_axe(me, width):
-    if not me.page.evaluate("'axe' in window"):
-        me.page.evaluate(AXE.read_text())
-    found = me.page.evaluate("axe.run({resultTypes: ['violations']}).then((all) => all.violations)")
-    assert [(me.page.url, each["id"], each["nodes"][0]["html"]) for each in found] == []
-    assert me.page.evaluate("document.documentElement.scrollWidth") <= width, me.page.url
 
 
 def test_the_keyboard_finds_and_filters(me):

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from playwright.sync_api import expect
 
 from scripts.console.stage import chromium
 
 PATIENCE_MS = 60_000
+AXE = Path(__file__).parents[2] / "api/console/node/node_modules/axe-core/axe.min.js"
 
 
 @pytest.fixture(scope="module")
@@ -15,6 +18,14 @@ def browser():
     expect.set_options(timeout=PATIENCE_MS)
     with chromium() as browser:
         yield browser
+
+
+def check_fit_and_axe(me, width):
+    if not me.page.evaluate("'axe' in window"):
+        me.page.evaluate(AXE.read_text())
+    found = me.page.evaluate("axe.run({resultTypes: ['violations']}).then((all) => all.violations)")
+    assert [(me.page.url, each["id"], each["nodes"][0]["html"]) for each in found] == []
+    assert me.page.evaluate("document.documentElement.scrollWidth") <= width, me.page.url
 
 
 class Person:
@@ -37,8 +48,8 @@ class Person:
     def sees(self, text):
         expect(self.page.locator("main")).to_contain_text(text)
 
-    def does(self, verb, command, **fields):
-        self.the("button", verb).click()
+    def does(self, verb, command, button="", **fields):
+        self.the("button", button or verb).click()
         dialog = self.page.get_by_role("dialog")
         for label, value in fields.items():
             dialog.get_by_label(label).fill(value)

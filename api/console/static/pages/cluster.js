@@ -8,9 +8,11 @@ import { history, jobs, machines, room, services, sum, tally, tasks } from "../m
 import { latencyPlot, leaderOf, samples, syncLatency } from "../nodes.js";
 import { plot, SAMPLES_MAX } from "../plots.js";
 import { derived, isLive, moment } from "../replica.js";
+import { RUN_IMAGE, START_SERVICE, startButtons } from "../starting.js";
 import { watch } from "../watch.js";
 import {
   badge,
+  command,
   empty,
   feed,
   isBad,
@@ -186,9 +188,16 @@ function journal() {
 function firstSteps() {
   const survives = session.known?.journal && (samples().at(-1)?.nodes.length ?? 0) >= NODES_TO_SURVIVE;
   return [
-    empty(
-      "Nothing is running yet. Start some tasks and watch them arrive.",
-      `${synod("run --count 3")} -- sleep 600`,
+    h(
+      "div.empty",
+      null,
+      note("Nothing is running yet. Start something, and watch its tasks arrive."),
+      h(
+        "div.filter.first",
+        null,
+        startButtons([START_SERVICE, { ...RUN_IMAGE, label: "Run an image once" }]),
+      ),
+      command(`${synod("run --count 3")} -- sleep 600`),
     ),
     survives &&
       empty(

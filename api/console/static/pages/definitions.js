@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { count } from "../format.js";
 import { list, pagedTable, table } from "../lists.js";
 import { grouped, services } from "../model.js";
-import { runButton } from "../starting.js";
+import { runDefinition, startButtons } from "../starting.js";
 import { watch } from "../watch.js";
 import {
   ago,
@@ -108,7 +108,7 @@ export function definitionPage(family) {
     title(
       shown.id,
       [badge(shown.state), users(shown.id).length > 0 && [" · run by ", users(shown.id)]],
-      shown.state === "active" && runButton(shown.id),
+      shown.state === "active" && startButtons([runDefinition(shown.id)]),
     ),
     columns(
       h(

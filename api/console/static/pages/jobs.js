@@ -8,7 +8,7 @@ import { graph, progress, stateBadge, timeline } from "../graph.js";
 import { filter, filterWords, matching, pagedTable } from "../lists.js";
 import { jobs, sum, tasks } from "../model.js";
 import { derived, isLive, moment, rows } from "../replica.js";
-import { runButton } from "../starting.js";
+import { runButtons } from "../starting.js";
 import { watch } from "../watch.js";
 import {
   ago,
@@ -60,7 +60,7 @@ export function jobsPage() {
   return h(
     "div.page",
     null,
-    title("Jobs", "Work that runs once.", runButton()),
+    title("Jobs", "Work that runs once.", runButtons()),
     queueSection(),
     filter("jobs", found.length + started.length, jobs().length + alone().length),
     section(

@@ -9,6 +9,7 @@ import { history, services, tasks } from "../model.js";
 import { plot } from "../plots.js";
 import { reachedAt } from "../reached.js";
 import { pastRevision, rows } from "../replica.js";
+import { START_SERVICE, startButtons } from "../starting.js";
 import { usage } from "../usage.js";
 import { repeated, watch } from "../watch.js";
 import {
@@ -25,6 +26,7 @@ import {
   meter,
   missing,
   problem,
+  quiet,
   section,
   serviceEvent,
   swatch,
@@ -88,7 +90,7 @@ function deployments(id, current) {
     trouble || (value?.compacted && "older history is compacted"),
     table("deployments", some, [
       ["Definition", ({ definition }) => definitionLink(definition)],
-      ["State", ({ state }) => badge(state)],
+      ["State", ({ state, progress }) => [badge(state), progress && quiet(` · ${progress}`)]],
       ["Changes", changes, "minor"],
       ["Running", ({ running }) => number(running), "number"],
       ["Failed", ({ failed }) => number(failed), "number minor"],
@@ -102,11 +104,12 @@ export const servicesPage = () =>
   h(
     "div.page",
     null,
-    title("Services", count(services().length, "service")),
+    title("Services", count(services().length, "service"), startButtons([START_SERVICE])),
     services().length
       ? list("services", services(), serviceTexts, COLUMNS)
       : empty(
           "A service keeps a number of tasks running, and replaces them in rolling updates.",
+          synod("service create web --image nginx --port 80 --expose 8080"),
           synod("apply compose.yaml"),
         ),
   );

@@ -7,7 +7,7 @@ import { list, table } from "../lists.js";
 import { logs } from "../logs.js";
 import { machineName, placed, tasks } from "../model.js";
 import { derived, isLive, rows } from "../replica.js";
-import { runButton } from "../starting.js";
+import { runButtons } from "../starting.js";
 import { shellOf, terminal } from "../terminal.js";
 import { usage } from "../usage.js";
 import { watch } from "../watch.js";
@@ -115,7 +115,7 @@ export const tasksPage = () =>
     title(
       "Tasks",
       `${number(placed().length)} placed · ${number(tasks().length - placed().length)} stopped`,
-      runButton(),
+      runButtons(),
     ),
     tasks().length
       ? taskList(ordered())

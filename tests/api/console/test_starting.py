@@ -1,0 +1,84 @@
+"""A newcomer's way from an empty cluster to a URL: Chromium, Docker and HAProxy."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from scripts.console.stage import DEADLINE_S, staged
+from synod.local.balancers import balancer_plan
+from synod.local.state import free_ports
+from tests.dockerd import IMAGE
+from tests.support.api.browser import Person, check_fit_and_axe
+from tests.support.api.browser import browser as browser
+
+SERVER = "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait"
+
+
+@pytest.fixture(scope="module")
+def stage(docker, tmp_path_factory):
+    try:
+        with staged(tmp_path_factory.mktemp("starting"), nodes=1) as stage:
+            stage.cluster.start_agent(1, 2048, 2048, docker_socket=str(docker.socket))
+            stage.cluster.set_extra(*balancer_plan(stage.cluster.folder))
+            stage.cluster.start_extras()
+            stage.cluster.wait_agents(DEADLINE_S)
+            yield stage
+    finally:
+        docker.remove_containers()
+
+
+@pytest.fixture
+def me(browser, stage):
+    person = Person(browser, stage)
+    yield person
+    person.page.close()
+    assert person.faults == []
+
+
+def opens(me, link):
+    """Return the text of the page that a link opens."""
+    with me.page.context.expect_page() as opened:
+        link.click()
+    with opened.value as page:
+        return page.locator("body").inner_text().strip()
+
+
+def test_an_image_becomes_a_service_with_a_url(me):
+    [port] = free_ports(1)
+    me.open("cluster")
+    me.sees(re.compile("Nothing is running yet.*node 1"))
+    assert not re.search("kill leader|lost to", me.page.locator("main").inner_text())
+    check_fit_and_axe(me, 1280)
+    me.the("button", "Start a service").click()
+    dialog = me.page.get_by_role("dialog")
+    for label, value, refusal in (
+        ("Name", "web", ""),
+        ("Image", IMAGE, ""),
+        ("Environment", "WORD", ""),
+        ("Command", f"sh -c '{SERVER}", ""),
+        ("Public port", str(port), "needs the port that the container listens at"),
+        ("Container port", "80", "a quote that is not closed"),
+        ("Command", f"sh -c '{SERVER}'", "Line 1 of the environment: expected NAME=value"),
+        ("Environment", "WORD=a=b c\n", ""),
+    ):
+        dialog.get_by_label(label).fill(value)
+        if refusal:
+            me.the("button", "Start").click()
+            expect(dialog.get_by_role("alert")).to_contain_text(refusal)
+    expect(dialog).to_contain_text(
+        f"create web --image {IMAGE} --port 80 --expose {port} --count 1 --env 'WORD=a=b c'"
+    )
+    check_fit_and_axe(me, 1280)
+    me.the("button", "Start").click()
+    expect(me.the("region", "Address")).to_contain_text("1 healthy")
+    check_fit_and_axe(me, 1280)
+    assert opens(me, me.the("link", f"http://127.0.0.1:{port}/")) == "a=b c"
+
+
+def test_an_image_is_run_once(me):
+    me.open("tasks")
+    me.does("Run", f"synod run --image {IMAGE}", Image=IMAGE, Command=r"""printf %s-%s "a \"b" c\ d""")
+    expect(me.the("log", "Log lines")).to_contain_text('a "b-c d')
