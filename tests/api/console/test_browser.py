@@ -131,7 +131,7 @@ def test_what_waits_says_why_and_what_would_help(me, stage):
     )
     me.open("tasks")
     me.the("button", "Run a definition").click()
-    me.page.get_by_label("Task definition").fill("huge")
+    me.the("combobox", "Task definition").fill("huge")
     me.page.keyboard.press("Enter")
     expect(me.page.get_by_role("alert")).to_contain_text("0 tasks started")
     me.page.keyboard.press("Escape")
