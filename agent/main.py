@@ -341,7 +341,7 @@ def _sessions(agent: Agent, folder: AgentFolder, engine: DockerApi | None) -> co
     beside = beside_processes(folder.path)
     if engine is None:
         return beside
-    inside = in_containers(engine)
+    inside = in_containers(engine, folder.path)
 
     def start(wanted: command.Wanted) -> AbstractAsyncContextManager[command.Command]:
         local = agent.local.get(wanted.task)

@@ -19,6 +19,8 @@ RUNTIMES = "synod.runtimes"
 """The attribute of an agent that has both. Its value is that of ``--runtime``."""
 RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 """The Docker label, and its value, of a container that must never run as a process."""
+ATTACH_LABEL = "io.synod.attach"
+"""The Docker label of a container that starts when its user has attached: ``synod run -i``."""
 MEMORY_MIB = 64
 """Reserved for a container of ``--image`` whose memory is not given. It has no limit then, as in Docker."""
 

@@ -30,7 +30,7 @@ from cluster.records import (
     TaskOverride,
     task_of,
 )
-from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
+from cluster.runtimes import ATTACH_LABEL, CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.errors import JournalError
@@ -153,16 +153,21 @@ def definition_of_command(
     command: Sequence[str],
     *,
     image: str = "",
+    interactive: bool = False,
+    terminal: bool = False,
     environment: Mapping[str, str] | None = None,
     working_directory: str = "",
     ports: Sequence[int] = (),
     stop_timeout_s: int = 30,
 ) -> ContainerDefinition:
     """Return the one container of an ad-hoc definition."""
+    labels = {RUNTIME_LABEL: CONTAINER} if image else {}
     return ContainerDefinition(
         name="main",
         image=image,
-        docker_labels={RUNTIME_LABEL: CONTAINER} if image else {},
+        docker_labels=labels | {ATTACH_LABEL: "true"} if interactive else labels,
+        interactive=interactive or None,
+        pseudo_terminal=terminal or None,
         command=tuple(command),
         environment=tuple(KeyValue(name=k, value=v) for k, v in sorted((environment or {}).items())),
         working_directory=working_directory,

@@ -63,14 +63,14 @@ async def run_in(
 
 
 async def _run_in(place: Place, container: str, command: Sequence[str], use_tty: bool) -> int:
-    if not place.is_docker:
+    if command and not place.is_docker:
         return await _beside_process(place, container, command)
     from agent.docker.api import DockerApi
     from agent.sessions.in_docker import in_containers
 
     async with DockerApi(place.socket) as api:
         wanted = wanted_here(place.task, container, tuple(command), has_terminal=use_tty)
-        return await sit_at(in_containers(api), wanted)
+        return await sit_at(in_containers(api, place.folder), wanted)
 
 
 async def _beside_process(place: Place, container: str, command: Sequence[str]) -> int:

@@ -8,7 +8,7 @@ import sys
 import termios
 import tty
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 import trio
@@ -119,4 +119,5 @@ def _raw_terminal(wanted: bool) -> Iterator[None]:
         tty.setraw(0, termios.TCSANOW)  # what was typed ahead is not dropped
         yield
     finally:
-        termios.tcsetattr(0, termios.TCSADRAIN, before)
+        with suppress(termios.error):  # it was closed
+            termios.tcsetattr(0, termios.TCSADRAIN, before)

@@ -46,6 +46,8 @@ _PART_OF_NAME = re.compile(r"[\w\[][\w.:@+\]-]*", re.ASCII)
 """Between the slashes of an image's name. Anything else would make its path that of another call."""
 _UNPACKS = "Extracting"
 _IS_HERE = ("Download complete", "Verifying Checksum", "Pull complete", "Already exists", _UNPACKS)
+DETACH_KEYS = "ctrl-^,ctrl-^,ctrl-^,ctrl-@"
+"""They cannot be turned off, and the default would hold back every Ctrl-P."""
 
 
 class DockerError(Exception):
@@ -251,10 +253,26 @@ class DockerApi(trio.abc.AsyncResource):
     @asynccontextmanager
     async def exec_attach(self, exec_id: str, *, tty: bool) -> AsyncIterator[NetworkStream]:
         """Start it and give the connection to its input and output (framed unless ``tty``)."""
+        async with self._upgraded(f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty}) as stream:
+            yield stream
+
+    @asynccontextmanager
+    async def attach(self, container: str) -> AsyncIterator[NetworkStream]:
+        """Give the connection to a container's own input and output (framed unless it has a terminal)."""
+        params = dict.fromkeys(("stream", "stdin", "stdout", "stderr"), "1")
+        params["detachKeys"] = DETACH_KEYS
+        async with self._upgraded(f"/containers/{container}/attach", params=params) as stream:
+            yield stream
+
+    async def resize(self, container: str, rows: int, columns: int) -> None:
+        await self._send(
+            "POST", f"/containers/{container}/resize", params={"h": str(rows), "w": str(columns)}
+        )
+
+    @asynccontextmanager
+    async def _upgraded(self, path: str, **request: Any) -> AsyncIterator[NetworkStream]:
         headers = {"Connection": "Upgrade", "Upgrade": "tcp"}
-        async with self._stream(
-            "POST", f"/exec/{exec_id}/start", json={"Detach": False, "Tty": tty}, headers=headers
-        ) as response:
+        async with self._stream("POST", path, headers=headers, **request) as response:
             if response.status_code != 101:
                 raise DockerRefused(response.status_code, "the engine did not upgrade the connection")
             yield cast(NetworkStream, response.extensions["network_stream"])

@@ -26,6 +26,7 @@ from cluster.records import (
 )
 from cluster.records.container_options import port_key
 from cluster.records.pins import pinned_volumes
+from cluster.runtimes import ATTACH_LABEL
 
 LABEL = "io.synod."
 INSTANCE, TASK, CONTAINER = LABEL + "instance", LABEL + "task", LABEL + "container"
@@ -145,6 +146,8 @@ def create_config(
         "User": container.user,
         "Hostname": container.hostname,
     }
+    if ATTACH_LABEL in container.docker_labels:
+        config["StdinOnce"] = True  # the end of its user's input is the end of its own
     config.update({name: value for name, value in given.items() if value})  # else the image's own
     if has_own_network(local.definition) and not container.disable_networking:
         config["HostConfig"] = joining(config["HostConfig"], pause_name(local.id))

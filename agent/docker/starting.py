@@ -21,6 +21,7 @@ from agent.decide.volumes import Unfit
 from agent.docker import options, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
+from agent.docker.attached import until_claimed
 from agent.docker.creation import Creator
 from agent.docker.failures import FROM_DAEMON, Failed, discard, faults_as_oserror
 from agent.docker.notes import Notes
@@ -32,6 +33,7 @@ from agent.docker.turns import STARTS_A_CORE, Turns
 from agent.host.folder import container_folder
 from agent.mesos import fetching
 from cluster.records.tasks import INTERRUPTED
+from cluster.runtimes import ATTACH_LABEL
 
 EXIT_NOT_STARTED = 128
 REFUSALS_MAX = 5
@@ -108,6 +110,8 @@ class Starter:
                     made = await self._make_again(local, name, attempt)
                 else:
                     made = await self._make(local, name, held)
+                if ATTACH_LABEL in local.container(name).docker_labels:
+                    await until_claimed(container_folder(self.folder, local.id, name))
                 await held.enter_async_context(self._turns.turn())
                 await self.announce(local, name)
                 if made is not None:

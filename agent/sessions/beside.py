@@ -44,6 +44,8 @@ def beside_processes(agent_folder: Path) -> Start:
 
     @asynccontextmanager
     async def start(wanted: Wanted) -> AsyncIterator[Command]:
+        if not wanted.command:
+            raise CannotRun(f"task {wanted.task} is a process: only a container can be attached to")
         words = words_beside(agent_folder, wanted.task, wanted.container, wanted.command)
         environment = {name: value for name, value in os.environ.items() if name != "TERM"}
         async with AsyncExitStack() as stack:

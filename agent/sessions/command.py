@@ -15,6 +15,8 @@ from cluster.ops import ClusterError
 ROWS, COLUMNS = 24, 80
 TERM_MAX = 100
 """Characters of a terminal's name."""
+NOT_HERE, NOT_CREATED = "has no container {container} here", "is not created yet"
+"""Parts of refusals that pass, for a task that was just placed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +26,7 @@ class Wanted:
     task: str
     container: str
     command: tuple[str, ...]
+    """Empty: the container's own, if that waits for its user (``agent.docker.attached``)."""
     has_terminal: bool = False
     term: str = ""
     """The terminal's kind, as TERM says it."""
@@ -31,7 +34,7 @@ class Wanted:
     columns: int = COLUMNS
 
     def pack(self) -> bytes:
-        return json.dumps(asdict(self)).encode()
+        return json.dumps(asdict(self) | ({} if self.command else {"attaches": True})).encode()
 
     @classmethod
     def unpack(cls, data: bytes, **known: str) -> Wanted:
@@ -44,7 +47,8 @@ class Wanted:
             raise ValueError("the body is not a JSON object")  # noqa: TRY004
         told |= known
         command = told.get("command")
-        if not isinstance(command, list) or not command or not all(_is_word(word) for word in command):
+        attaches = told.get("attaches") is True
+        if not isinstance(command, list) or not (command or attaches) or not all(map(_is_word, command)):
             raise ValueError("command must be a list of one or more strings without NUL")
         sizes = [told.get("rows", ROWS), told.get("columns", COLUMNS)]
         if not all(type(size) is int and 0 <= size <= 0xFFFF for size in sizes):

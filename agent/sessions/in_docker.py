@@ -4,43 +4,37 @@ from __future__ import annotations
 
 import signal
 import socket
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import httpcore
 import trio
 
 from agent.docker.api import DockerApi, DockerError, DockerRefused, Frames, NetworkStream
+from agent.docker.attached import claim
+from agent.docker.notes import Notes
 from agent.docker.spec import container_name
-from agent.sessions.command import CannotRun, Command, Say, Start, Wanted
+from agent.host.folder import container_folder
+from agent.sessions.command import NOT_CREATED, CannotRun, Command, Say, Start, Wanted
 from agent.sessions.frames import DATA_MAX, Kind
 from agent.sessions.processes import POLL_S, end_session, members, signal_process
+from cluster.runtimes import ATTACH_LABEL
 
 END_S_MAX = 15.0
+CREATED_S_MAX = 5.0
 
 
-def in_containers(api: DockerApi) -> Start:
-    """Return what runs commands in the containers of an engine."""
+def in_containers(api: DockerApi, agent_folder: Path | None = None) -> Start:
+    """Return what runs commands in the containers of an engine. Attaching takes their agent's directory."""
 
     @asynccontextmanager
     async def start(wanted: Wanted) -> AsyncIterator[Command]:
-        config = {
-            "AttachStdin": True,
-            "AttachStdout": True,
-            "AttachStderr": True,
-            "Tty": wanted.has_terminal,
-            "Cmd": list(wanted.command),
-            "Env": [f"TERM={wanted.term}"] if wanted.has_terminal and wanted.term else [],
-        }
-        if wanted.has_terminal and wanted.rows and wanted.columns:
-            config["ConsoleSize"] = [wanted.rows, wanted.columns]  # engines before 23 are told afterwards
         try:
-            exec_id = await api.exec_create(container_name(wanted.task, wanted.container), config)
-            async with api.exec_attach(exec_id, tty=wanted.has_terminal) as stream:
-                command = _InContainer(api, exec_id, stream, wanted.has_terminal)
-                await command.resize(wanted.rows, wanted.columns)
+            async with (run if wanted.command else attach)(wanted) as command:
                 try:
                     yield command
                 finally:
@@ -51,7 +45,54 @@ def in_containers(api: DockerApi) -> Start:
         except DockerError as error:
             raise CannotRun(str(error)) from error
 
+    @asynccontextmanager
+    async def attach(wanted: Wanted) -> AsyncIterator[_InContainer]:
+        if agent_folder is None:
+            raise CannotRun("containers cannot be attached to here")
+        found = await _created(api, agent_folder, wanted)
+        refusal = CannotRun(f"container {wanted.container} of task {wanted.task} does not wait for its user")
+        if ATTACH_LABEL not in found["Config"]["Labels"]:
+            raise refusal
+        async with api.attach(found["Id"]) as stream:
+            try:
+                if not claim(container_folder(agent_folder, wanted.task, wanted.container)):
+                    raise refusal
+            except OSError as error:
+                raise CannotRun(f"cannot attach to task {wanted.task}: {error}") from error
+            yield _Attached(
+                api, found["Id"], stream, found["Config"]["Tty"], size=(wanted.rows, wanted.columns)
+            )
+
+    @asynccontextmanager
+    async def run(wanted: Wanted) -> AsyncIterator[_InContainer]:
+        config = {
+            "AttachStdin": True,
+            "AttachStdout": True,
+            "AttachStderr": True,
+            "Tty": wanted.has_terminal,
+            "Cmd": list(wanted.command),
+            "Env": [f"TERM={wanted.term}"] if wanted.has_terminal and wanted.term else [],
+        }
+        if wanted.has_terminal and wanted.rows and wanted.columns:
+            config["ConsoleSize"] = [wanted.rows, wanted.columns]  # engines before 23 are told afterwards
+        exec_id = await api.exec_create(container_name(wanted.task, wanted.container), config)
+        async with api.exec_attach(exec_id, tty=wanted.has_terminal) as stream:
+            command = _InContainer(api, exec_id, stream, wanted.has_terminal)
+            await command.resize(wanted.rows, wanted.columns)
+            yield command
+
     return start
+
+
+async def _created(api: DockerApi, agent_folder: Path, wanted: Wanted) -> dict[str, Any]:
+    """Return a container once it exists. Its user asks again if its image takes long."""
+    notes = Notes(agent_folder, time.time)
+    with trio.move_on_after(CREATED_S_MAX):
+        while "refused" not in notes.read(wanted.task, wanted.container):
+            if found := await api.inspect(container_name(wanted.task, wanted.container)):
+                return found
+            await trio.sleep(POLL_S)
+    raise CannotRun(f"container {wanted.container} of task {wanted.task} {NOT_CREATED}")
 
 
 @dataclass
@@ -75,6 +116,9 @@ class _InContainer:
                 for start in range(0, len(output.data), DATA_MAX):
                     piece = output.data[start : start + DATA_MAX]
                     await say(Kind.ERRORS if output.is_error else Kind.OUTPUT, piece)
+        return await self._exit_code()
+
+    async def _exit_code(self) -> int:
         found = await self.api.exec_inspect(self.id)
         self.has_ended = not found["Running"]
         return int(found["ExitCode"] or 0)
@@ -129,3 +173,43 @@ class _InContainer:
             return self.container in Path(f"/proc/{pid}/cgroup").read_text("utf-8", "replace")
         except OSError:
             return False
+
+
+@dataclass
+class _Attached(_InContainer):
+    """A container's own command. ``id`` is the container's."""
+
+    size: tuple[int, int] = (0, 0)
+
+    async def run(self, say: Say) -> int:
+        if self.has_terminal:  # the engine sets a size only once it runs
+            with trio.move_on_after(CREATED_S_MAX), suppress(DockerError):
+                while _is_unstarted(await self.api.inspect(self.id)):  # noqa: ASYNC110
+                    await trio.sleep(POLL_S)
+            await self.resize(*self.size)
+        return await super().run(say)
+
+    async def _exit_code(self) -> int:
+        code = await self.api.wait(self.id, END_S_MAX)
+        self.has_ended = True
+        return code
+
+    async def resize(self, rows: int, columns: int) -> None:
+        self.size = rows, columns
+        if self.has_terminal and rows and columns:
+            with suppress(DockerError):
+                await self.api.resize(self.id, rows, columns)
+
+    async def interrupt(self) -> None:
+        with suppress(DockerError):
+            await self.api.kill(self.id, "SIGINT")
+
+    async def end(self) -> None:
+        with trio.move_on_after(END_S_MAX, shield=True), suppress(DockerError):
+            while _is_unstarted(await self.api.inspect(self.id)):  # noqa: ASYNC110
+                await trio.sleep(POLL_S)  # it was allowed to start
+            await self.api.kill(self.id, "SIGKILL")
+
+
+def _is_unstarted(found: dict[str, Any] | None) -> bool:
+    return found is not None and found["State"]["Status"] == "created" and not found["State"]["Error"]

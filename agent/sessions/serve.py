@@ -17,7 +17,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.net.keepalive import notice_loss
-from agent.sessions.command import CannotRun, Command, Start, Wanted
+from agent.sessions.command import NOT_HERE, CannotRun, Command, Start, Wanted
 from agent.sessions.frames import (
     AHEAD_MAX,
     DATA_MAX,
@@ -67,7 +67,7 @@ class Sessions:
         except ValueError as error:
             return text(str(error), HTTPStatus.BAD_REQUEST)
         if not self.knows(wanted.task, wanted.container):
-            what = f"task {wanted.task} has no container {wanted.container} here"
+            what = f"task {wanted.task} {NOT_HERE.format(container=wanted.container)}"
             return text(what, HTTPStatus.NOT_FOUND)
         if len(self._open) >= SESSIONS_MAX:
             return text(f"{SESSIONS_MAX} commands run here already", HTTPStatus.SERVICE_UNAVAILABLE)

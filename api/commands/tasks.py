@@ -52,6 +52,8 @@ async def run_command(
     cluster: str,
     command: tuple[str, ...] = (),
     image: str = "",
+    interactive: bool = False,
+    terminal: bool = False,
     cpu: Annotated[int | None, POSITIVE] = None,
     memory: Annotated[int | None, POSITIVE] = None,
     count: Annotated[int, range(1, 10_001)],
@@ -74,11 +76,16 @@ async def run_command(
     """Register a command's task definition and place its tasks, or ``queue`` them until they are placed.
 
     With ``image`` it runs in a container, whose ``cpu`` and ``memory`` are limited only if they are given.
+    If ``interactive``, that starts when the caller has attached to it, and fails if that does not happen.
     Sends the placements batch by batch, and equal failures once, with their ``count``.
     With ``wait``, it then sends the tasks in pages, once they have stopped.
     """
     from schedulers import run_task
 
+    if (interactive or terminal) and (not image or count > 1 or queue or wait or sandbox is not None):
+        raise Misused(
+            "-i and -t need --image, and exclude --count, --wait, --wait-for-capacity and --sandbox"
+        )
     if queue and gang and count > QUEUED_GANG_TASKS_MAX:
         raise Misused(f"--gang takes a --count of at most {QUEUED_GANG_TASKS_MAX} with --wait-for-capacity")
     payer = session.permissions.payer((await session.feed()).state, cluster, team)
@@ -88,7 +95,9 @@ async def run_command(
     family = await permitted_family(session, cluster, program, family, payer.team)
     if session.is_remote:
         _check_placement(strategy, constraints, attributes, count if gang else 0)
-    if wait:
+    if interactive:
+        await session.permissions.require_own_work("ecs:ExecuteCommand", cluster)
+    if wait or interactive:
         await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     await session.warn_unknown_cluster(cluster)
     feed = await session.feed()
@@ -100,6 +109,8 @@ async def run_command(
         strategies, required = placement_of(strategy, constraints)
         definition: dict[str, Any] = {
             "image": image,
+            "interactive": interactive,
+            "terminal": terminal,
             "cpu": cpu,
             "memory": memory,
             "stop_timeout_s": stop_timeout_s,
@@ -144,6 +155,9 @@ async def run_command(
             **whose,
         )
         placed = await _in_batches(session, place, count, count if gang else BATCH_TASKS)
+    if interactive and placed:
+        state = await feed.until(lambda state: state.task(cluster, placed[0]) is not None)
+        await session.send({"progress": tasks_progress(state, [ops.find_task(state, cluster, placed[0])])})
     if wait and placed:
         await wait_tasks(session, cluster=cluster, tasks=tuple(placed))
     return {}

@@ -60,6 +60,12 @@ workload_options = options(target_or_key_options, cluster_name_option)
 """Of a command on one ECS cluster that teams can use with an access key."""
 
 
+def chosen_target(given: dict[str, Any]) -> Target | KeyTarget:
+    """Return the target that a command with these parsed ``workload_options`` would get."""
+    target: Target | KeyTarget = target_or_key_options(lambda target, **_others: target)(**given)
+    return target
+
+
 def local_url(folder: Path) -> str | None:
     """Return the URL of the API of the cluster in ``folder``; None: it has none."""
     local = load_local(folder)

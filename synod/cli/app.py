@@ -9,12 +9,15 @@ import sys
 from collections import UserDict
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from synod import __version__
 from synod.cli import failures
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Workloads": {
@@ -90,6 +93,11 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "marathon": ("marathon", "Serve Marathon's REST API."),
         "systemd": ("systemd", "Print a systemd unit for a Synod program."),
     },
+    "Help": {
+        "help": ("about", "Show a command's help."),
+        "version": ("about", "Print this command's version."),
+        "completion": ("about", "Print the completion script for a shell."),
+    },
 }
 """Each command, with its module in ``synod.cli`` and its summary."""
 
@@ -112,6 +120,14 @@ class Sections(click.Group):
             with formatter.section(title):
                 formatter.write_dl(rows)
 
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Complete a command's name without importing the commands."""
+        from click.shell_completion import CompletionItem
+
+        rows = (row for section in SECTIONS.values() for row in section.items())
+        items = [CompletionItem(name, help=about) for name, (_, about) in rows if name.startswith(incomplete)]
+        return items + click.Command.shell_complete(self, ctx, incomplete) if incomplete[:1] == "-" else items
+
     def invoke(self, ctx: click.Context) -> object:
         try:
             return super().invoke(ctx)
@@ -129,14 +145,22 @@ class ReaderGone(Exception):
     cls=Sections,
     commands=Commands({name: row[0] for section in SECTIONS.values() for name, row in section.items()}),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="\b\nStart here:\n  synod up                 start a local cluster, in this terminal\n"
-    "  synod run -- sleep 60    run a task\n  synod ps                 list tasks\n",
+    epilog="Exit codes: 0 done, 1 failed, 2 rejected, 3 unavailable, 64 usage error.",
 )
 @click.version_option(__version__, prog_name="synod")
 def app() -> None:
     """A cluster manager with the ECS API, on a replicated transaction journal.
 
-    Exit codes: 0 done, 1 failed, 2 rejected, 3 unavailable, 64 usage error.
+    \b
+    From an image to a URL:
+      synod up --detach
+      synod service create web --image nginx --port 80 --expose 8080 --count 3
+      curl localhost:8080
+
+    \b
+    The journal underneath:
+      synod put greeting hello
+      synod tail --after 0
     """
 
 

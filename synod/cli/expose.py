@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from synod.cli import completing
 from synod.cli.api_client import target_or_key_options, workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.common import Target, open_feed, target_options, with_journal
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     )
 )
 @workload_options
-@click.argument("name", metavar="SERVICE")
+@click.argument("name", metavar="SERVICE", shell_complete=completing.services)
 @option("--port", type=PORT, required=True, help="Listener port.")
 @option("--host", help="Only requests for this host; * and ? are wildcards.")
 @option("--path", help="Only requests for this path; * and ? are wildcards.")

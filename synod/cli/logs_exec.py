@@ -21,6 +21,7 @@ from cluster.ops import ClusterError, find_task
 from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.client import Journal
+from synod.cli import completing
 from synod.cli.api_client import KeyTarget, workload_options
 from synod.cli.common import Target, load_state, open_feed, print_from, until_interrupted
 from synod.cli.failures import CommandFailed, misuse, unavailable
@@ -40,8 +41,13 @@ FOLLOW_INTERVAL_S = 0.2
     )
 )
 @workload_options
-@click.argument("task", required=False)
-@option("--service", metavar="NAME", help="Show all tasks of this service, merged by time.")
+@click.argument("task", required=False, shell_complete=completing.tasks)
+@option(
+    "--service",
+    metavar="NAME",
+    shell_complete=completing.services,
+    help="Show all tasks of this service, merged by time.",
+)
 @option("--follow", "-f", is_flag=True, help="Follow until the task stops; for a service, until Ctrl-C.")
 @since_option()
 @option("--lines", "-n", type=click.IntRange(0), help="Show only the last N lines of each container.")
@@ -119,7 +125,7 @@ def logs(
     ),
 )
 @workload_options
-@click.argument("task")
+@click.argument("task", shell_complete=completing.tasks)
 @click.argument("command", nargs=-1, required=True)
 @option("--container", help="Container to run in.  [default: the only one]")
 @option("--tty/--no-tty", default=None, help="Allocate a terminal.  [default: if this is one]")
@@ -145,11 +151,11 @@ def exec_in(
         return trio.run(run_command, target, cluster_name, wanted)
     state = load_state(target)
     return trio.run(
-        _way_into(target, state, find_task(state, cluster_name, task), container, command), has_terminal
+        way_into(target, state, find_task(state, cluster_name, task), container, command), has_terminal
     )
 
 
-def _way_into(
+def way_into(
     target: Target, state: ClusterState, view: TaskView, container: str | None, command: tuple[str, ...]
 ) -> Callable[[bool], Awaitable[int]]:
     """Return what runs a command in a task, given whether it gets a terminal."""

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from synod.cli import service_options
+from synod.cli import completing, service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
@@ -17,6 +17,8 @@ from synod.cli.output import clock, emit, emit_table, table, warn
 from synod.cli.tasks import SHOWN_TASK, dated
 
 EVENTS_SHOWN = 10
+
+existing = click.argument("name", shell_complete=completing.services)
 
 
 @click.group(
@@ -71,7 +73,7 @@ def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
         "synod service update web --force         pull the same tag again",
     )
 )
-@click.argument("name")
+@existing
 @click.argument("command", nargs=-1)
 @option("--image", help="Container image.")
 @service_options.common
@@ -112,7 +114,7 @@ def list_(target: AnyTarget, everything: bool, cluster_name: str) -> None:
 
 @service.command(epilog=examples("synod service show web", "synod service show web --json | jq '.events'"))
 @workload_options
-@click.argument("name")
+@existing
 def show(target: AnyTarget, name: str, cluster_name: str) -> None:
     """Show a service's deployments, tasks and recent events."""
     result = call(target, "synod", "DescribeService", {"cluster": cluster_name, "name": name})
@@ -134,7 +136,7 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
 
 @service.command(epilog=examples("synod service scale web 5", "synod service scale web 0 --wait"))
 @workload_options
-@click.argument("name")
+@existing
 @click.argument("count", type=click.IntRange(0))
 @wait_option
 def scale(target: AnyTarget, name: str, count: int, wait: bool, cluster_name: str) -> int:
@@ -144,7 +146,7 @@ def scale(target: AnyTarget, name: str, count: int, wait: bool, cluster_name: st
 
 @service.command(epilog=examples("synod service restart web --wait"))
 @workload_options
-@click.argument("name")
+@existing
 @wait_option
 def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
     """Replace a service's tasks in a rolling deployment."""
@@ -155,7 +157,7 @@ def restart(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> int:
     epilog=examples("synod service rollback web --wait", "synod service rollback web --to web:3")
 )
 @workload_options
-@click.argument("name")
+@existing
 @option(
     "--to",
     "definition",
@@ -174,7 +176,7 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
 
 @service.command(epilog=examples("synod service rm web --force --wait"))
 @workload_options
-@click.argument("names", nargs=-1, required=True, metavar="NAME…")
+@click.argument("names", nargs=-1, required=True, metavar="NAME…", shell_complete=completing.services)
 @option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
 @wait_option
 def rm(target: AnyTarget, names: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import sys
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from synod.cli import completing
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
@@ -52,7 +54,8 @@ placement_options = options(
     "run",
     epilog=examples(
         "synod run -- sleep 60",
-        "synod run --image alpine --wait -- echo hello",
+        "synod run --image alpine -it               a shell in a new container",
+        "echo hello | synod run --image alpine -i -- wc -c",
         "synod run --cpu 512 --memory 256 --count 5 -- sh -c 'echo hello; sleep 60'",
         "synod run --wait --cwd . -- ./job.sh       exit code 1 if the job's is not 0",
         "synod run --strategy binpack:memory --attributes rack=a -- sleep 60",
@@ -65,6 +68,8 @@ placement_options = options(
 @workload_options
 @click.argument("command", nargs=-1)
 @option("--image", default="", help="Run in a container of this image; COMMAND replaces the image's.")
+@option("--interactive", "-i", is_flag=True, help="Connect the container to this input and output.")
+@option("--tty", "-t", is_flag=True, help="Also give it a terminal; implies -i.")
 @command_options
 @placement_options
 @option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
@@ -99,11 +104,18 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
     """Run an image or a command as one or more tasks.
 
     Without --image, COMMAND runs as a plain process. A container's CPU and memory are limited only by an
-    explicit --cpu or --memory.
+    explicit --cpu or --memory. With -i or -t the exit code is the container's, and it ends with this command.
 
     Exit code 2 if some could not be placed; each instance's reason is printed. With --wait-for-capacity
     they are queued as a job, by priority, and owners take turns. Ctrl-C leaves them in the queue.
     """
+    has_terminal = params.pop("tty")
+    if is_interactive := params.pop("interactive") or has_terminal:
+        if target.as_json:
+            raise misuse("--json cannot be combined with -i or -t")
+        if has_terminal and not sys.stdin.isatty():
+            raise misuse("-t needs a terminal as standard input; for a pipe, use -i")
+        params.update(interactive=True, terminal=has_terminal)
     if params["image"]:
         source = click.get_current_context().get_parameter_source
         params = {
@@ -132,7 +144,7 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
 
     def on_part(part: Json) -> None:
         if not target.as_json:
-            _show_run(part)
+            _show_run({**part, "placed": ()} if is_interactive else part)
         for failure in part.pop("failures", ()):
             count = failure.pop("count")
             run["failures"] += [_plain(failure)] * count
@@ -142,6 +154,10 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         run.update(part)
 
     call(target, "synod", "RunCommand", params, waits=params["wait"] or params["queue"], on_part=on_part)
+    if is_interactive and run["placed"]:
+        from synod.cli.interactive import sit_at_task
+
+        return sit_at_task(target, cluster_name, run["placed"][0]["task"], has_terminal)
     rows = run.get("tasks", [])
     if target.as_json:
         emit_json(run | {"tasks": [*map(_plain, rows)]} if "tasks" in run else run)
@@ -176,7 +192,7 @@ def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     )
 )
 @workload_options
-@click.argument("tasks", nargs=-1, required=True, metavar="TASK…")
+@click.argument("tasks", nargs=-1, required=True, metavar="TASK…", shell_complete=completing.tasks)
 @option("--reason", default="Task stopped by user", help="Reason to record with the task.")
 @option("--wait", is_flag=True, help="Wait until they have stopped.")
 def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, cluster_name: str) -> None:

@@ -214,3 +214,15 @@ def test_a_program_loads_no_library_that_it_never_uses(program, module):
     )
     ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert not {"rich", "pygments", "pyte"} & set(ran.stdout.split())
+
+
+def test_help_and_version_are_commands_too(capsys: pytest.CaptureFixture[str]) -> None:
+    for path in ([], ["service"], ["service", "create"]):
+        assert run([*path, "--help"]) == 0
+        expected = capsys.readouterr().out
+        assert run(["help", *path]) == 0
+        assert capsys.readouterr().out == expected
+    assert run(["help", "service", "creat"]) == run(["help", "ps", "all"]) == 64
+    assert run(["version", "--json"]) == run(["--version"]) == 0
+    document, line = capsys.readouterr().out.splitlines()
+    assert line.endswith(json.loads(document)["version"])

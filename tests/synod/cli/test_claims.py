@@ -151,6 +151,9 @@ READS = (
     "webhook list",
     "ca list",
     "user list",
+    "help ps",
+    "version",
+    "completion bash",
 )
 """Commands that change nothing."""
 

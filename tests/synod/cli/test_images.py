@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import json
 import os
+import pty
+import signal
 import socket
+import subprocess
+import sys
+import termios
 import urllib.request
-from contextlib import closing
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import boto3
 import pytest
@@ -183,3 +189,83 @@ def test_run_takes_an_image(tenant):
     assert (done.code, task["definition"]) == (0, "data-run-synod-test:1"), json.dumps(task)
     done = tenant("run", "--image", MISSING, "--wait")
     assert done.code == 1 and "CannotPullContainerError" in done.out and "1 failed" in done.err, done
+
+
+@pytest.fixture(params=["operator", "tenant"])
+def environment(request, site, tmp_path) -> dict[str, str]:
+    """Of a command that reaches the engine itself, and of one that goes through the API and the agent."""
+    if request.param == "operator":
+        return {**os.environ, "SYNOD_DIR": str(site)}
+    return {**os.environ, "SYNOD_DIR": str(tmp_path / "none"), "AWS_PROFILE": "dora"}
+
+
+def piped(environment, *words, text=""):
+    command = [sys.executable, "-m", "synod", "run", "-i", *words]
+    return subprocess.run(command, env=environment, input=text, capture_output=True, text=True, timeout=120)
+
+
+@contextmanager
+def shell(environment):
+    """Enter with a command at a container's first prompt, and a function that types and awaits a text."""
+    here, there = pty.openpty()
+    termios.tcsetwinsize(there, (31, 97))
+    command = [sys.executable, "-m", "synod", "run", "--image", IMAGE, "-it", "sh"]
+    with subprocess.Popen(command, env=environment, stdin=there, stdout=there, stderr=there) as process:
+        os.close(there)
+
+        def say(line: bytes, awaited: bytes) -> None:
+            os.write(here, line)
+            shown = b""
+            while awaited not in shown:
+                shown += os.read(here, 4096)
+
+        try:
+            say(b"", b"# ")
+            yield process, say
+        finally:
+            process.kill()
+            os.close(here)
+
+
+def ad_hoc(operator) -> list:
+    return [task for task in operator("ps", "--json").json["tasks"] if "run-" in task["definition"]]
+
+
+def test_a_container_gets_pipes_from_its_first_byte(environment, operator):
+    script = "echo first; wc -c; echo oops >&2; exit 3"
+    done = piped(environment, "--image", IMAGE, "--", "sh", "-c", script, text="hello")
+    assert (done.returncode, done.stdout, done.stderr) == (3, "first\n5\n", "synod: 1 pulling\noops\n")
+    assert not ad_hoc(operator)
+    for words, why in (([MISSING], "CannotPullContainerError"), ([IMAGE, "nothing"], "not found in $PATH")):
+        done = piped(environment, "--image", *words)
+        assert done.returncode == 1 and why in done.stderr, done
+
+
+def test_a_container_gets_a_terminal_and_ends_with_it(environment, operator):
+    with shell(environment) as (process, say):
+        say(b"stty size\n", b"31 97")
+        say(b"exit 5\n", b"")
+        assert process.wait(60) == 5
+    assert not ad_hoc(operator)
+    with shell(environment) as (process, say):
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(60) == 130
+    until(lambda: not ad_hoc(operator), "the task's end")
+
+
+def test_bash_completes_commands_options_and_the_clusters_names(environment, operator, tmp_path):
+    operator("service", "create", "data-idle", "--image", IMAGE, "--count", "0", "--team", "data")
+    script = """
+        eval "$(synod completion bash)"
+        read -r _ _ _ _ function _ < <(complete -p synod)
+        for line in 'ser' 'help service cr' 'service create --expo' 'service update data-i' \\
+                'service rm --endpoints 127.0.0.1:1 data-i'; do
+            COMP_WORDS=(synod $line) COMPREPLY=()
+            COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+            $function synod
+            echo "${COMPREPLY[*]}"
+        done
+    """
+    path = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    done = subprocess.run(["bash", "-c", script], env=environment | path, capture_output=True, text=True)
+    assert (done.stdout, done.stderr) == ("service\ncreate\n--expose\ndata-idle\n\n", "")

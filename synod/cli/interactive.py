@@ -1,0 +1,87 @@
+"""``synod run -i``: this terminal, or these pipes, as a new container's input and output."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from agent.client.terminal import wanted_here
+from agent.sessions.command import NOT_CREATED, NOT_HERE
+from cluster.ops import ClusterError, find_task
+from synod.cli.api_client import KeyTarget
+from synod.cli.client import AnyTarget, Json, call
+from synod.cli.common import load_state
+from synod.cli.failures import CommandFailed, unwrap
+from synod.cli.logs_exec import way_into
+from synod.cli.output import warn
+
+CONTAINER = "main"
+RETRY_S = 0.1
+
+
+def sit_at_task(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> int:
+    """Attach to a task that waits for that, and return its exit code. However this ends, the task does."""
+    about = {"cluster": cluster, "tasks": [task]}
+    quiet = target._replace(as_json=True)
+    try:
+        code = _attach(target, cluster, task, has_terminal)
+    except BaseException:
+        with suppress(OSError):  # the terminal may be gone
+            warn(f"stopping task {task}")
+        call(quiet, "synod", "StopTasks", {**about, "reason": "Its synod run ended"})
+        raise
+    rows: list[Json] = []
+    call(quiet, "synod", "WaitTasks", about, waits=True, on_part=lambda part: rows.extend(part["tasks"]))
+    for row in rows:
+        if row["stop_code"] == "TaskFailedToStart" or code is None:
+            raise CommandFailed(row["reason"])
+        if "OutOfMemory" in row["reason"]:
+            warn(row["reason"])
+    return 1 if code is None else code
+
+
+def _attach(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> int | None:
+    """Return the container's exit code; None if the task stopped before there was one."""
+    attach: Callable[[], Awaitable[int]]
+    if isinstance(target, KeyTarget):
+        from synod.cli.by_key import run_command
+
+        attach = partial(
+            run_command, target, cluster, wanted_here(task, CONTAINER, (), has_terminal=has_terminal)
+        )
+    else:
+        state = load_state(target)
+        attach = partial(
+            way_into(target, state, find_task(state, cluster, task), CONTAINER, ()), has_terminal
+        )
+    while True:
+        try:
+            return trio.run(_until_signal, attach)
+        except Exception as raised:
+            error = unwrap(raised)
+            is_early = NOT_CREATED in str(error) or NOT_HERE.format(container=CONTAINER) in str(error)
+            if not (is_early and isinstance(error, ClusterError | CommandFailed)):
+                raise
+        described = call(target, "ecs", "DescribeTasks", {"cluster": cluster, "tasks": [task]})
+        if all(each["lastStatus"] == "STOPPED" for each in described["tasks"]):
+            return None
+        trio.run(trio.sleep, RETRY_S)
+
+
+async def _until_signal(attach: Callable[[], Awaitable[int]]) -> int:
+    """A closed terminal and SIGTERM end the session in order, like Ctrl-C."""
+
+    async def watch() -> None:
+        with trio.open_signal_receiver(signal.SIGHUP, signal.SIGTERM) as signals:
+            await anext(signals)
+        raise KeyboardInterrupt
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        code = await attach()
+        nursery.cancel_scope.cancel()
+    return code
