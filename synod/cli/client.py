@@ -95,8 +95,10 @@ class _Receiver:
         self._resume = part.pop("resume", self._resume)
         if (reached := part.pop("reached", None)) and self._resume:
             self._resume[1]["reached"].update(reached)
-        if (progress := part.pop("progress", "")) and not self._quiet:
-            warn(progress)
+        if isinstance(part.get("progress"), str):  # a job's is a table, which its command shows
+            progress = part.pop("progress")
+            if not self._quiet:
+                warn(progress)
         if part and self._on_part:
             self._on_part(part)
 
