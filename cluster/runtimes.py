@@ -19,6 +19,7 @@ RUNTIMES = "synod.runtimes"
 """The attribute of an agent that has both. Its value is that of ``--runtime``."""
 RUNTIME_LABEL, CONTAINER = "io.synod.runtime", "container"
 """The Docker label, and its value, of a container that must never run as a process."""
+IMAGE_CHARACTERS_SHOWN = 200
 ATTACH_LABEL = "io.synod.attach"
 """The Docker label of a container that starts when its user has attached: ``synod run -i``."""
 MEMORY_MIB = 64
@@ -90,6 +91,27 @@ def kinds_in(state: ClusterState, cluster: str) -> set[tuple[str, ...]]:
     """Return the different ``runtimes_of`` a cluster's registered instances."""
     views = (state.instance(cluster, name) for name in state.instance_ids(cluster))
     return {runtimes_of(it.attributes) for it in views if it and it.status is not InstanceStatus.INACTIVE}
+
+
+def ignored_image(
+    state: ClusterState, cluster: str, definition: TaskDefinition, overrides: TaskOverride | None = None
+) -> str:
+    """Return the warning for a definition that an agent of the cluster would run as processes; else ""."""
+    if needs_container(definition) or needs_processes(definition):
+        return ""
+    views = (state.instance(cluster, it) for it in state.instance_ids_with(cluster, RUNTIME, PROCESS))
+    kinds = (runtimes_of(it.attributes) for it in views if it and it.status is not InstanceStatus.INACTIVE)
+    gets_processes = runtime_for(definition, (PROCESS, DOCKER), overrides) == PROCESS
+    kind = next((it for it in kinds if gets_processes or DOCKER not in it), None)
+    if kind is None:
+        return ""
+    image = definition.container_definitions[0].image[:IMAGE_CHARACTERS_SHOWN]
+    agent = "" if DOCKER in kind else ", and have an agent with Docker"
+    return (
+        f"{definition.name} has the image {image}, which agents with --runtime {','.join(kind)} ignore:"
+        " they run its command on their own machine. For a container, set the docker label"
+        f" {RUNTIME_LABEL}={CONTAINER}{agent}"
+    )
 
 
 def no_docker(state: ClusterState, cluster: str) -> str:

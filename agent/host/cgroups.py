@@ -44,6 +44,7 @@ BWRAP_PROCESSES = 2
 """They are in a sandbox's group, and do not count toward its limit."""
 FILES_V1 = ("tasks", "notify_on_release")
 """The files of a group whose names a container could have."""
+MOUNTS, OWN_GROUPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
 _RETRY_S = 0.01
 
 
@@ -83,10 +84,29 @@ class Cgroups:
         cls,
         instance: str,
         parent: str = PARENT_DEFAULT,
-        mounts: Path = Path("/proc/self/mountinfo"),
-        own: Path = Path("/proc/self/cgroup"),
+        mounts: Path = MOUNTS,
+        own: Path = OWN_GROUPS,
     ) -> Cgroups | str:
         """Return the groups of an agent, or why there are none."""
+        made = cls._unmade(instance, parent, mounts, own)
+        try:
+            if isinstance(made, Cgroups):
+                made._make(made.base)
+        except OSError as error:
+            return f"{error.filename}: {error.strerror}"
+        return made
+
+    @classmethod
+    def problem(cls, mounts: Path = MOUNTS, own: Path = OWN_GROUPS) -> str:
+        """Return why this process could not make groups, without making one; "" if it could."""
+        found = cls._unmade("", PARENT_DEFAULT, mounts, own)
+        if isinstance(found, str):
+            return found
+        tops = (root / found._top for root in found._roots.values())
+        return next((f"{top} is not writable" for top in tops if not os.access(top, os.W_OK)), "")
+
+    @classmethod
+    def _unmade(cls, instance: str, parent: str, mounts: Path, own: Path) -> Cgroups | str:
         try:
             one, two = _mounts(mounts.read_text())
         except OSError as error:
@@ -101,12 +121,7 @@ class Cgroups:
             return "the kernel offers no memory and cpu controllers here"
         others = tuple(sorted({*one.values(), *([two] if two else [])} - set(roots.values())))
         top = _delegated(roots["cpu"], read_or_empty(own)) if version == 2 else ""
-        made = cls(version, roots, others, f"{top}/{parent}/{instance}".lstrip("/"), top)
-        try:
-            made._make(made.base)
-        except OSError as error:
-            return f"{error.filename}: {error.strerror}"
-        return made
+        return cls(version, roots, others, f"{top}/{parent}/{instance}".lstrip("/"), top)
 
     @property
     def is_delegated(self) -> bool:

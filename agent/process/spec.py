@@ -159,7 +159,8 @@ def given_to(local: LocalTask, name: str, spec: Mapping[str, Any]) -> dict[str, 
 def check_fit(container: ContainerDefinition, *, is_sandbox: bool = False) -> None:
     """Raise ``Unfit`` where a definition asks for what a plain process cannot keep."""
     if not container.argv:
-        raise Unfit("the definition has no command")
+        why = ", and this agent has no Docker to run its image" if container.image else ""
+        raise Unfit(f"the definition has no command{why}")
     if container.readonly_root_filesystem and not is_sandbox:
         raise Unfit("a process has no read-only root; run it on an agent with --runtime docker")
 

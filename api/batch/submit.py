@@ -28,6 +28,7 @@ from cluster.records.batch import (
     RetryStrategy,
 )
 from cluster.records.jobs import Dependency, Job, Outcome, RetryRule, Step
+from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
 from journal.offers import Offer
 from journal.types import Revision
@@ -142,6 +143,8 @@ def _job(
         overrides=TaskOverride(container_overrides=(container,)),
         tags=tags.merge((), propagated),
     )
+    if warning := ignored_image(call.state, cluster, task, run.overrides):
+        call.warnings["jobDefinition"] = warning
     retries = settings.retry_strategy or RetryStrategy()
     step = Step(
         name=STEP,

@@ -23,6 +23,7 @@ from cluster.ops import ClusterError, find_cluster, find_definition, near
 from cluster.records import Overlap, QueuedRun, RunState, Schedule
 from cluster.records.jobs import Job, JobState
 from cluster.records.schedules import SCHEDULES_MAX
+from cluster.runtimes import ignored_image
 from cluster.state import ClusterState, ScheduleView
 from cluster.submission import Submission
 from cluster.update import change
@@ -113,6 +114,8 @@ async def put_schedule(
         check_trigger(state, cluster, run)
         if found.status != "ACTIVE":
             raise Failed(f"task definition {definition} is not ACTIVE, so it cannot start tasks")
+        if warning := ignored_image(state, cluster, found):
+            session.note(f"synod: {warning}")
 
     async def decide(state: ClusterState) -> tuple[Offer, None]:
         await _require_own(session, state, cluster, name)

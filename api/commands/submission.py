@@ -44,7 +44,7 @@ from cluster.records import (
 )
 from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
-from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES, as_containers, kinds_in
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES, as_containers, ignored_image, kinds_in
 from cluster.state import At, ClusterState
 from cluster.submission import MAIN, Submission, SubmittedStep
 from cluster.update import change
@@ -310,8 +310,8 @@ def _warn(
         definition, why = used[given.step.name], []
         has_image = any(each.image for each in definition.container_definitions)
         if not given.definition:
-            if has_image and PROCESS in runtimes:
-                why.append("agents that run processes ignore the image of an existing definition")
+            overrides = run_task.overrides_of(_of_main(given.run.get("overrides"), definition), definition)
+            why += filter(None, [ignored_image(state, cluster, definition, overrides)])
         elif runtimes and (runtime := DOCKER if has_image else PROCESS) not in runtimes:
             has = "an image" if has_image else "no image"
             why.append(f"it has {has}, so it waits for an agent with --runtime {runtime}, and there is none")

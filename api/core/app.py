@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import uuid
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -59,6 +60,7 @@ from journal.status import LATENCY_BOUNDS_S, Histogram
 OK = "OK"
 """The result of a request that was answered as asked."""
 RESET = "/_synod/reset"
+WARNED_DEFINITIONS_MAX = 256
 WARNINGS_MAX = 10
 """Of one call: they travel in a header."""
 
@@ -79,6 +81,7 @@ class App:
     """How long requests took, in seconds, by (service, operation, result)."""
 
     _by_name: dict[str, Service[Any]] = field(init=False)
+    _warned: deque[str] = field(init=False, default_factory=lambda: deque(maxlen=WARNED_DEFINITIONS_MAX))
     _models: list[Model] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -294,7 +297,9 @@ class App:
             said = await handler(call)
         except VaultClosed as error:  # no retry can help
             raise invalid(f"The cluster cannot encrypt or decrypt values: {error}", VAULT_CLOSED) from None
-        return answer(operation.output, said) if operation.output is not None else {}, _warn(call, rights)
+        return answer(operation.output, said) if operation.output is not None else {}, _warn(
+            call, rights, self._warned
+        )
 
     def _api_of(self, who: Principal) -> Api:
         if who is ROOT or who is ANONYMOUS:
@@ -310,10 +315,17 @@ class App:
         return Reply(b"{}", 200, "application/json")
 
 
-def _warn(call: Call[Any], rights: Needs[Any]) -> list[str]:
-    """Log a call's warnings, with the resource that it acts on, and return them."""
+def _warn(call: Call[Any], rights: Needs[Any], logged: deque[str]) -> list[str]:
+    """Log a call's warnings, with the resource that it acts on, and return them.
+
+    One about a definition is logged once, not for each of its tasks. ``logged``: the latest of those.
+    """
     warnings = [f"{name} {text}" for name, text in islice(call.warnings.items(), WARNINGS_MAX)]
     for warning in warnings:
+        if warning.startswith(("taskDefinition ", "jobDefinition ")):
+            if warning in logged:
+                continue
+            logged.append(warning)
         resource = next((need.resource for need in rights(call)), "*")
         call.api.log.warning("api.parameter_warning", call=call.operation, resource=resource, reason=warning)
     return warnings

@@ -43,6 +43,7 @@ from cluster.records import (
     TokenFailure,
     task_of,
 )
+from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
@@ -305,7 +306,15 @@ def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> 
     if problem:
         raise invalid(f"overrides: {problem}")
     refuse_unsupported(call)
+    warn_of_image(call, state, definition, task.overrides)
     return definition, task
+
+
+def warn_of_image(
+    call: Call, state: ClusterState, definition: TaskDefinition, overrides: TaskOverride | None = None
+) -> None:
+    if warning := ignored_image(state, cluster_of(call), definition, overrides):
+        call.warnings["taskDefinition"] = warning
 
 
 def overrides_of(given: Mapping[str, Any] | None, definition: TaskDefinition) -> TaskOverride | None:

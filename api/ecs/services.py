@@ -25,6 +25,7 @@ from api.ecs.run_task import (
     payer_for,
     refuse_unsupported,
     strategy_of,
+    warn_of_image,
 )
 from cluster import offers
 from cluster.codec import RecordInvalid
@@ -145,6 +146,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     payer = payer_for(call, state)
     payer.check(definition)
+    warn_of_image(call, state, definition)
     payer.check_name("service", call.get("serviceName"))
     fields = {
         "serviceName": call.get("serviceName"),
@@ -265,6 +267,7 @@ def _changed(
         fields = new.to_map()
         if is_deployed:
             stored_payer(state, view.cluster, new.team, new.confined).check(at.record)
+            warn_of_image(call, state, at.record)
         if given or call.get("loadBalancers"):
             check_targets(fields.get("loadBalancers", []), at.record)
         if given or call.get("networkConfiguration"):

@@ -283,6 +283,10 @@ class ClusterState:
         of = self._but_tasks(cluster)
         return [of.instances[member] for member in of.instance_index.members(label)]
 
+    def instance_ids_with(self, cluster: str, attribute: str, value: str) -> Sequence[str]:
+        """Return only their ids, for a caller that may stop at the first. It goes with the state."""
+        return self._but_tasks(cluster).instance_index.members(("attribute", attribute, value))
+
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         """Return how many tasks of each group are on an instance that have not stopped."""
         return self._of(cluster).groups.get(instance, {})

@@ -51,6 +51,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "up": ("cluster", "Start a local cluster."),
         "down": ("cluster", "Stop a local cluster, keeping its data."),
         "status": ("status", "Show the health of nodes and other processes."),
+        "doctor": ("doctor", "Check this machine, and print how to fix what is wrong."),
         "kill": ("kill", "Kill a process of a local cluster, to test failures."),
         "console": ("console", "Open the web console in a browser."),
     },

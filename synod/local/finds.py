@@ -16,6 +16,7 @@ SOCKET_DEFAULT = Path("/var/run/docker.sock")
 ANSWER_S_MAX = 5.0
 PROCESS, DOCKER, BOTH = "process", "docker", "process,docker"
 HAPROXY, BALANCER = "haproxy", "balancer-1"
+INSTALL_HAPROXY = "install it: sudo apt-get install haproxy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,7 @@ def use_haproxy(cluster: LocalCluster, wanted: bool | None, *, looks: bool) -> s
     except LocalClusterError:
         if BALANCER not in cluster.running():
             cluster.set_extra(BALANCER, None)
-        return "HAProxy: not found, so services cannot be exposed; install it: sudo apt-get install haproxy"
+        return f"HAProxy: not found, so services cannot be exposed; {INSTALL_HAPROXY}"
     if not cluster.extra(BALANCER):
         cluster.set_extra(*plan)
     return "HAProxy: found; exposed services are at 127.0.0.1"

@@ -107,6 +107,36 @@ def test_logs_exec_and_usage_go_by_the_task_also_while_its_agent_is_down(site: S
         assert "exitCode" in reached(site.ecs, task, "STOPPED")["containers"][0]
 
 
+def test_whoever_starts_a_definition_whose_image_is_not_used_is_warned(site: Site, tmp_path: Path) -> None:
+    def definition(family: str, **fields: Any) -> dict[str, Any]:
+        main = {"name": "main", "image": IMAGE, "command": ["true"], "memory": 64, **fields}
+        return {"family": family, "containerDefinitions": [main]}
+
+    def applied(family: str, **fields: Any) -> str:
+        service = {"serviceName": family, "taskDefinition": family, "desiredCount": 0}
+        return site.apply(definition(family, **fields), service).err
+
+    way_out = f"set the docker label {RUNTIME_LABEL}={CONTAINER}"
+    assert f"plain:1 has the image {IMAGE}, which agents with --runtime process,docker" in applied("plain")
+    assert way_out in applied("plain", cpu=1)  # an update
+    assert "image" not in applied("labelled", dockerLabels={RUNTIME_LABEL: CONTAINER})
+    assert "image" not in applied("bare", command=[])
+    for _ in range(2):
+        headers = site.ecs.run_task(taskDefinition="plain")["ResponseMetadata"]["HTTPHeaders"]
+        assert way_out in headers["x-synod-warnings"]
+    assert site.cluster.log("api").read_text().count("plain:2 has the image") == 1
+    assert way_out in site.must("cron", "add", "@yearly", "--definition", "plain").err
+
+    steps = {
+        "existing": {"task_definition": "bare", "command": ["true"]},
+        "own": {"image": IMAGE, "command": f"{WHAT}; test $what = container", "count": 2},
+        "none": {"command": f"{WHAT}; test $what = process", "count": 2},
+    }
+    (tmp_path / "job.yaml").write_text(json.dumps({"tasks": steps}))
+    said = site.must("job", "run", str(tmp_path / "job.yaml"), "--wait").err
+    assert "tasks.existing: bare:1 has the image" in said and said.count(way_out) == 1
+
+
 def test_a_process_from_before_docker_is_kept_and_a_container_mounts_its_data(
     site: Site, running: tuple[LocalCluster, str], docker: Dockerd
 ) -> None:

@@ -104,7 +104,7 @@ async def test_a_missing_working_directory_says_so(machine: Machine) -> None:
 async def test_no_command_at_all_says_so(machine: Machine) -> None:
     state = await started(machine.agent(), local_task())
     assert state.failed_to_start
-    assert state.reason == "CannotCreateContainerError: the definition has no command"
+    assert str(state.reason).startswith("CannotCreateContainerError: the definition has no command")
 
 
 async def test_environment_and_working_folder(machine: Machine, tmp_path: Path) -> None:

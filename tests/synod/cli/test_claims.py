@@ -116,6 +116,7 @@ NEEDS_NO_TARGET = {
 
 READS = (
     "status",
+    "doctor",
     "get key",
     "scan",
     "tail --limit 1",

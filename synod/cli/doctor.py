@@ -1,0 +1,67 @@
+"""``synod doctor``: what usually goes wrong on a machine."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from pathlib import Path
+
+import click
+
+from synod.cli.failures import DONE, FAILED
+from synod.cli.options import dir_option, examples, json_option, option
+from synod.cli.output import emit
+
+
+@click.command(
+    epilog=examples(
+        "synod doctor",
+        "sudo synod doctor --dir /var/lib/synod     time that disk, and read the firewall's rules",
+        "synod doctor --port 80 --port 443          also check the ports that you will expose",
+    )
+)
+@dir_option
+@option("--port", "ports", type=click.IntRange(1, 65_535), multiple=True, help="A further port to check.")
+@option(
+    "--docker-socket",
+    type=click.Path(path_type=Path),
+    help="The Docker engine's socket.  [default: that of DOCKER_HOST; /var/run/docker.sock]",
+)
+@json_option
+def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_json: bool) -> int:
+    """Check this machine, and print how to fix what is wrong.
+
+    Checks ports, Docker and its live-restore, HAProxy, control groups, the firewall, the clock, the disk of
+    --dir and the limit of open files. It needs no cluster and changes nothing. Exit code 1 if there is a
+    problem; a warning alone gives 0.
+    """
+    from synod.doctor.gather import gather
+    from synod.doctor.judge import Level, judge
+    from synod.local import finds
+
+    needed, own = _ports(folder)
+    findings = judge(gather(folder.absolute(), {*needed, *ports}, own, finds.docker_socket(docker_socket)))
+    is_ok = all(each.level is not Level.PROBLEM for each in findings)
+    lines = []
+    for each in findings:
+        lines += [f"{each.level:<8} {each.check:<13} {each.text}", each.fix and f"{'fix:':>22} {each.fix}"]
+    emit(as_json, {"ok": is_ok, "findings": [asdict(each) for each in findings]}, *lines)
+    return DONE if is_ok else FAILED
+
+
+def _ports(folder: Path) -> tuple[set[int], set[int] | None]:
+    """Return the ports that `synod up` needs, and those of them that its cluster holds, if there is one."""
+    from synod.cli.cluster import API_PORT_ABOVE, BASE_PORT, NODES
+    from synod.local import LocalCluster
+    from synod.local.cluster import NoCluster
+    from synod.local.state import HOST, NodePlan
+
+    try:
+        cluster = LocalCluster.load(folder)
+    except NoCluster:
+        plans = (NodePlan(node, f"{HOST}:{BASE_PORT + node}") for node in range(1, NODES + 1))
+        return {BASE_PORT + API_PORT_ABOVE, *(port for plan in plans for port in plan.listens)}, None
+    users = {port: f"node-{plan.node}" for plan in cluster.plans() for port in plan.listens}
+    if cluster.api_endpoint:
+        users[int(cluster.api_endpoint.rpartition(":")[2])] = "api"
+    running = cluster.running()
+    return set(users), {port for port, name in users.items() if name in running}

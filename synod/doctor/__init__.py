@@ -1,0 +1,1 @@
+"""``synod doctor``: ``gather`` reads ``facts`` from this machine, and ``judge`` says what to fix."""

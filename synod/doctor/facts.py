@@ -1,0 +1,53 @@
+"""What was found on a machine. PURE."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from agent.decide.firewall import Block
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """A port that is needed, and cannot be bound."""
+
+    port: int
+    holder: str = ""
+    """Such as "nginx (pid 12)"; "" if this user cannot see it."""
+    is_synod: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """Docker or HAProxy: what was found, or else the problem and its fix."""
+
+    found: str = ""
+    problem: str = ""
+    fix: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disk:
+    directory: str
+    sync_ms: tuple[float, ...] = ()
+    free_mib: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    is_root: bool
+    ports: tuple[int, ...]
+    taken: tuple[Taken, ...]
+    has_cluster: bool
+    """Whether ``ports`` are those of a local cluster. Then what it holds itself is not ``taken``."""
+    docker: Program
+    has_live_restore: bool
+    haproxy: Program
+    cgroups_problem: str
+    blocks: tuple[tuple[str, Block], ...] | None
+    """Chains that drop tasks' packets, each with the bridge. None: the rules cannot be read."""
+    is_clock_synchronized: bool | None
+    disk: Disk
+    open_files: int
+    """The hard limit: processes raise the soft one themselves."""

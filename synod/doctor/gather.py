@@ -1,0 +1,106 @@
+"""Reads the facts of this machine. It changes nothing, but for a temporary file that times the disk."""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import resource
+import shutil
+import tempfile
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from agent.decide.firewall import Block, blocks
+from agent.decide.subnets import UNTOLD
+from agent.host.cgroups import Cgroups
+from agent.net.network import links, run
+from balancer.haproxy import HaproxyError, find_haproxy
+from synod.doctor.facts import Disk, Facts, Program, Taken
+from synod.doctor.judge import TASK_BRIDGES
+from synod.local.finds import INSTALL_HAPROXY, find_engine
+from synod.local.state import port_is_free
+
+SYNCS, SYNCS_S_MAX, SYNC_BYTES = 50, 2.0, 4096
+TIMEX_BYTES, TIME_ERROR = 512, 5
+"""More than ``struct timex`` takes; what ``adjtimex`` returns of a clock that nothing synchronizes."""
+DOCKER_BRIDGE = "docker0"
+
+
+def gather(folder: Path, ports: Collection[int], own: Collection[int] | None, docker_socket: Path) -> Facts:
+    """``own``: of ``ports``, those of a local cluster's running processes; None without such a cluster."""
+    engine = find_engine(docker_socket)
+    found = f"{engine.version} at {engine.socket}" if engine.version else ""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return Facts(
+        is_root=os.geteuid() == 0,
+        ports=tuple(sorted(ports)),
+        taken=tuple(_holder(it) for it in sorted(ports) if it not in (own or ()) and not port_is_free(it)),
+        has_cluster=own is not None,
+        docker=Program(found, engine.problem, engine.fix),
+        has_live_restore=engine.has_live_restore,
+        haproxy=_haproxy(),
+        cgroups_problem=Cgroups.problem(),
+        blocks=_blocks(),
+        is_clock_synchronized=_is_synchronized(),
+        disk=_disk(folder),
+        open_files=hard if hard >= 0 else 2**31,
+    )
+
+
+def _holder(port: int) -> Taken:
+    with suppress(psutil.Error):
+        for each in psutil.net_connections("tcp"):
+            if each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port and each.pid:
+                process = psutil.Process(each.pid)
+                is_synod = any(Path(word).name == "synod" for word in process.cmdline()[:4])
+                return Taken(port, f"{'synod' if is_synod else process.name()} (pid {each.pid})", is_synod)
+    return Taken(port)
+
+
+def _haproxy() -> Program:
+    try:
+        return Program(find_haproxy())
+    except HaproxyError:
+        return Program(problem="not found", fix=INSTALL_HAPROXY)
+
+
+def _blocks() -> tuple[tuple[str, Block], ...] | None:
+    try:
+        ruleset = json.loads(run("nft", "-j", "list", "ruleset"))
+        # In iptables' own table an agent adds the rules for its bridge itself.
+        of_tasks = blocks(ruleset, TASK_BRIDGES, UNTOLD.within)
+        found = [(TASK_BRIDGES, it) for it in of_tasks if (it.family, it.table) != ("ip", "filter")]
+        for address in bridge.addresses if (bridge := links().get(DOCKER_BRIDGE)) else ():
+            found += [
+                (DOCKER_BRIDGE, it) for it in blocks(ruleset, DOCKER_BRIDGE, address.network, ["input"])
+            ]
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    return tuple(sorted(set(found)))
+
+
+def _is_synchronized() -> bool | None:
+    state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(TIMEX_BYTES))  # mode 0 only reads
+    return None if state < 0 else state != TIME_ERROR
+
+
+def _disk(folder: Path) -> Disk:
+    """Time appends as a node makes them, in ``folder`` or the nearest directory above it that exists."""
+    directory = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
+    sync_ms: list[float] = []
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+            while len(sync_ms) < SYNCS and sum(sync_ms) < SYNCS_S_MAX * 1000:
+                began = time.perf_counter()
+                file.write(os.urandom(SYNC_BYTES))
+                os.fdatasync(file.fileno())
+                sync_ms.append((time.perf_counter() - began) * 1000)
+        free_mib = shutil.disk_usage(directory).free >> 20
+    except OSError as error:
+        return Disk(directory=str(directory), error=error.strerror or str(error))
+    return Disk(directory=str(directory), sync_ms=tuple(sync_ms), free_mib=free_mib)
