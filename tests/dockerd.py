@@ -8,6 +8,7 @@ busybox: nothing is pulled.
 from __future__ import annotations
 
 import io
+import itertools
 import json
 import os
 import shutil
@@ -31,6 +32,7 @@ STOP_S_MAX = 30.0
 BUSYBOX = Path("/bin/busybox")
 GVISOR = {"path": "runsc", "runtimeArgs": ["--network=none"]}
 """Only sandboxes use it. Debian 12's cannot set up a network on recent kernels."""
+_numbers = itertools.count()
 
 
 class Dockerd:
@@ -40,13 +42,14 @@ class Dockerd:
         """``inside``: what its command is prefixed with to run elsewhere. ``bridge``: may be "none"."""
         self.folder = folder
         self.socket = folder / "docker.sock"
-        self.bridge = bridge or f"syn{os.getpid():x}"
+        number = next(_numbers)  # a module's own engine may run beside the session's
+        self.bridge = bridge or f"syn{os.getpid():x}-{number}"
         self.options: tuple[str, ...] = (
             *("--iptables=false", "--ip6tables=false", "--ip-forward=false", "--ip-masq=false"),
             *("--bridge", self.bridge, "--live-restore"),
         )
         self._inside = inside
-        self._subnet = f"10.{200 + os.getpid() % 50}.{os.getpid() // 50 % 256}.1/24"
+        self._subnet = f"10.{200 + os.getpid() % 50}.{(os.getpid() // 50 + number) % 256}.1/24"
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
