@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from cluster.fallback import FAILURES_MIN
 from cluster.health import Health, State
 from cluster.keys import Kind
-from cluster.lifecycle import awaited, progress_of
+from cluster.lifecycle import awaited
+from cluster.progress import keeps_failing
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
 from cluster.records.services import Condition
@@ -51,10 +52,9 @@ def failure_of(state: ClusterState, view: ServiceView, health: Health) -> str:
         return "it was deleted"
     if view.service.primary is not None and view.service.primary.rolls_back:
         return f"its deployment failed, and it is back at {view.service.task_definition}"
-    keeps_failing = progress_of(view).failed_tasks >= max(FAILURES_MIN, view.service.desired_count + 1)
     if health.state in (State.EXITED, State.FAILED, State.UNHEALTHY):
         return health.reason or str(health.state)
-    if health.state is State.FAILING and keeps_failing:
-        return health.reason
+    if health.state is State.FAILING:
+        return keeps_failing(state, view, max(FAILURES_MIN, view.service.desired_count + 1))
     wait = awaited(state, view) if view.service.desired_count else None
     return f"it {wait.reason}" if wait and wait.is_hopeless else ""

@@ -45,8 +45,6 @@ class Service:
     """Of CreateService, its cluster aside."""
     cluster: str
     source: str
-    project: str = ""
-    """The Compose project that it is part of, if any."""
 
     @property
     def name(self) -> str:

@@ -41,7 +41,7 @@ OPERATIONS = {
         ),
         "deploy": ("CreateService", "EditService"),
         "apps": ("ApplyApps",),
-        "projects": ("ApplyProject", "WaitProject", "ListProjects", "DeleteProject"),
+        "projects": ("ApplyProject", "ApplyCompose", "WaitProject", "ListProjects", "DeleteProject"),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": (
             *("ListSchedules", "ListRuns", "PutSchedule", "PutJobSchedule", "EnableSchedule"),

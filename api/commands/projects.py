@@ -7,7 +7,9 @@ from collections.abc import Callable
 
 from api.apply.project import Plan, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
+from api.commands.services import progress_lines
 from api.commands.session import Json, Misused, Rejected, Session, validating
+from api.commands.waiting import wait_showing
 from api.compose.project import ProjectSpec
 from cluster import offers
 from cluster.health import service_health
@@ -23,6 +25,8 @@ from journal.offers import Offer
 from schedulers.service.placing import desired_count
 
 UNCHANGED = "Nothing was changed."
+PASTED_BYTES_MAX = 64 * 1024
+"""It is parsed between other requests."""
 UP, STARTING, FAILED = "up", "starting", "failed"
 
 
@@ -39,6 +43,23 @@ async def apply_project(
             raise Misused("spec: expected a JSON object")
         wanted = ProjectSpec.from_map(given)
     return await _apply(session, cluster, wanted, team, dry_run)
+
+
+async def apply_compose(
+    session: Session, *, cluster: str, text: str, name: str = "", team: str = "", dry_run: bool = False
+) -> Json:
+    """Apply a pasted Compose file, without variables or other files. Returns as ``apply_project``."""
+    from api.compose.files import project_of
+    from api.compose.load import File, Source, load
+
+    await session.permissions.require_own_work("ecs:ListServices", cluster)
+    files = [File("the file", text.encode(errors="replace"))]
+    if len(files[0].data) > PASTED_BYTES_MAX:
+        raise Misused(f"the file has more than {PASTED_BYTES_MAX >> 10} KiB", "Use `synod apply`.")
+    with validating():
+        made = project_of(files, load(files, Source(name=name)))
+    result = await _apply(session, cluster, made.spec, team, dry_run)
+    return result | {"notes": [*made.notes, *result["notes"]]}
 
 
 async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, dry_run: bool) -> Json:
@@ -83,23 +104,20 @@ async def list_projects(session: Session, *, cluster: str, name: str = "") -> Js
     return {"cluster": cluster, "revision": state.revision, "projects": rows}
 
 
-async def wait_project(session: Session, *, cluster: str, name: str, quiet: bool = False) -> Json:
-    """Return a ``project`` once it is up, or as soon as it has a ``failure``. Notes what its members do."""
+async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
+    """Return a ``project`` once it is up, or as soon as it has a ``failure``."""
     await list_projects(session, cluster=cluster, name=name)
-    await session.send({"resume": ("WaitProject", {"cluster": cluster, "name": name, "quiet": quiet})})
-    said: dict[str, str] = {}
+    await session.send({"resume": ("WaitProject", {"cluster": cluster, "name": name})})
     row: Json = {}
 
     def is_settled(state: ClusterState) -> bool:
         row.update(_row(state, cluster, _find(session, state, cluster, name)))
-        for member in row["members"]:
-            now = ": ".join(filter(None, (member["health"], member["health_reason"])))
-            if said.get(member["name"]) != now and not quiet:
-                session.note(f"synod: {member['name']}: {now}")
-            said[member["name"]] = now
         return bool(row["state"] != STARTING)
 
-    await (await session.feed()).until(is_settled)
+    def lines(state: ClusterState) -> list[str]:
+        return progress_lines(state, cluster, (each["service"] for each in row["members"]))
+
+    await wait_showing(session, is_settled, lines)
     return {"cluster": cluster, "project": row, "failure": row["failure"]}
 
 
@@ -126,7 +144,9 @@ async def delete_project(session: Session, *, cluster: str, name: str, wait: boo
     removed = await call.change(decide)
     await session.warn_no_scheduler()
     if wait:
-        await (await session.feed()).until(_has_stopped(cluster, name))
+        await wait_showing(
+            session, _has_stopped(cluster, name), lambda it: progress_lines(it, cluster, removed)
+        )
     return {"cluster": cluster, "project": name, "services": removed}
 
 

@@ -13,6 +13,8 @@ BREAKER_PERCENT = 50
 
 HEALTHY_AFTER_S_DEFAULT = 40.0
 """A task without a health check counts as healthy when it has been RUNNING for so long, as in ECS."""
+HEALTHY_AFTER_S_OF_PROJECTS = 5.0
+"""At most, in a Compose project: as in Docker Swarm."""
 START_ASSUMED_S = 300.0
 """A task whose reported start lies in the future counts as started this long after it was placed."""
 SHORT_RUN_S = 60.0

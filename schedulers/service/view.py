@@ -26,6 +26,7 @@ from journal.clocks import is_future
 from schedulers.placement import ZONE_ATTRIBUTE
 from schedulers.service.bounds import (
     HEALTHY_AFTER_S_DEFAULT,
+    HEALTHY_AFTER_S_OF_PROJECTS,
     SHORT_RUN_S,
     START_ASSUMED_S,
     maximum_live,
@@ -113,7 +114,9 @@ def tasks_of(
 
 
 def healthy_after(service: Service, usual_s: float) -> float:
-    return usual_s if service.healthy_after_s is None else service.healthy_after_s
+    if service.healthy_after_s is not None:
+        return service.healthy_after_s
+    return min(usual_s, HEALTHY_AFTER_S_OF_PROJECTS) if service.project else usual_s
 
 
 def _phase(view: TaskView, instance: InstanceView | None) -> Phase:

@@ -7,6 +7,7 @@ has is refused, for it is most likely misspelled.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -15,7 +16,8 @@ from typing import Any
 from api.apply.steps import Service, name_of, settled
 from api.aws import model, shapes
 from api.aws.errors import ApiError
-from api.compose.compose import Project, convert
+from api.compose.load import File
+from api.compose.load.forms import TAGS, untagged
 from api.ecs.definitions import CONTAINERS_MAX
 from api.ecs.errors import invalid
 from api.ecs.expressions import check_constraint
@@ -25,10 +27,22 @@ from api.files.shape import Unfit, as_map, integer, join, said, structure, text
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from journal.text import printable
+from synod.apply.projects import ComposeFile
 
 UNDERSTOOD = (
     "a task definition (containerDefinitions), a service (serviceName), a Marathon app or group (id)"
     " or a docker-compose.yml (services)"
+)
+_OF_COMPOSE = (
+    "name",
+    "version",
+    "include",
+    "services",
+    "volumes",
+    "networks",
+    "secrets",
+    "configs",
+    "models",
 )
 OF_A_CALL = ("clientToken", "forceNewDeployment", "ResponseMetadata", "service", "include")
 """What a call of the API may have that says nothing of what is wanted."""
@@ -51,27 +65,42 @@ class Definition:
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """All that files describe. ``notes``: what of them has no counterpart."""
+    """All that files describe."""
 
     definitions: tuple[Definition, ...] = ()
     services: tuple[Service, ...] = ()
-    notes: tuple[str, ...] = ()
+    compose: tuple[ComposeFile, ...] = ()
     apps: tuple[tuple[str, Mapping[str, Any]], ...] = ()
     """Marathon's apps and groups, each after where it is from. The API checks them."""
 
 
-def describe(data: bytes, source: str, project: Project) -> Described:
-    """Return what a file describes. Raises ``InputInvalid``, which names the file and the place."""
-    found = _Found(source, project)
-    documents = read(data, source)
-    if not documents:
+def describe(data: bytes, source: str, path: str) -> Described:
+    """Return what the file at ``path`` describes. Raises ``InputInvalid``, which names it and the place."""
+    tagged = read(data, source, tags=TAGS)
+    if not tagged:
         raise InputInvalid(f"{source}: it is empty")
+    if all(map(_is_compose, tagged)):
+        return Described(compose=(ComposeFile(File(source, data), path, _name_in(tagged[-1])),))
+    found, documents = _Found(source, path), read(data, source)
     try:
         for number, document in enumerate(documents):
             found.take(document, "" if len(documents) == 1 else f"[{number}]")
     except Unfit as error:
         raise InputInvalid(f"{source}: {error}") from None
-    return Described(tuple(found.definitions), tuple(found.services), tuple(found.notes), tuple(found.apps))
+    return Described(tuple(found.definitions), tuple(found.services), tuple(found.compose), tuple(found.apps))
+
+
+def _is_compose(document: Any) -> bool:
+    """An override file may have no services."""
+    if not isinstance(document, dict) or isinstance(document.get("taskDefinition"), dict):
+        return False
+    if isinstance(services := untagged(document.get("services")), dict | list):
+        return isinstance(services, dict)
+    return bool(document) and all(key in _OF_COMPOSE or key.startswith("x-") for key in document)
+
+
+def _name_in(document: Mapping[str, Any]) -> str:
+    return name if isinstance(name := document.get("name"), str) else ""
 
 
 def together(each: list[Described], cluster: str | None) -> Described:
@@ -93,20 +122,20 @@ def together(each: list[Described], cluster: str | None) -> Described:
             also = "" if seen[name] == source else f", and in {seen[name]}"
             raise InputInvalid(f"{source}: the {name[0]} {name[1]} is defined twice{also}")
         seen[name] = source
-    notes, apps = (tuple(it for one in each for it in getattr(one, name)) for name in ("notes", "apps"))
-    return Described(tuple(definitions), tuple(services), notes, apps)
+    compose, apps = (tuple(it for one in each for it in getattr(one, name)) for name in ("compose", "apps"))
+    return Described(tuple(definitions), tuple(services), compose, apps)
 
 
 class _Found:
     """Collects what the documents of one file describe."""
 
-    def __init__(self, source: str, project: Project) -> None:
+    def __init__(self, source: str, path: str) -> None:
         self.definitions: list[Definition] = []
         self.services: list[Service] = []
-        self.notes: list[str] = []
+        self.compose: list[ComposeFile] = []
         self.apps: list[tuple[str, Mapping[str, Any]]] = []
         self._source = source
-        self._project = project
+        self._path = path
 
     def take(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value:
@@ -133,7 +162,8 @@ class _Found:
             case {"serviceName": _} | {"service": str()}:
                 self._service(value, where)
             case {"services": dict()}:
-                self._compose(value, where)
+                file = File(self._source + where, json.dumps(value).encode())
+                self.compose.append(ComposeFile(file, self._path, _name_in(value)))
             case {"app": dict(inner)}:
                 self.apps.append((self._source + where, inner))
             case {"id": _} | {"apps": list()} | {"groups": list()}:
@@ -142,20 +172,10 @@ class _Found:
                 names = ", ".join(printable(name[:60]) for name in [*value][:5]) or "no fields"
                 raise Unfit(f"{where}{where and ': '}expected {UNDERSTOOD}, got a mapping with {names}")
 
-    def _compose(self, value: dict[str, Any], where: str) -> None:
-        made = convert(value, self._project)
-        for definition in made.definitions:
-            self._definition(definition, where, checked=True)
-        self.services += [Service(one, DEFAULT_CLUSTER, self._source, made.project) for one in made.services]
-        self.notes += [f"{self._source}: {note}" for note in made.notes]
-
-    def _definition(self, value: dict[str, Any], where: str, *, checked: bool = False) -> None:
+    def _definition(self, value: dict[str, Any], where: str) -> None:
         operation = model.load("ecs").operations["RegisterTaskDefinition"]
         answered = operation.output.members["taskDefinition"].members
-        if checked:
-            params = dict(value)
-        else:
-            params = structure(operation.input.members, value, where, ignored={*answered, *OF_A_CALL})
+        params = structure(operation.input.members, value, where, ignored={*answered, *OF_A_CALL})
         with _at(where):
             shapes.check(operation.input, params)
             _check_containers(params, where)

@@ -35,6 +35,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "framework": ("framework", "List and tear down Mesos frameworks."),
         "cron": ("cron", "Run tasks and jobs on a schedule."),
         "service": ("service", "Create, update, scale and roll back services."),
+        "project": ("project", "List Compose projects, and take them down."),
         "expose": ("expose", "Put a service behind the load balancers."),
         "lb": ("expose", "List routes and load balancers."),
         "instance": ("instance", "List, drain and remove container instances."),

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,22 +13,22 @@ import click
 from botocore import xform_name
 from botocore.exceptions import BotoCoreError, ClientError
 
-from api.apply.difference import Change
 from api.apply.difference import changes as differences
-from api.apply.steps import CREATE, KEEP, UPDATE, Step, name_of
+from api.apply.steps import CREATE, KEEP, UPDATE, Step
 from api.commands import SERVICE
-from api.compose.compose import Project, service_name
-from api.files.read import FILE_BYTES_MAX, text_of
+from api.files.json_text import InputInvalid
+from api.files.read import FILE_BYTES_MAX
 from cluster.keys import DEFAULT_CLUSTER
 from journal.security.access import IDENTITY_VARIABLE
 from journal.text import printable
 from synod.apply.files import Described, describe, together
-from synod.apply.plan import There, lost_volumes, needed, plan
-from synod.apply.regroup import writers
+from synod.apply.plan import There, needed, plan
+from synod.cli import compose
 from synod.cli.api_client import KeyTarget, api_client, api_target
+from synod.cli.apply_report import UNCHANGED, Report
 from synod.cli.client import call
 from synod.cli.common import DEFAULT_TIMEOUT_S, read_input
-from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, validating
+from synod.cli.failures import DONE, FAILED, UNAVAILABLE, CommandFailed, validating
 from synod.cli.options import (
     dir_option,
     examples,
@@ -39,29 +38,34 @@ from synod.cli.options import (
     team_option,
     timeout_option,
 )
-from synod.cli.output import emit
+from synod.cli.output import emit, warn
 
-UNCHANGED = "Nothing was changed."
 DESCRIBED_MAX = 10
 """Services that one call of DescribeServices takes."""
-LISTED_MAX = 100
-"""Services on one page of ListServices."""
-_OF_MARATHON = ("app", "group")
 
 
 @click.command(
     epilog=examples(
+        "synod apply --wait                            this folder's compose.yaml, until it is up",
+        "synod apply compose.yaml prod.yaml --dry-run  what would change",
         "synod apply taskdef.json service.json",
-        "synod apply docker-compose.yml --dry-run      what would change",
         "synod apply app.json                          a Marathon app or group",
         "aws ecs describe-task-definition --task-definition web | synod apply -",
-        "docker compose config | synod apply -",
     )
 )
-@click.argument(
-    "files", nargs=-1, required=True, metavar="FILE…", type=click.Path(allow_dash=True, dir_okay=False)
-)
+@click.argument("files", nargs=-1, metavar="[FILE]…", type=click.Path(allow_dash=True, dir_okay=False))
 @option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
+@option("--wait", is_flag=True, help="Wait until projects and services are up; exit code 1 if one fails.")
+@option(
+    "--project-name",
+    "-p",
+    default="",
+    metavar="NAME",
+    help="Compose project.  [default: the file's name, or its folder's]",
+)
+@option("--env-file", "env_files", multiple=True, metavar="FILE", help="Read in place of .env; repeatable.")
+@option("--compose-profile", "profiles", multiple=True, metavar="NAME", help="Compose profile; repeatable.")
+@option("--processes", is_flag=True, help="Run a Compose file's commands as processes, without their images.")
 @option(
     "--cluster-name", metavar="NAME", help="ECS cluster of the services.  [default: the file's, or default]"
 )
@@ -80,6 +84,11 @@ _OF_MARATHON = ("app", "group")
 def apply(
     files: Sequence[str],
     dry_run: bool,
+    wait: bool,
+    project_name: str,
+    env_files: Sequence[str],
+    profiles: Sequence[str],
+    processes: bool,
     cluster_name: str | None,
     team: str,
     endpoint_url: str | None,
@@ -88,71 +97,77 @@ def apply(
     folder: Path,
     timeout_s: float,
     as_json: bool,
-) -> None:
+) -> int:
     """Create or update services and task definitions from files.
 
-    Each FILE is a task definition, a service, a docker-compose.yml, or a Marathon app or group, in JSON or
-    YAML; "-" is standard input. Prints what changed. Applying the same files again changes nothing.
+    Each FILE is a Compose file, a task definition, a service, or a Marathon app or group, in JSON or YAML;
+    "-" is standard input. Without one, it reads the files that Compose would. Several Compose files are
+    merged. Prints what changed. Applying the same files again changes nothing.
     """
+    cluster = cluster_name or DEFAULT_CLUSTER
     with validating(hint=UNCHANGED):
-        described = together([_describe(file) for file in files], cluster_name)
+        source = compose.source_of(project_name, env_files, profiles)
+        described = together([_describe(file) for file in files or compose.usual_files(source)], cluster_name)
+        if not described.compose and (project_name or env_files or profiles or processes):
+            raise InputInvalid("-p, --env-file, --compose-profile and --processes need a Compose file")
+        projects = compose.projects_in(described.compose, source, processes=processes)
+        _check_distinct(described, projects, cluster)
+    report = Report(dry_run, as_json)
+    report.note(note for project in projects for note in project.notes)
+    target = api_target(endpoint_url, folder, identity, profile, timeout_s)._replace(as_json=as_json)
+    apply_apps = partial(_apply_apps, target, described, cluster, team)
     with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
         with validating(hint=UNCHANGED):
             steps = plan(described, there, team)
-        target = api_target(endpoint_url, folder, identity, profile, timeout_s)
-        apply_apps = partial(_apply_apps, target, described, cluster_name or DEFAULT_CLUSTER, team)
-        steps += apply_apps(dry_run=True)
-        notes = [*described.notes, *lost_volumes(described, there)]
-        if not as_json:
-            for note in notes:
-                click.echo(f"note: {printable(note)}", err=True)
-
-        def warn(warning: str) -> None:
-            notes.append(warning)
-            if not as_json:
-                click.echo(f"warning: {printable(warning)}", err=True)
-
-        done: list[dict[str, Any]] = []
-        document = {"dry_run": dry_run, "steps": done, "notes": notes}
-        registered: dict[str, str] = {}
-        is_deployed = False
-        try:
+        of_apps = apply_apps(dry_run=True)
+        for project in projects if not dry_run and len([*steps, *of_apps, *projects]) > 1 else ():
+            compose.apply_project(target, project, cluster, team, dry_run=True)  # so that it is checked first
+        with report.failing():
             for step in steps:
-                if step.kind in _OF_MARATHON and not dry_run and not is_deployed:
-                    is_deployed = True
-                    apply_apps(dry_run=False)  # all at once
-                name = step.name if dry_run else _do(api, step, registered, warn)
-                changes = _changes(step, registered)
-                facts = {"kind": step.kind, "name": name, "action": step.action, "source": step.source}
-                done.append({**facts, "changes": [each._asdict() for each in changes]})
-                if not as_json:
-                    _show(step, name, changes, dry_run)
-        except CommandFailed as error:
-            emit(as_json, document)
-            is_partial = any(each["action"] != "keep" for each in done)
-            error.hint = (
-                "The changes above were made. Apply the same files again to continue."
-                if is_partial
-                else UNCHANGED
-            )
-            if is_deployed:  # many apps take several transactions
-                error.hint = "Some of the apps may have been changed. Apply the same files again to continue."
-            raise
-    emit(as_json, document, "" if any(step.action != KEEP for step in steps) else "nothing to change")
+                report.add(step, step.name if dry_run else _do(api, step, report.registered, report.warn))
+    with report.failing():
+        for project in projects:
+            steps, notes = compose.apply_project(target, project, cluster, team, dry_run=dry_run)
+            report.note(notes)
+            for step in steps:
+                report.add(step, step.name)
+    if of_apps and not dry_run:  # many apps take several transactions
+        with report.failing(
+            "Some of the apps may have been changed. Apply the same files again to continue."
+        ):
+            apply_apps(dry_run=False)
+    for step in of_apps:
+        report.add(step, step.name)
+    if not as_json and not report.has_changed:
+        click.echo("nothing to change")
+    with report.failing("The files were applied."):
+        failure = next(_failures(target, described, projects, cluster), "") if wait and not dry_run else ""
+    emit(as_json, report.document | ({"failure": failure} if wait else {}))
+    if failure:
+        warn(printable(failure))
+    return FAILED if failure else DONE
 
 
 # -- files ----------------------------------------------------------------------------
 
 
 def _describe(file: str) -> Described:
-    folder = Path.cwd() if file == "-" else Path(file).absolute().parent
-    return describe(*read_input(file, FILE_BYTES_MAX + 1), Project(str(folder), os.environ, _env_file))
+    return describe(*read_input(file, FILE_BYTES_MAX + 1), compose.absolute(file))
 
 
-def _env_file(path: str) -> str | None:
-    """Return the text of an env file; None if it does not exist."""
-    return text_of(*read_input(path, FILE_BYTES_MAX + 1)) if Path(path).exists() else None
+def _check_distinct(described: Described, projects: Sequence[compose.Project], cluster: str) -> None:
+    """Raise ``InputInvalid`` where a project has a name that something else in the command has too."""
+    taken = {one.family: one.source for one in described.definitions}
+    taken |= {one.name: one.source for one in described.services if one.cluster == cluster}
+    for project in projects:
+        for name in (
+            f"project {project.spec.name}",
+            *(it.definition["family"] for it in project.spec.members),
+        ):
+            if name in taken:
+                raise InputInvalid(f"{project.source}: {name} is defined twice, and in {taken[name]}")
+            taken[name] = project.source
 
 
 # -- the API --------------------------------------------------------------------------
@@ -177,9 +192,8 @@ def _faults(operation: str, source: str = "") -> Iterator[None]:
 def _look(api: Any, described: Described) -> There:
     """Ask what is there of all that the plan depends on."""
     definitions = {name: _definition(api, name) for name in needed(described)}
-    related = _of_projects(api, described)
     services: dict[tuple[str, str], Any] = dict.fromkeys(
-        [*((one.cluster, one.name) for one in described.services), *related]
+        (one.cluster, one.name) for one in described.services
     )
     for cluster in {cluster: None for cluster, _ in services}:
         names = [name for other, name in services if other == cluster]
@@ -189,33 +203,7 @@ def _look(api: Any, described: Described) -> There:
                 answer = api.describe_services(cluster=cluster, services=some, include=["TAGS"])
             for each in answer["services"]:
                 services[cluster, each["serviceName"]] = each
-    deployed = {key: _deployed(api, services[key]) for key in related if services[key]}
-    return There(definitions, services, deployed)
-
-
-def _of_projects(api: Any, described: Described) -> list[tuple[str, str]]:
-    """Return the services, by cluster and name, that may be of a Compose project which writes data.
-
-    A list has those that the file no longer names. It lacks those being deleted, and may be denied.
-    """
-    found = [
-        (one.cluster, service_name(one.project, container["name"]))
-        for one, definition in writers(described)
-        for container in definition["containerDefinitions"]
-    ]
-    for cluster, project in {(one.cluster, one.project): None for one, _ in writers(described)}:
-        with _faults("ListServices"), suppress(api.exceptions.AccessDeniedException):
-            pages = api.get_paginator("list_services").paginate(cluster=cluster, maxResults=LISTED_MAX)
-            names = [name_of(arn) for page in pages for arn in page["serviceArns"]]
-            found += [(cluster, name) for name in names if name.startswith(f"{project}-")]
-    return list(dict.fromkeys(found))
-
-
-def _deployed(api: Any, service: Mapping[str, Any]) -> list[Any]:
-    """Return the task definitions of a service's deployments, also those that were deregistered."""
-    arns = {each["taskDefinition"]: None for each in (service, *service.get("deployments", ()))}
-    with _faults("DescribeTaskDefinition"):
-        return [api.describe_task_definition(taskDefinition=arn)["taskDefinition"] for arn in arns]
+    return There(definitions, services)
 
 
 def _definition(api: Any, name: str) -> Any:
@@ -262,26 +250,20 @@ def _apply_apps(
     return steps
 
 
-# -- what is said ---------------------------------------------------------------------
-
-_DONE = {"register": "registered", "create": "created", "update": "updated", "keep": "unchanged"}
-
-
-def _changes(step: Step, registered: Mapping[str, str]) -> list[Change]:
-    """Return a step's changes; a revision that a step before it registers is named."""
-    found = []
-    for change in step.changes:
-        if change.place == "taskDefinition" and ":" not in change.after:
-            change = change._replace(
-                after=registered.get(change.after, f"{change.after} (its next revision)")
-            )
-        found.append(change)
-    return found
-
-
-def _show(step: Step, name: str, changes: Sequence[Change], dry_run: bool) -> None:
-    what = _DONE[step.action] if not dry_run or step.action == "keep" else f"to {step.action}"
-    click.echo(f"{step.kind} {printable(name)}: {what}")
-    if dry_run or not step.is_new:
-        for change in changes:
-            click.echo(f"  {change}")
+def _failures(
+    target: KeyTarget, described: Described, projects: Sequence[compose.Project], cluster: str
+) -> Iterator[str]:
+    """Wait for each project and service in turn; yield why it is not up."""
+    for project in projects:
+        name = project.spec.name
+        result = call(target, SERVICE, "WaitProject", {"cluster": cluster, "name": name}, waits=True)
+        if result["failure"]:
+            yield f"project {name} is not up: {result['failure']}"
+        elif not target.as_json:
+            click.echo(f"project {name}: up")
+    for service in described.services:
+        params: dict[str, Any] = {"cluster": service.cluster, "name": service.name}
+        for primary in call(target, SERVICE, "DescribeService", params)["deployments"][:1]:
+            params |= {"deployment": primary["deployment"], "quiet": True}
+            if failure := call(target, SERVICE, "WaitDeployment", params, waits=True)["failure"]:
+                yield f"service {service.name} is not up: {failure}"

@@ -10,7 +10,6 @@ import posixpath
 from dataclasses import replace
 from typing import Any
 
-from api.compose.compose_values import pairs
 from api.files.shape import Unfit, as_map, flag, items, join, said, structure
 from cluster.records import Sandbox
 from cluster.records.definitions import PINNED, YES
@@ -20,6 +19,7 @@ from cluster.submission import MAIN
 from synod.jobs import launch, values
 from synod.jobs.launch import Script
 from synod.jobs.values import Fields, between, string
+from synod.jobs.words import pairs
 
 Json = dict[str, Any]
 

@@ -6,12 +6,12 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from api.compose.compose_values import shell_words
 from api.files.json_text import InputInvalid
 from api.files.shape import Unfit, join, said
 from synod.jobs.definition import ARGUMENT_BYTES_MAX
 from synod.jobs.launch import Script
 from synod.jobs.values import folded
+from synod.jobs.words import shell_words
 
 SCRIPT_BYTES_MAX = ARGUMENT_BYTES_MAX
 DEPTH_MAX = 8

@@ -61,35 +61,8 @@ def test_files_are_applied_once(
     with pytest.raises(CommandFailed, match="there is no task definition nothing:1"):
         run(str(file), str(wrong))
     assert ecs.describe_task_definition(taskDefinition="shop-web")["taskDefinition"]["revision"] == 2
-    ecs.delete_service(cluster="applied", service="shop-web", force=True)
-
-
-def test_a_database_moves_to_another_service_only_when_the_old_one_has_stopped(
-    served: Served, ecs: Ecs, tmp_path: Path
-) -> None:
-    ecs.create_cluster(clusterName="joined")
-    file = tmp_path / "docker-compose.yml"
-
-    def run(app: str) -> None:
-        db = "db: {image: busybox, volumes: ['data:/data']}"
-        file.write_text(f"name: joined\nvolumes: {{data: {{}}}}\nservices:\n  {app}\n  {db}\n")
-        options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--cluster-name", "joined"]
-        apply.main([*options, str(file)], standalone_mode=False)
-
-    run("")
-    app = "app: {image: busybox, depends_on: [db]}"
-    with pytest.raises(CommandFailed, match="synod service scale joined-db 0 --wait --cluster-name joined"):
-        run(app)
-    assert ecs.describe_services(cluster="joined", services=["joined-app"])["services"] == []
-    ecs.update_service(cluster="joined", service="joined-db", desiredCount=0)
-    run(app)
-    ecs.deregister_task_definition(taskDefinition="joined-app:1")
-    with pytest.raises(CommandFailed, match="synod service scale joined-app 0"):
-        run("")  # the file no longer names the service that has the database
-    with pytest.raises(CommandFailed, match="synod service rm joined-app --force"):
-        run("app: {image: busybox}")
-    for name in ("joined-app", "joined-db"):
-        ecs.delete_service(cluster="joined", service=name, force=True)
+    for name in ("shop-web", "shop-db"):
+        ecs.delete_service(cluster="applied", service=name, force=True)
 
 
 def test_a_protection_that_is_not_enforced_is_a_warning(

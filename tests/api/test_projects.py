@@ -135,8 +135,8 @@ async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_
     members = member("seed", restart=ONCE), member("web", after={"seed": "SUCCEEDED"}, restart=ONCE)
     async with site(tmp_path) as it:
         await it.apply(*members)
-        assert "project" not in await it.command("admin", "WaitProject", name="shop")
-        assert any("web: wait" in note for note in it.shared.notes)
+        waiting = await it.command("admin", "WaitProject", name="shop")
+        assert "project" not in waiting and waiting["progress"].startswith("shop-web: waits for service")
         await it.end("seed", 3)
         failure = (await it.command("admin", "WaitProject", name="shop"))["failure"]
         assert failure.startswith("seed: ") and "code 3" in failure
@@ -287,3 +287,32 @@ async def test_a_database_that_was_scaled_away_for_a_merge_runs_again(tmp_path, 
         assert "shop-app" in awaited(it.shared.state, it.shared.state.service(CLUSTER, "shop-db")).reason
         await trio.sleep(SETTLED_S)
         assert it.writers("/data") == ["shop-db/db"] and len(it.running()) == 1
+
+
+async def test_a_pasted_file(tmp_path, autojump_clock):
+    text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
+    async with site(tmp_path) as it:
+        said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
+        assert [step["name"] for step in said["steps"]] == ["shop-web:1", "shop-web"]
+        assert "UNSET is not set" in said["notes"][0] and "has Docker" in said["notes"][-1]
+        for params, words in (
+            ({"text": text}, "needs a `name:`"),
+            ({"text": text, "name": "shop"}, "has Docker"),
+            ({"text": "services: {a: {image: a, env_file: /a}}", "name": "shop"}, "pasted file"),
+            ({"text": "services: [", "name": "shop"}, "the file:"),
+            ({"text": "#" * 70_000}, "more than 64 KiB"),
+        ):
+            with pytest.raises(Refused, match=words):
+                await it.command("admin", "ApplyCompose", **params)
+
+
+async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock):
+    merged = definition("shop-web", ("web", [], {}), ("db", ["/db--d"], {}))
+    merged["volumes"] = [{"name": "db--d", "host": {}}]
+    text = "services: {db: {image: x, volumes: [/d]}}"
+    async with site(tmp_path) as it:
+        await it.aws("admin", "RegisterTaskDefinition", **merged)
+        params = {"desiredCount": 0, "deploymentConfiguration": STOP_FIRST}
+        await it.aws("admin", "CreateService", serviceName="shop-web", taskDefinition="shop-web", **params)
+        said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
+        assert any("no task of shop-web runs" in note for note in said["notes"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import random
 import tarfile
 from contextlib import suppress
@@ -17,7 +18,8 @@ from agent.decide.volumes import INVENTORY_VOLUMES_MAX, may_replace, surveyed
 from agent.volumes import archive
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.store import Send, VolumeError
-from api.compose.compose import Project, convert
+from api.compose.files import project_of
+from api.compose.load import File, Source, load
 from cluster.records import TaskDefinition, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.pins import Pinned, pinned_volumes
 from journal.limits import Limits
@@ -145,12 +147,13 @@ def test_no_record_lets_an_agent_overwrite_or_delete_the_home_copy_but_that_of_r
 
 def converted(db: dict[str, Any], data: Any = None, **others: Any) -> tuple[list[Pinned], str]:
     services = {**others, "db": {"image": "x", **db}}
-    made = convert({"name": "shop", "services": services, "volumes": {"data": data}}, Project("/srv"))
-    definitions = [TaskDefinition.from_map({**each, "revision": 1}) for each in made.definitions]
+    files = [File("FILE", json.dumps({"services": services, "volumes": {"data": data}}).encode())]
+    made = project_of(files, load(files, Source("/shop")))
+    definitions = [TaskDefinition.from_map({**it.definition, "revision": 1}) for it in made.spec.members]
     return [one for each in definitions for one in pinned_volumes(each)], "\n".join(made.notes)
 
 
-def test_names_of_compose_volumes_do_not_depend_on_which_services_share_a_task() -> None:
+def test_names_of_compose_volumes_do_not_depend_on_other_services() -> None:
     db = {"volumes": ["data:/data", "/a/b", "/a-b"]}
     alone, _ = converted(db)
     joined, _ = converted(db, web={"image": "x", "depends_on": ["db"]})
@@ -174,5 +177,5 @@ def test_compose_volumes_that_are_not_pinned_are_named(db: Any, data: Any, note:
 
 def test_start_first_is_said_not_to_hold_with_a_volume() -> None:
     deploy = {"update_config": {"order": "start-first"}}
-    assert "despite start-first" in converted({"volumes": ["data:/d"], "deploy": deploy})[1]
-    assert "despite" not in converted({"volumes": ["data:/d:ro"], "deploy": deploy})[1]
+    assert "stops before its successor" in converted({"volumes": ["data:/d"], "deploy": deploy})[1]
+    assert "stops before" not in converted({"volumes": ["data:/d:ro"], "deploy": deploy})[1]

@@ -4,6 +4,6 @@ Every key takes effect, is refused (``Unfit``), or is named in a note with its e
 that: what no module here has read is looked up in ``unheld``, and refused if it is not there either.
 """
 
-from api.compose.translate.members import Translated, service_name, translate
+from api.compose.translate.members import Translated, translate
 
-__all__ = ["Translated", "service_name", "translate"]
+__all__ = ["Translated", "translate"]

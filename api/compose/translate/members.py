@@ -15,6 +15,7 @@ from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_
 from api.compose.translate.section import Section
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
+from cluster.projects import service_name
 from cluster.records import TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.services import Condition, Dependency
@@ -30,11 +31,6 @@ class Translated:
     spec: ProjectSpec
     notes: tuple[str, ...]
     """What does not hold as in Compose, each with its place and its effect."""
-
-
-def service_name(project: str, service: str) -> str:
-    """Return the name of a member's service and family."""
-    return f"{project}-{service}".replace(".", "-")
 
 
 def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:

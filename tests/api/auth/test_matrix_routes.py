@@ -127,6 +127,7 @@ def of_commands(app, task):
         "job": "x",
         "framework": "x",
         "documents": {"app.json": json.dumps({"id": f"{CLUSTER}-x", "cmd": "x", "instances": 0})},
+        "text": "services: {b: {image: x, scale: 0}}",
         "spec": spec(f"{CLUSTER}-x", member("a", count=0)),
         "submission": read_job(b"tasks: {a: {command: 'true'}}", "x", "/x").to_params(),
     }

@@ -12,12 +12,14 @@ from typing import Any
 import pytest
 
 from api.apply.difference import changes
-from api.compose.compose import Project
-from api.compose.compose_values import shell_words
+from api.compose.load import Source
+from api.compose.project import ProjectSpec
 from api.files.json_text import InputInvalid
 from api.files.read import DEPTH_MAX, VALUES_MAX, read
 from synod.apply.files import Described, describe, together
-from synod.apply.plan import PlanInvalid, There, lost_volumes, needed, plan
+from synod.apply.plan import PlanInvalid, There, needed, plan
+from synod.cli.compose import projects_in
+from synod.jobs.words import shell_words
 
 CONTAINER = {"name": "web", "image": "nginx:1.27", "memory": 128}
 PASTED: dict[str, Any] = {
@@ -37,15 +39,14 @@ PASTED: dict[str, Any] = {
 }
 
 
-def _of(given: Any, **files: str) -> Described:
-    data = (
-        given if isinstance(given, bytes) else given.encode() if isinstance(given, str) else json.dumps(given)
-    )
-    data = data if isinstance(data, bytes) else data.encode()
-    project = Project(
-        "/srv/shop", {}, lambda path: files.get(path.removeprefix("/srv/shop/").replace(".", "_"))
-    )
-    return describe(data, "FILE", project)
+def _of(given: Any, path: str = "/srv/shop/compose.yaml") -> Described:
+    text = given if isinstance(given, bytes | str) else json.dumps(given)
+    return describe(text if isinstance(text, bytes) else text.encode(), "FILE", path)
+
+
+def _projects(*described: Described, name: str = "", dotenv: str = "") -> list[ProjectSpec]:
+    source = Source(read=lambda path: dotenv.encode() if path.endswith(".env") else None, name=name)
+    return [it.spec for it in projects_in(together(list(described), None).compose, source, processes=False)]
 
 
 def _there(described: Described, revision: int = 3, **service: Any) -> There:
@@ -116,7 +117,6 @@ def test_yaml_means_what_was_written() -> None:
         ({"family": "w", "containerDefinitions": []}, "1 to 10 containers"),
         ({"family": "a b", "containerDefinitions": [CONTAINER]}, "family 'a b' is not"),
         ({"Resources": {}}, "or a docker-compose.yml (services), got a mapping with Resources"),
-        ({"services": {"web": {"build": "."}}}, "services.web.image is missing: images are not built here"),
         (
             {"services": {"web": {"image": "a", "prots": []}}},
             "services.web.prots: unknown field; did you mean ports",
@@ -125,124 +125,19 @@ def test_yaml_means_what_was_written() -> None:
         ({"services": {"web": {"image": "a", "depends_on": ["db"]}}}, "there is no service 'db'"),
         (
             {"services": {"web": {"image": "a", "volumes": ["data:/data"]}}},
-            "'data' is not defined in the top-level volumes",
+            "there is no volume 'data'",
         ),
         (
             {"services": {"web": {"image": "a", "ports": ["80:x"]}}},
-            "services.web.ports[0]: expected a port such as",
+            "services.web.ports[0]: expected ports up to 65535",
         ),
         ([PASTED, PASTED], "the task definition web is defined twice"),
     ],
 )
 def test_what_is_wrong_is_named(given: Any, said: str) -> None:
     with pytest.raises(InputInvalid) as raised:
-        together([_of(given)], None)
+        _projects(_of(given))
     assert str(raised.value).startswith("FILE: ") and said in str(raised.value)
-
-
-COMPOSE = """
-services:
-  web:
-    image: nginx:${TAG:-1.10}
-    ports: ["8080:80", "127.0.0.1:53:53/udp"]
-    depends_on: {db: {condition: service_healthy}, migrate: {condition: service_completed_successfully}}
-    environment: {DEBUG: no, TOKEN: }
-    env_file: web.env
-    deploy: {resources: {limits: {cpus: "0.5", memory: 1g}}}
-  migrate: {image: shop, command: sh -c "echo 'a b'"}
-  db:
-    image: postgres
-    volumes: ["data:/var/lib/postgresql/data", "./conf:/etc/conf:ro"]
-    healthcheck: {test: pg_isready, interval: 1m30s, timeout: 1s}
-  worker: {image: shop, deploy: {replicas: 3}, depends_on: [db], pid: host}
-volumes: {data: }
-"""
-
-
-def test_a_compose_file() -> None:
-    described = _of(COMPOSE, web_env="LEVEL='1 # 2'\nDEBUG=yes\n", _env="TOKEN=t\n")
-    whole, worker = described.definitions
-    web, migrate, db = whole.params["containerDefinitions"]
-    assert (whole.family, web["image"], web["cpu"], web["memory"]) == ("shop-web", "nginx:1.10", 512, 1024)
-    assert web["portMappings"] == [
-        {"containerPort": 80, "hostPort": 8080, "protocol": "tcp"},
-        {"containerPort": 53, "hostPort": 53, "protocol": "udp"},
-    ]
-    assert {each["name"]: each["value"] for each in web["environment"]} == {
-        "LEVEL": "1 # 2",
-        "DEBUG": "no",
-        "TOKEN": "t",
-    }
-    assert [(each["containerName"], each["condition"]) for each in web["dependsOn"]] == [
-        ("db", "HEALTHY"),
-        ("migrate", "SUCCESS"),
-    ]
-    assert web["links"] == ["db"]
-    assert (migrate["command"], migrate["essential"]) == (["sh", "-c", "echo 'a b'"], False)
-    assert db["healthCheck"] == {"command": ["CMD-SHELL", "pg_isready"], "interval": 90, "timeout": 2}
-    assert [each["name"] for each in whole.params["volumes"]] == ["shop_data", "srv-shop-conf"]
-    assert whole.params["volumes"][1]["host"] == {"sourcePath": "/srv/shop/conf"}
-    assert "dependsOn" not in worker.params["containerDefinitions"][0]
-    assert [service.params.get("desiredCount") for service in described.services] == [None, 3]
-    for said in (
-        "worker and db run in separate tasks",
-        "services.worker.pid",
-        "not on 127.0.0.1",
-        "timeout: set to 2 s",
-    ):
-        assert any(said in note for note in described.notes), said
-
-
-MACHINE = """
-name: lab
-services:
-  web:
-    image: nginx
-    tmpfs: [/run, "/cache:size=128m,noexec"]
-    devices: [/dev/fuse, "/dev/sda:/dev/disk:r", vendor.com/gpu=0]
-    gpus: all
-    secrets: [token, {source: key, target: /etc/key}, typed]
-    configs: [conf]
-    volumes: [{type: tmpfs, target: /scratch, tmpfs: {size: 1048576, mode: 0o1777}}]
-  trains:
-    image: nginx
-    deploy: {resources: {reservations: {devices: [{driver: nvidia, count: 2, capabilities: [gpu]}]}}}
-secrets:
-  token: {file: ./token.txt}
-  key: {file: /srv/key}
-  typed: {environment: TYPED}
-configs:
-  conf: {file: conf}
-"""
-
-
-def test_what_a_compose_file_wants_of_the_machine() -> None:
-    described = _of(MACHINE)
-    web, trains = (each.params["containerDefinitions"][0] for each in described.definitions)
-    assert web["linuxParameters"] == {
-        "tmpfs": [
-            {"containerPath": "/run", "size": 64},
-            {"containerPath": "/cache", "size": 128, "mountOptions": ["noexec"]},
-            {"containerPath": "/scratch", "size": 1, "mountOptions": ["mode=1777"]},
-        ],
-        "devices": [
-            {"hostPath": "/dev/fuse", "containerPath": "/dev/fuse"},
-            {"hostPath": "/dev/sda", "containerPath": "/dev/disk", "permissions": ["read"]},
-        ],
-    }
-    assert web["resourceRequirements"] == [{"type": "GPU", "value": "ALL"}]
-    assert trains["resourceRequirements"] == [{"type": "GPU", "value": "2"}]
-    sources = {
-        each["name"]: each["host"]["sourcePath"] for each in described.definitions[0].params["volumes"]
-    }
-    assert [(sources[each["sourceVolume"]], each["containerPath"]) for each in web["mountPoints"]] == [
-        ("/srv/shop/token.txt", "/run/secrets/token"),
-        ("/srv/key", "/etc/key"),
-        ("/srv/shop/conf", "/conf"),
-    ]
-    assert all(each["readOnly"] for each in web["mountPoints"])
-    for said in ("vendor.com/gpu=0' is not a path", "/run gets 64 MiB", "typed is not a file"):
-        assert any(said in note for note in described.notes), (said, described.notes)
 
 
 def _spoilt(value: Any) -> Iterator[Any]:
@@ -271,26 +166,6 @@ def _spoilt(value: Any) -> Iterator[Any]:
 
 
 def test_no_value_in_a_wrong_place_is_more_than_an_error() -> None:
-    [compose] = read(COMPOSE.encode(), "FILE")
-    compose["services"]["web"] |= {
-        "links": ["db:base"],
-        "volumes_from": ["db:ro"],
-        "networks": ["back"],
-        "logging": {"driver": "x", "options": {"a": "b"}},
-        "ulimits": {"nofile": {"soft": "1", "hard": "2"}},
-        "extra_hosts": ["a:1.2.3.4"],
-        "sysctls": {"a": "b"},
-        "cap_add": ["ALL"],
-        "labels": ["a=b"],
-    }
-    compose["services"]["web"]["deploy"]["update_config"] = {"order": "start-first"}
-    compose["services"]["worker"]["profiles"] = ["x"]
-    compose["volumes"]["data"] = {
-        "driver": "local",
-        "driver_opts": {"a": "b"},
-        "external": "true",
-        "name": "n",
-    }
     service: dict[str, Any] = {
         "serviceName": "web",
         "taskDefinition": "web",
@@ -299,14 +174,13 @@ def test_no_value_in_a_wrong_place_is_more_than_an_error() -> None:
     }
     service["placementConstraints"] = [{"type": "memberOf", "expression": "attribute:a == b"}]
     described = 0
-    [machine] = read(MACHINE.encode(), "FILE")
-    for good in (compose, machine, PASTED, {"services": [service]}):
+    for good in ({"name": "shop", "services": {"web": {"image": "i"}}}, PASTED, {"services": [service]}):
         for given in _spoilt(good):
             try:
-                described += bool(_of(given, web_env="").definitions)
+                described += bool(_projects(one := _of(given)) or one.definitions)
             except InputInvalid as error:
                 assert str(error).startswith("FILE: ")
-    assert described > 100
+    assert described > 50
 
 
 def test_a_second_plan_is_empty_and_a_first_one_says_what_differs() -> None:
@@ -353,7 +227,7 @@ def test_a_service_follows_the_definition_it_was_copied_with() -> None:
 def test_projects_without_a_usable_name_do_not_share_one(folder: str, name: str) -> None:
     data = f"{name}\nservices:\n  web:\n    image: nginx\n".encode()
     with pytest.raises(InputInvalid, match="needs a `name:`"):
-        describe(data, "FILE", Project(folder, {}, lambda _: None))
+        _projects(_of(data, f"{folder}/compose.yaml"))
 
 
 WEB = "services:\n  web:\n    image: i\n    "
@@ -363,8 +237,7 @@ PAST_LIMITS = {
     "names": ("{" + "".join(f'"k{n}":1,' for n in range(80_000)) + '"k79999":1}', "'k79999' appears twice"),
     "depth": ('{"services":{"x-a":' + "[" * 700 + "]" * 700 + "}}", "nested too deeply"),
     "variables": (f"{WEB}command: [{'$BIG,' * 20_000}]", r"command\[\d+\]: variables .* 4 MiB"),
-    "env_file": (f"{WEB}env_file: [{'.env,' * 20_000}]", "env_file: variables .* 4 MiB"),
-    "size": (f"{WEB}mem_limit: {'9' * 400}m", "memory: expected a size"),
+    "size": (f"{WEB}mem_limit: {'9' * 400}m", "mem_limit: expected a size"),
     "time": (f"{WEB}stop_grace_period: {'9' * 400}s", "stop_grace_period: expected a time"),
 }
 
@@ -373,67 +246,13 @@ PAST_LIMITS = {
 def test_a_small_file_that_stands_for_too_much_is_refused(name: str) -> None:
     given, said = PAST_LIMITS[name]
     with pytest.raises(InputInvalid, match=said):
-        _of(given, _env=f"BIG={'x' * 200_000}")
-
-
-DB, APP = "db: {image: pg, volumes: ['d:/d']}", "app: {image: a}"
-TIED = "app: {image: a, depends_on: [db]}"
-BOUND = DB.replace("d:/d", "./d:/d")
-SCALE, REMOVE = "`synod service scale shop-%s 0 --wait`", "`synod service rm shop-%s --force --wait`"
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "old", "said"),
-    [
-        ([DB], [TIED, DB], {}, "shop-app takes over container db .* volume shop_d: run " + SCALE % "db"),
-        ([DB], [TIED, DB], {"desiredCount": 0, "runningCount": 1}, SCALE % "db"),
-        ([DB], [TIED, DB], {"desiredCount": 0}, ""),
-        ([DB], [TIED, DB], {"desiredCount": 0, "schedulingStrategy": "DAEMON"}, REMOVE % "db"),
-        ([DB], [TIED, DB], {"desiredCount": 0, "status": "DRAINING"}, "when it is gone"),
-        ([DB], [DB, TIED], {}, ""),
-        ([TIED, DB], [APP, DB], {}, REMOVE % "app"),
-        ([TIED, DB], [APP, DB.replace("pg", "pg:2")], {"desiredCount": 0}, REMOVE % "app"),
-        ([TIED, DB], [APP, DB], {"status": "INACTIVE"}, ""),
-        ([TIED, DB], [DB], {}, SCALE % "app"),
-        ([TIED, DB], [DB, TIED], {}, SCALE % "app"),
-        ([DB, TIED], [DB, APP], {}, ""),
-        ([TIED, BOUND], [APP, BOUND], {}, "write to /srv/shop/d"),
-        ([TIED, DB.replace("/d", "/d:ro")], [APP, DB.replace("/d", "/d:ro")], {}, ""),
-        ([DB], [DB.replace("db", "renamed")], {}, SCALE % "db"),
-        ([DB], [DB.replace("db", "renamed").replace("pg", "pg:2")], {}, SCALE % "db"),
-        ([DB], [DB, "more: {image: pg, scale: 2, volumes: ['d:/d']}"], {}, ""),
-        ([DB], ["backup: {image: tar, volumes: ['d:/d']}"], {}, ""),
-    ],
-)
-def test_an_edit_never_runs_a_container_twice_on_its_data(
-    before: list[str], after: list[str], old: dict[str, Any], said: str
-) -> None:
-    was, now = (_of(f"volumes: {{d: {{}}}}\nservices: {{{', '.join(each)}}}") for each in (before, after))
-    [first] = was.definitions
-    key = ("default", first.family)
-    service = {"serviceName": first.family, "taskDefinition": f"{first.family}:1", "status": "ACTIVE"}
-    services = {**_there(now).services, key: {**service, "desiredCount": 1, **old}}
-    there = There(dict.fromkeys(needed(now)), services, {key: [first.params]})
-    if said:
-        with pytest.raises(PlanInvalid, match=said):
-            plan(now, there)
-    else:
-        assert plan(now, there)
-
-
-def test_an_anonymous_volume_that_may_start_empty_is_named() -> None:
-    each_its_own, pinned = _of(f"{WEB}volumes: [/d]\n    scale: 2"), _of(f"{WEB}volumes: [/d]")
-    service: dict[str, Any] = {"taskDefinition": f"{pinned.definitions[0].family}:3"}
-    [note] = lost_volumes(pinned, _there(each_its_own, runningCount=0, **service))
-    assert "or empty" in note
-    assert not list(lost_volumes(pinned, _there(each_its_own, runningCount=1, **service)))
-    assert not list(lost_volumes(pinned, _there(pinned, runningCount=0, **service)))
+        _projects(_of(given), dotenv=f"BIG={'x' * 200_000}")
 
 
 @pytest.mark.parametrize("words", [["echo", *["word"] * 40_000], ["x" * 900_000]])
 def test_a_long_command_may_be_one_string(words: list[str]) -> None:
-    [definition] = _of(f"{WEB}command: {' '.join(words)}").definitions
-    assert definition.params["containerDefinitions"][0]["command"] == words
+    [project] = _projects(_of(f"{WEB}command: {' '.join(words)}"))
+    assert project.members[0].definition["containerDefinitions"][0]["command"] == words
 
 
 def test_a_command_is_split_as_shlex_splits_it() -> None:
@@ -453,7 +272,7 @@ def test_a_command_is_split_as_shlex_splits_it() -> None:
     ("fields", "said"),
     [
         ("deploy: {update_config: {paralelism: 1}}", "paralelism: unknown field; did you mean parallelism?"),
-        ("deploy: {update_config: {order: start-frist}}", "order: expected stop-first or start-first"),
+        ("deploy: {update_config: {order: start-frist}}", "order: expected one of start-first, stop-first"),
         ("deploy: {mode: globl}", "deploy.mode: expected replicated or global"),
         ("deploy: {replica: 2}", "did you mean replicas?"),
         ("deploy: {resources: {limit: {memory: 1g}}}", "did you mean limits?"),
@@ -464,23 +283,31 @@ def test_a_command_is_split_as_shlex_splits_it() -> None:
 )
 def test_a_typo_in_a_nested_field_is_refused(fields, said):
     with pytest.raises(InputInvalid, match=re.escape(said)):
-        _of(f"services: {{db: {{image: db}}, web: {{image: web, {fields}}}}}")
-
-
-def test_nested_fields_without_effect_are_named():
-    deploy = {
-        "update_config": {"order": "start-first", "parallelism": 1, "failure_action": "rollback", "x-own": 1},
-        "restart_policy": {"condition": "none"},
-    }
-    notes = _of({"services": {"web": {"image": "web", "mem_limit": "1g", "deploy": deploy}}}).notes
-    usual = {"mode": "", "restart_policy": {"condition": "unless-stopped"}}
-    assert not _of({"services": {"web": {"image": "web", "mem_limit": "1g", "deploy": usual}}}).notes
-    ignored = ("update_config.parallelism", "update_config.failure_action", "restart_policy.condition: none")
-    assert [note.partition("web.deploy.")[2] for note in notes] == [
-        f"{name} is not supported, and is ignored" for name in ignored
-    ]
+        _projects(_of(f"services: {{db: {{image: db}}, web: {{image: web, {fields}}}}}"))
 
 
 def test_a_count_of_minus_one_means_all_gpus():
-    one, other = (_of(f"services: {{web: {{image: web, gpus: {it}}}}}") for it in ("[{count: -1}]", "all"))
-    assert one.definitions == other.definitions
+    one, other = (
+        _projects(_of(f"services: {{web: {{image: web, gpus: {it}}}}}")) for it in ("[{count: -1}]", "all")
+    )
+    assert one == other
+
+
+A, B = "services: {a: {image: i}}", "services: {b: {image: i}}"
+
+
+@pytest.mark.parametrize(
+    ("files", "name", "projects"),
+    [
+        ({"x/compose.yaml": A, "x/prod.yaml": B}, "", {"x": "ab"}),
+        ({"x/compose.yaml": A, "x/deploy/prod.yaml": B}, "", {"x": "ab"}),
+        ({"x/compose.yaml": A, "x/prod.yaml": "name: z\nvolumes: !reset {}"}, "", {"z": "a"}),
+        ({"x/compose.yaml": A, "y/compose.yaml": B}, "", {"x": "a", "y": "b"}),
+        ({"x/compose.yaml": A, "y/compose.yaml": B}, "z", {"z": "ab"}),
+        ({"x/1.yaml": f"name: p\n{A}", "x/2.yaml": f"name: q\n{B}"}, "", {"p": "a", "q": "b"}),
+        ({"x/all.yaml": f"{A}\n---\nserviceName: other"}, "", {"x": "a"}),
+    ],
+)
+def test_compose_files_are_merged_unless_each_is_a_project(files, name, projects):
+    found = _projects(*(_of(text, f"/{path}") for path, text in files.items()), name=name)
+    assert {each.name: "".join(member.name for member in each.members) for each in found} == projects

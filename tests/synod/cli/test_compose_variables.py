@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import random
 from contextlib import suppress
 
 import pytest
 
-from api.compose.compose import Project, convert
+from api.compose.load import File, Source, load
 from api.compose.load.variables import Interpolation
 from api.files.shape import Unfit
 
@@ -125,11 +126,9 @@ def test_precedence_in_a_project():
     env_files = ["a.env", "b.env", {"path": "raw.env", "format": "raw"}, {"path": "none", "required": False}]
     own = {"C": "$URL", "SET": None, "P": "$COMPOSE_PROJECT_NAME"}
     document = {"services": {"web": {"image": "i", "env_file": env_files, "environment": own}}}
-    made = convert(document, Project("/shop", SHELL, files.get))
-    environment = {
-        it["name"]: it["value"] for it in made.definitions[0]["containerDefinitions"][0]["environment"]
-    }
-    assert environment == {
+    source = Source("/shop", SHELL, {path: text.encode() for path, text in files.items()}.get)
+    made = load([File("FILE", json.dumps(document).encode())], source)
+    assert made.model["services"]["web"]["environment"] == {
         "A": "shop",
         "B": "shop-b",
         "C": "db://shop@v",

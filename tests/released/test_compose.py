@@ -1,0 +1,133 @@
+"""Compose projects in containers, by the commands: new ones, and one that the second release applied."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import httpx
+import pytest
+
+from synod.local.state import free_ports
+from tests.dockerd import IMAGE, dockerd
+from tests.support.waiting import until
+from tests.synod.cli.conftest import synod
+from tests.volumes.world import Site, local_cluster, rows
+
+__all__ = ["synod"]
+
+SHOP = """
+name: %s
+x-all: &all {image: "${IMAGE}", stop_grace_period: 1s, environment: {RELEASE: "${RELEASE}"}}
+volumes: {data: {}}
+services:
+"""
+WEB = """
+  web:
+    <<: *all
+    command: sh -c 'cd /tmp; httpd; while sleep 0.2; do wget -qO got db:5432/rows && mv got rows; done'
+    ports: ["${PORT}:80"]
+"""
+DB = """
+  %s:
+    <<: *all
+    volumes: ["data:/data", "/own"]
+    command:
+      - sh
+      - -c
+      - |
+        mkdir /data/lock || echo second-writer >> /data/rows
+        trap 'sleep 0.5; rmdir /data/lock; exit' TERM
+        echo $$RELEASE | tee -a /own/rows >> /data/rows
+        httpd -p 5432 -h /data; sleep 3600 & wait
+    stop_grace_period: 20s
+"""
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with dockerd() as engine, local_cluster(tmp_path_factory.mktemp("c"), [engine.socket], "off") as cluster:
+        yield cluster, engine
+
+
+@pytest.fixture
+def site(running, synod, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_DIR", str(running[0].folder))
+    for name, value in {"IMAGE": IMAGE, "RELEASE": "1", "PORT": str(free_ports(1)[0])}.items():
+        monkeypatch.setenv(name, value)
+    return Site(running[0], synod)
+
+
+def served(wanted):
+    def get():
+        try:
+            return httpx.get(f"http://127.0.0.1:{os.environ['PORT']}/rows", trust_env=False).text.split()
+        except httpx.TransportError:
+            return None
+
+    until(lambda: get() == wanted)
+
+
+def data(running, name):
+    [volume] = (running[1].folder / "data" / "volumes").glob(name)
+    return rows(volume / "_data")
+
+
+def test_a_project_from_up_to_down(site, running, monkeypatch):
+    """web finds db by name, seed runs once, and db keeps its data through a release, a rename and `down`."""
+    seed = (
+        "  seed: {<<: *all, command: [sh, -c, 'echo seeded >> /d/rows'], volumes: [/d], depends_on: [db]}\n"
+    )
+    file = Path("compose.yaml")
+    file.write_text(
+        SHOP % "shop" + WEB + "    depends_on: {seed: {condition: service_completed_successfully}}"
+    )
+    file.write_text(file.read_text() + DB % "db" + seed)
+    done = site.must("apply", "--wait")
+    assert "project shop: up" in done.out and "shop-web: waits for service shop-seed to succeed" in done.err
+    served(["1"])
+    assert site.must("apply").out.endswith("nothing to change\n")
+    shown = site.must("project", "show", "shop", "--json").json["members"]
+    assert {it["name"]: it["health"] for it in shown} == {"db": "steady", "seed": "finished", "web": "steady"}
+    assert data(running, "shop_seed*") == ["seeded"]
+
+    monkeypatch.setenv("RELEASE", "2")
+    file.write_text(SHOP % "shop" + DB % "pg")
+    assert "service shop-db: removed" in site.must("apply", "--wait").out
+    until(lambda: data(running, "shop_data") == ["1", "2"])
+    assert site.must("project", "list").out.splitlines()[-1].split()[:2] == ["shop", "up"]
+    site.must("project", "down", "shop")
+    assert not site.must("service", "list", "--json").json["services"]
+
+    Path("compose.override.yaml").write_text("services: {bad: {image: '${IMAGE}', command: sh -c 'exit 7'}}")
+    Path("more.yaml").write_text(
+        "services: {pg: {depends_on: {bad: {condition: service_completed_successfully}}}}"
+    )
+    done = site.synod("apply", "--wait", "compose.yaml", "compose.override.yaml", "more.yaml")
+    assert done.code == 1 and "project shop is not up: bad: 1 task exited with code 7" in done.err
+    site.must("apply", "--wait", "compose.yaml")
+    until(lambda: data(running, "shop_data") == ["1", "2", "2"])
+    site.must("project", "down", "shop")
+
+
+def test_what_the_second_release_merged_moves_over_with_its_data(site, running, second, monkeypatch):
+    text = SHOP % "wiki" + WEB + "    depends_on: [db]" + DB % "db"
+    Path("compose.yaml").write_text(text)
+    source, url = second.source(), f"http://{site.cluster.api_endpoint}"
+    command = [sys.executable, "-m", "synod", "apply", "--endpoint-url", url, Path("compose.yaml").absolute()]
+    subprocess.run(command, cwd=source, env={**os.environ, "PYTHONPATH": str(source)}, check=True)
+    served(["1"])
+    assert [it["service"] for it in site.must("service", "list", "--json").json["services"]] == ["wiki-web"]
+
+    monkeypatch.setenv("RELEASE", "2")
+    said = site.must("apply", "--wait").out
+    assert "service wiki-db: created" in said and "service wiki-web: updated" in said
+    served(["1", "2"])
+    assert data(running, "wiki_db-*") == ["1", "2"]
+    assert site.must("apply").out.endswith("nothing to change\n")
+    back = site.synod("service", "rollback", "wiki-web")
+    assert back.code and "now runs as service wiki-db" in back.err
+    site.must("project", "down", "wiki")
