@@ -307,7 +307,7 @@ def _warn(
     runtimes = {runtime for kind in kinds_in(state, cluster) for runtime in kind}
     notes: dict[str, str] = {}
     for given in submission.steps:
-        definition, why = used[given.step.name], []
+        definition, why = used[given.step.name], list[str]()
         has_image = any(each.image for each in definition.container_definitions)
         if not given.definition:
             overrides = run_task.overrides_of(_of_main(given.run.get("overrides"), definition), definition)
