@@ -36,6 +36,11 @@ def lacks_job_scheduler(statuses: Collection[NodeStatus]) -> bool:
     return _is_missing(statuses, "scheduler", None)
 
 
+def may_have_older_scheduler(statuses: Collection[NodeStatus]) -> bool:
+    """Whether a client without heartbeats follows the cluster, as schedulers of those releases do."""
+    return any(SCHEDULERS_TAIL in status.followed_by_older_clients for status in statuses)
+
+
 def warnings(statuses: Collection[NodeStatus], now: float) -> Iterator[Alarm]:
     """Yield what an operator should know. ``now``: the caller's wall clock when the nodes answered."""
     if _is_missing(statuses, "scheduler", SCHEDULERS_TAIL):

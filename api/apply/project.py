@@ -28,7 +28,7 @@ from cluster.offers.common import put_if
 from cluster.offers.size import BYTES_MAX, OPERATIONS_MAX, size_of
 from cluster.offers.tasks import stopping
 from cluster.projects import is_active, projects_of, service_name, services_of
-from cluster.records import Service, ServiceStatus, StopCode, TaskDefinition
+from cluster.records import LoadBalancer, Service, ServiceStatus, StopCode, TaskDefinition
 from cluster.records.projects import Project, ProjectMember
 from cluster.records.services import Condition, Dependency
 from cluster.state import ServiceView
@@ -55,6 +55,8 @@ class Plan:
     steps: list[Step] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     definitions: list[TaskDefinition] = field(default_factory=list)
+    hands_over: bool = False
+    """Whether a member must wait for another writer of its data to stop."""
 
 
 def check_spec(spec: ProjectSpec) -> None:
@@ -94,6 +96,8 @@ class _Planning:
         self._idle: list[ServiceView] = []
         """Those of profiles that are not active."""
         self._deployed: set[str] = set()
+        self._routes: set[LoadBalancer] = set()
+        """Those that the members have."""
 
     async def result(self) -> Plan:
         described = {name: await self._do.describe_service(name) for name in self._members}
@@ -106,6 +110,7 @@ class _Planning:
         await self._find_services()
         self._choose_team()
         moves = handover(self._state, self._views, self._wanted)
+        self._plan.hands_over = bool(moves.awaited)
         for name, member in self._members.items():
             with _about(name):
                 definition = await self._definition(member)
@@ -114,6 +119,8 @@ class _Planning:
             if view.name not in self._members and is_active(view):
                 await self._do.delete(_of_project(view, self._spec.name))
                 self._plan.steps.append(Step("service", view.name, REMOVE, ""))
+                if not self._routes.issuperset(view.service.load_balancers):
+                    self._plan.notes.append(f"service {view.name} was exposed: its routes now lead nowhere")
         self._plan.offer = await self._offer()
         return self._plan
 
@@ -242,6 +249,7 @@ class _Planning:
 
     def _as_member(self, service: Service, member: Member, moves: Handover) -> Service:
         """Return a service with what ECS has no parameters for."""
+        self._routes.update(service.load_balancers)
         own = {*self._members, *(view.name for view in self._idle)}
         givers = {name for name in _givers(service) if lingering(self._state, self._cluster, name)}
         givers |= moves.awaited.get(service.service_name, set())

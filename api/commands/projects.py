@@ -8,7 +8,7 @@ from collections.abc import Callable
 from api.apply.project import Plan, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.commands.services import progress_lines
-from api.commands.session import Json, Misused, Rejected, Session, validating
+from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from api.compose.project import ProjectSpec
 from cluster import offers
@@ -16,12 +16,14 @@ from cluster.health import service_health
 from cluster.keys import Kind, check_name
 from cluster.offers.common import delete_if
 from cluster.ops import ServiceNotFound, near
+from cluster.processes import may_have_older_scheduler
 from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, services_of
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
 from cluster.runtimes import needs_container, no_docker
 from cluster.state import ClusterState, Phase, ServiceView
 from journal.offers import Offer
+from journal.status import NodeStatus
 from schedulers.service.placing import desired_count
 
 UNCHANGED = "Nothing was changed."
@@ -81,6 +83,8 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
                 way_out = "To run the file's commands as processes instead: `synod apply --processes`."
                 raise Rejected(why, f"{UNCHANGED} {way_out}")
             plan.notes.append(why)
+        if plan.hands_over and plan.offer is not None:
+            await _require_new_schedulers(session)
         return None if dry_run else plan.offer, plan
 
     plan = await call.change(decide)
@@ -92,6 +96,16 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
         for it in plan.steps
     ]
     return {"cluster": cluster, "project": spec.name, "dry_run": dry_run, "steps": steps, "notes": plan.notes}
+
+
+async def _require_new_schedulers(session: Session) -> None:
+    replies = (await session.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
+    if may_have_older_scheduler([each for each in replies if isinstance(each, NodeStatus)]):
+        raise Rejected(
+            "data moves to another service, and a scheduler of an earlier release would start the new writer"
+            " beside the old one",
+            f"{UNCHANGED} Upgrade or stop every program of an earlier release that follows the cluster.",
+        )
 
 
 async def list_projects(session: Session, *, cluster: str, name: str = "") -> Json:

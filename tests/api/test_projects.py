@@ -269,6 +269,8 @@ async def test_a_merged_service_is_split_and_never_fallen_back_on(tmp_path, auto
         assert await it.apply(*members) == {}
         with pytest.raises(Refused, match="Change the Compose file"):
             await it.command("admin", "RollBackService", name=first)
+        await it.apply(members[0], settle=False)
+        assert it.said["notes"] == ["service shop-web was exposed: its routes now lead nowhere"]
 
 
 async def test_a_split_that_fails_does_not_bring_the_merged_task_back(tmp_path, autojump_clock):

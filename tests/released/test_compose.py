@@ -12,6 +12,7 @@ import pytest
 
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE, dockerd
+from tests.released.test_schedulers import scheduler
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod
 from tests.volumes.world import Site, local_cluster, rows
@@ -123,6 +124,10 @@ def test_what_the_second_release_merged_moves_over_with_its_data(site, running, 
     assert [it["service"] for it in site.must("service", "list", "--json").json["services"]] == ["wiki-web"]
 
     monkeypatch.setenv("RELEASE", "2")
+    with scheduler(site.cluster, source):
+        until(lambda: site.synod("apply", "--dry-run").code)
+        assert "a scheduler of an earlier release" in site.synod("apply").err
+    until(lambda: not site.synod("apply", "--dry-run").code)
     said = site.must("apply", "--wait").out
     assert "service wiki-db: created" in said and "service wiki-web: updated" in said
     served(["1", "2"])
