@@ -12,7 +12,9 @@ import trio
 from api.auth.policy.charging import check_backlog
 from api.commands.job_lookup import current, visible_job
 from api.commands.session import Json, Session
+from api.commands.waiting import wait_showing
 from cluster import jobs, keys, offers, ops
+from cluster.progress import tasks_progress
 from cluster.records import ConstraintType, LastStatus, PlacementConstraint, QueuedRun, task_of
 from cluster.records.jobs import Attempt, Job
 from cluster.state import ClusterState, JobView
@@ -74,7 +76,12 @@ async def _follow(session: Session, cluster: str, job_id: str, *, wait: bool, pl
         wait = wait and bool(part["placed"])
         await session.send({**part, "resume": ("WaitRun", {**same, "placed": True}) if wait else None})
     if wait:
-        state = await feed.until(lambda state: current(state, cluster, job_id).state.has_ended)
+        tasks = [it.task for it in await _last_attempts(session, current(feed.state, cluster, job_id))]
+        state = await wait_showing(
+            session,
+            lambda state: current(state, cluster, job_id).state.has_ended,
+            lambda state: [tasks_progress(state, [*filter(None, (state.task(cluster, it) for it in tasks))])],
+        )
         view = current(state, cluster, job_id)
         attempts = await _last_attempts(session, view)
         for start in range(0, len(attempts), PAGE_ROWS):

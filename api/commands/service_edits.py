@@ -1,4 +1,4 @@
-"""The options of ``synod service create`` and ``update``, as changes of a task definition. PURE.
+"""The options of ``synod service create`` and ``update``, as changes of a task definition.
 
 Both work on RegisterTaskDefinition's parameters: ``create`` changes an empty definition.
 """

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
-from cluster.health import service_health
+from cluster.health import State, service_health, tasks_health
 from cluster.lifecycle import left_to_run, progress_of
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.progress import keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
-from cluster.state import ClusterState, Phase, ServiceView
+from cluster.state import ClusterState, Phase, ServiceView, TaskView
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
 
@@ -220,7 +220,14 @@ def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> b
         and progress.rollout_state is RolloutState.COMPLETED
         and len(tasks) == left_to_run(desired_count(state, view), progress)
         and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
+        and not _is_being_checked(state, view, tasks)
     )
+
+
+def _is_being_checked(state: ClusterState, view: ServiceView, tasks: Sequence[TaskView]) -> bool:
+    """Tasks that are added to a complete deployment run before they are healthy."""
+    can_pass = bool(state.balancer_processes) or not view.service.load_balancers
+    return can_pass and any(health.state is State.STARTING for health in tasks_health(state, tasks))
 
 
 def _listed(state: ClusterState, cluster: str, views: list[ServiceView]) -> Json:

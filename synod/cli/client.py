@@ -82,6 +82,14 @@ def _call_once(
     return dict(with_session(target, run, receive, forever=waits, prints=prints))
 
 
+def show_progress(part: Json, *, quiet: bool) -> None:
+    """Take the line of ``api.commands.waiting`` out of a part, and print it. A job's progress is no line."""
+    if isinstance(part.get("progress"), str):
+        line = part.pop("progress")
+        if not quiet:
+            warn(line)
+
+
 class _Receiver:
     """Passes parts on, and keeps the call that would do the rest of the operation."""
 
@@ -95,10 +103,7 @@ class _Receiver:
         self._resume = part.pop("resume", self._resume)
         if (reached := part.pop("reached", None)) and self._resume:
             self._resume[1]["reached"].update(reached)
-        if isinstance(part.get("progress"), str):  # a job's is a table, which its command shows
-            progress = part.pop("progress")
-            if not self._quiet:
-                warn(progress)
+        show_progress(part, quiet=self._quiet)
         if part and self._on_part:
             self._on_part(part)
 

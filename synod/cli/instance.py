@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import click
 
 from api.commands.session import Session
+from api.commands.waiting import wait_showing
 from cluster.ops import find_cluster, find_instance
+from cluster.progress import tasks_progress
 from cluster.state import ClusterState, InstanceView
 from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
+from synod.cli.client import show_progress
 from synod.cli.common import Target, cluster_options, load_local, load_state
 from synod.cli.failures import rejected
 from synod.cli.in_process import with_session
@@ -115,8 +119,11 @@ def remove(target: Target, instances: tuple[str, ...], force: bool, wait: bool, 
             params = {"cluster": cluster_name, "containerInstance": each, "force": force}
             await session.call("ecs", "DeregisterContainerInstance", params)
         if wait:
-            feed = await session.feed()
-            await feed.until(lambda now: not any(now.counts(cluster_name, instance=it).live for it in ids))
+            await wait_showing(
+                session,
+                lambda now: not any(now.counts(cluster_name, instance=it).live for it in ids),
+                lambda now: _progress(now, cluster_name, ids),
+            )
 
     removed = _change(target, cluster_name, instances, act, forever=wait)
     if target.folder is not None:
@@ -148,7 +155,7 @@ def _change(
         _show(state, cluster_name, changed, target.as_json)
         return list(views)
 
-    return with_session(target, run, forever=forever)
+    return with_session(target, run, partial(show_progress, quiet=target.as_json), forever=forever)
 
 
 async def _set_status(session: Session, cluster: str, ids: Sequence[str], status: str) -> None:
@@ -159,13 +166,21 @@ async def _set_status(session: Session, cluster: str, ids: Sequence[str], status
 
 async def _until_drained(session: Session, cluster: str, ids: Sequence[str]) -> None:
     """Wait until the instances are empty. Raises ``CommandFailed`` if only pinned tasks are left."""
-    state = await (await session.feed()).until(
-        lambda now: all(is_drained(now, cluster, each) for each in ids)
+    state = await wait_showing(
+        session,
+        lambda now: all(is_drained(now, cluster, each) for each in ids),
+        lambda now: _progress(now, cluster, ids),
     )
     for each in ids:
         if state.counts(cluster, instance=each).live:
             why = f"container instance {each[:SHOWN_INSTANCE]} still runs tasks with pinned volumes"
             raise rejected(why, "`synod volume move` moves them to another instance.")
+
+
+def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator[str]:
+    for each in ids:
+        tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
+        yield f"instance {each[:SHOWN_INSTANCE]}: {tasks_progress(state, tasks) or 'no tasks'}"
 
 
 def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:

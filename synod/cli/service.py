@@ -62,7 +62,7 @@ def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}
     early: Json = {}
     result = call(target, "synod", "CreateService", params, waits=not detach, on_part=early.update)
-    _deployed(target, result | early, f"fix it with `synod service update {name}`")
+    _deployed(target, result | early, detach, f"fix it with `synod service update {name}`")
 
 
 @service.command(
@@ -89,16 +89,16 @@ def update(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
         raise misuse("nothing to update: give an option such as --image, or --force")
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **changes}
     result = call(target, "synod", "EditService", params, waits=not detach)
-    _deployed(target, result, f"go back with `synod service rollback {name}`")
+    _deployed(target, result, detach, f"go back with `synod service rollback {name}`")
 
 
-def _deployed(target: AnyTarget, result: Json, way_out: str) -> None:
+def _deployed(target: AnyTarget, result: Json, detach: bool, way_out: str) -> None:
     row, url = result["service"], result.get("url", "")
     if result["failure"]:
         hint = f"See `synod logs --service {row['service']}`; {way_out}."
         raise CommandFailed(result["failure"], hint=hint)
     line = f"service {row['service']}: {row['running']} of {row['desired']} tasks run {row['definition']}"
-    if row["health"] == "deploying":
+    if detach:
         line = f"service {row['service']}: deploying {row['definition']}"
     emit(target.as_json, row | ({"url": url} if url else {}), line, url)
 

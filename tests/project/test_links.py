@@ -88,4 +88,7 @@ def test_commands_and_their_options_exist(page: Path) -> None:
             command = app.commands[words[0]]
         known = {option for param in command.params for option in param.opts}
         named = {word.partition("=")[0] for word in words if re.match(r"--?[a-z]", word)}
+        named = {  # -it is -i -t
+            each for it in named for each in ([it] if it[1] == "-" else [f"-{letter}" for letter in it[1:]])
+        }
         assert named <= known | {"--help"}, f"{page.name}: synod {line}"

@@ -57,7 +57,7 @@ REFUSES = {
     "cron rm nihgtly": "did you mean nightly?",
     "cron pause nihgtly": "did you mean nightly?",
     "cron resume nihgtly": "did you mean nightly?",
-    "service create web --image nginx --cluster-name defualt": "did you mean default?",
+    "service create web --image nginx --port 80 --expose 8080": "no balancer is running",
     "service update web --count 1": "has no service web",
     "project down shop": "has no project shop",
     "service scale web 1": "has no service web",

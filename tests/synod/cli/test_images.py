@@ -122,6 +122,15 @@ def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
     assert operator("service", "rm", "crash", "--force", "--wait").code == 0
 
 
+def test_added_tasks_are_waited_for_until_their_checks_pass(operator):
+    options = f"--image {IMAGE} --count 0 --health-cmd true --stop-timeout 1 -v kept:/data"
+    assert operator("service", "create", "checked", *options.split(), "sleep", "600").code == 0
+    done = operator("service", "update", "checked", "--count", "1")
+    assert done.err.endswith("checked: 1 starting of 1\nsynod: checked: 1 healthy of 1\n"), done
+    assert "kept" in operator("volume", "list").out
+    assert operator("service", "rm", "checked", "--force", "--wait").code == 0
+
+
 def test_an_update_keeps_what_it_does_not_name(operator, ecs):
     app = {
         "name": "app",
@@ -236,9 +245,15 @@ def test_a_container_gets_pipes_from_its_first_byte(environment, operator):
     done = piped(environment, "--image", IMAGE, "--", "sh", "-c", script, text="hello")
     assert (done.returncode, done.stdout, done.stderr) == (3, "first\n5\n", "synod: 1 pulling\noops\n")
     assert not ad_hoc(operator)
-    for words, why in (([MISSING], "CannotPullContainerError"), ([IMAGE, "nothing"], "not found in $PATH")):
-        done = piped(environment, "--image", *words)
-        assert done.returncode == 1 and why in done.stderr, done
+
+
+def test_a_container_that_never_starts_says_why(operator, tenant):
+    done = tenant("run", "-i", "--image", MISSING)
+    assert done.code == 1 and "CannotPullContainerError" in done.err, done
+    done = operator("run", "-i", "--image", IMAGE, "nothing")
+    assert done.code == 1 and "not found in $PATH" in done.err, done
+    assert "needs a terminal" in operator("run", "-t", "--image", IMAGE).err
+    assert "need --image" in operator("run", "-i", "true").err
 
 
 def test_a_container_gets_a_terminal_and_ends_with_it(environment, operator):
@@ -253,6 +268,7 @@ def test_a_container_gets_a_terminal_and_ends_with_it(environment, operator):
     until(lambda: not ad_hoc(operator), "the task's end")
 
 
+@pytest.mark.parametrize("environment", ["tenant"], indirect=True)
 def test_bash_completes_commands_options_and_the_clusters_names(environment, operator, tmp_path):
     operator("service", "create", "data-idle", "--image", IMAGE, "--count", "0", "--team", "data")
     script = """

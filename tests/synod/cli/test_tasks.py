@@ -276,3 +276,11 @@ def test_the_grader_of_the_manual(here: LocalCluster, tmp_path: Path) -> None:
         "crash.py: failed on '1 2': exit code 3",
         "noisy.py: failed on '1 2': SandboxLimitError: the output limit of 4096 bytes was reached",
     ]
+
+
+def test_without_docker_an_image_is_refused_at_once(synod: Synod) -> None:
+    for command in (("run",), ("service", "create", "web")):
+        done = synod(*command, "--image", "nginx")
+        assert done.code == 2 and "no agent of cluster default has Docker" in done.err, done
+    assert "nginx" not in synod("sql", "SELECT * FROM task_definitions").out
+    assert synod("service", "list", "--json").json["services"] == []

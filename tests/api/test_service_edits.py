@@ -1,0 +1,113 @@
+"""What the options of ``synod service create`` and ``update`` make of a task definition."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+
+import click
+import pytest
+
+from api.commands.service_edits import Edits, edited, empty_definition
+from api.commands.session import Misused
+from cluster.records import TaskDefinition
+from cluster.records.pins import pinned_volumes
+from cluster.runtimes import needs_container
+from synod.cli import service_options
+from synod.cli.service import update
+
+
+def after(definition: dict, *words: str) -> dict:
+    given = update.make_context("update", ["web", *words]).params
+    params = service_options.to_update(given)
+    return edited(definition, Edits.from_map(params.get("edits", {})), params.get("container"))
+
+
+def container(definition: dict) -> dict:
+    return definition["containerDefinitions"][0]
+
+
+WEB = after(
+    empty_definition("web"),
+    *("--image", "nginx", "-e", "A=1", "--secret", "B=b", "-v", "data:/data", "-v", "/etc/ssl:/ssl:ro"),
+    *("--health-cmd", "true", "--health-retries", "2", "--", "serve", "-v"),
+)
+
+
+def test_an_image_gets_a_container_and_a_named_volume_is_pinned():
+    record = TaskDefinition.from_map({**WEB, "revision": 1})
+    assert needs_container(record) and [each.name for each in pinned_volumes(record)] == ["data"]
+    assert [mount.read_only for mount in record.container_definitions[0].mount_points] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("words", "changed"),
+    [
+        (["--image", "r.example:5000/a/b:1.2"], {"image": "r.example:5000/a/b:1.2"}),
+        (["--args", ""], {"command": []}),
+        (["--entrypoint", "sh -c 'a b'"], {"entryPoint": ["sh", "-c", "a b"]}),
+        (["-u", "7", "-w", "/w"], {"user": "7", "workingDirectory": "/w"}),
+        (["--stop-grace-period", "1m30s"], {"stopTimeout": 90}),
+        (["--env-rm", "A", "-e", "C="], {"environment": [{"name": "C", "value": ""}]}),
+        (["--secret-rm", "B"], {"secrets": []}),
+        (
+            ["-e", "B=2"],
+            {"secrets": [], "environment": [{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]},
+        ),
+        (["--no-healthcheck"], {"healthCheck": {"command": ["NONE"]}}),
+        (
+            ["--health-cmd", "ping", "--health-timeout", "9s"],
+            {"healthCheck": {"command": ["CMD-SHELL", "ping"], "interval": 5, "retries": 2, "timeout": 9}},
+        ),
+    ],
+)
+def test_an_option_changes_only_its_own_fields(words, changed):
+    assert after(WEB, *words) == {**WEB, "containerDefinitions": [container(WEB) | changed]}
+
+
+def test_a_size_holds_where_the_task_states_it_too():
+    resized = after({**WEB, "cpu": "256", "memory": "128"}, "--memory", "1.5G", "--cpu", "512")
+    assert (resized["cpu"], resized["memory"], container(resized)["memory"]) == ("512", "1536", 1536)
+    assert "memoryReservation" not in container(resized)
+
+
+def test_a_volume_goes_with_its_last_mount_and_keeps_its_settings_until_then():
+    own = {"name": "data", "dockerVolumeConfiguration": {"scope": "shared", "driver": "nfs"}}
+    before = {**WEB, "volumes": [own, WEB["volumes"][1], {"name": "spare"}]}
+    moved = after(before, "--volume-rm", "/data", "--volume-rm", "/ssl", "-v", "data:/new")
+    assert moved["volumes"] == [own, {"name": "spare"}]
+    assert [mount["containerPath"] for mount in container(moved)["mountPoints"]] == ["/new"]
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        (["--image", ""], "--image: expected"),
+        (["--image", "nginx latest"], "--image: expected"),
+        (["--image", "https://r.example/a"], "--image: expected"),
+        (["-v", "./here:/data"], "--volume: expected NAME:/PATH"),
+        (["-v", "data"], "--volume: expected"),
+        (["--volume-rm", "/dta"], "did you mean /data?"),
+        (["--env-rm", "B"], "no such variable B"),
+        (["-e", "C=1", "--secret", "C=c"], "both --env and --secret"),
+        (["--no-healthcheck", "--health-retries", "1"], "add --health-cmd"),
+        (["--memory", "0"], "expected MiB"),
+        (["--health-interval", "500ms"], "expected a time"),
+        (["--entrypoint", "'"], "No closing quotation"),
+    ],
+)
+def test_bad_input_is_named(words, why):
+    with pytest.raises((Misused, click.BadParameter)) as refusal:
+        after(WEB, *words)
+    assert why in str(refusal.value)
+
+
+def test_any_text_is_taken_or_refused():
+    rng = random.Random(31)
+    pieces = [*"019amsgMG.:/@-_ '\n²\0", "ro", "ib", "tcp", "9" * 5_000]
+    for _ in range(600):
+        text = "".join(rng.choices(pieces, k=rng.randrange(6)))
+        with suppress(Misused, click.BadParameter):
+            after(WEB, rng.choice(["--image", "--volume", "--memory", "--stop-timeout", "--args"]), text)
+        with suppress(click.BadParameter):
+            service_options.port_pair(text)
