@@ -21,11 +21,12 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.both import BothRuntimes
 from agent.control.loop import Agent
-from agent.control.neighbours import keep_routes, leave_network, open_network, own_address
-from agent.control.presence import AgentError, Foreign
+from agent.control.neighbours import choose_subnet, keep_routes, leave_network, open_network, own_address
+from agent.control.presence import AgentError, Foreign, SubnetTaken
 from agent.control.succession import succeed, until_adopted
 from agent.control.surroundings import Surroundings
 from agent.decide.model import ContainerState, LocalTask
+from agent.decide.subnets import AUTO
 from agent.directories.keeper import DirectoryKeeper
 from agent.directories.model import SHARED
 from agent.directories.start import keep_directories
@@ -125,13 +126,21 @@ def instance_of(access: Access) -> str:
 
 async def _run_and_move(options: AgentOptions, folder: AgentFolder) -> None:
     """Run an agent, and go on with the journal that takes the place of its own, should there be one."""
+    has_collided = False
     while True:
         faults: list[BaseException] = []
+        collides = False
         try:
             async with open_program("agent", options, instance=folder.identity.instance) as program:
-                await _run(program, options, folder)
+                await _run(program, options, folder, has_collided)
         except* Foreign as group:
             faults = leaves(group)
+        except* SubnetTaken:
+            if options.task_subnet != AUTO:
+                raise
+            collides = True  # another agent chose the same at the same time
+        if has_collided := collides:
+            continue
         if not faults:
             return
         # Who followed its journal until now waits for a word. Who is started beside another one ends.
@@ -158,7 +167,7 @@ async def _has_moved(options: AgentOptions, folder: AgentFolder, *, waits: bool)
     return has_moved
 
 
-async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> None:
+async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has_collided: bool) -> None:
     log, watched, access = program.log, program.watched, program.access
     runtimes = options.runtime.each
     has_docker, only_docker = DOCKER in runtimes, PROCESS not in runtimes
@@ -174,6 +183,10 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
             reached_at = await gateway(engine) if engine is not None and name == DOCKER else "127.0.0.1"
             listeners, told[name] = await listen_for_tasks(folder.path, reached_at, log)
             for_tasks += listeners
+        cluster = folder.identity.history or folder.identity.journal
+        journal = await stack.enter_async_context(program.connect(cluster))
+        if options.task_subnet == AUTO:
+            options = replace(options, task_subnet=await choose_subnet(journal, folder, has_collided, log))
         network: TaskNetwork | None = None
         if options.task_subnet != OFF and not (only_docker and not options.task_subnet):  # else the engine's
             network = await trio.to_thread.run_sync(open_network, folder, options.task_subnet, log)
@@ -192,8 +205,6 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder) -> 
         )
         known |= sandbox.attributes(folder.path)
         known |= executor_attributes(is_docker=only_docker)
-        cluster = folder.identity.history or folder.identity.journal
-        journal = await stack.enter_async_context(program.connect(cluster))
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
         registration = replace(
             registration_of(options, opened.size, known),

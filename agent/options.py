@@ -10,7 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from agent.decide.reconcile import KEEP_STOPPED_S_DEFAULT
-from agent.decide.subnets import parse_subnet
+from agent.decide.subnets import AUTO, parse_subnet
 from agent.decide.volumes import Unfit
 from agent.dns.listening import parse_server
 from agent.docker import Pull
@@ -101,7 +101,8 @@ class AgentOptions(ProgramOptions):
     names: Names = field(default_factory=Names)
     task_subnet: str = ""
     """Addresses for tasks in the network mode awsvpc, such as ``10.5.1.0/24``, which all machines reach. "":
-    any, for this one alone. ``off``: they are in its own network (or the Docker engine's)."""
+    any, for this one alone. ``off``: they are in its own network (or the Docker engine's). ``auto``: a
+    free one that all machines reach."""
     dns: str = OFF
     """Where the DNS server listens, ``[address:]port``, or ``off``."""
     dns_upstreams: tuple[str, ...] = ()
@@ -149,7 +150,7 @@ class AgentOptions(ProgramOptions):
             if name.startswith(CONFINED):
                 raise ValueError(f"attribute {name} is set by --confine")
         self._validate_confinement()
-        if self.task_subnet not in ("", OFF):
+        if self.task_subnet not in ("", OFF, AUTO):
             try:
                 parse_subnet(self.task_subnet)
             except ValueError as error:

@@ -6,17 +6,21 @@ import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.neighbours import own_address
 from agent.control.presence import AgentError
+from agent.decide.blocks import has_room
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi, DockerError
 from agent.docker.bridges import Bridges, engine_id
 from agent.docker.credentials import Credentials
 from agent.docker.gpus import GPU
 from agent.docker.log_driver import LOCAL, LogDefaults
+from agent.docker.routed import RoutedBridges
 from agent.host.attributes import docker_capabilities, machine_attributes, process_capabilities
 from agent.host.cgroups import Cgroups
 from agent.host.folder import AgentFolder
@@ -26,6 +30,7 @@ from agent.options import AgentOptions
 from agent.process import ProcessRuntime
 from agent.process.spec import LogLimits
 from agent.sandbox.process import probe
+from agent.serve.introspection import OFF
 from cluster.demands import LINUX
 from cluster.networks import REACH
 from cluster.runtimes import DOCKER, PROCESS
@@ -126,6 +131,20 @@ async def _processes(
     return Opened(measure(own_group=cgroups is None or cgroups.is_delegated), known, processes=runtime)
 
 
+async def _bridges(
+    options: AgentOptions, instance: str, network: TaskNetwork | None, api: DockerApi, info: Mapping[str, Any]
+) -> Bridges:
+    """Return what provides containers' networks: across machines, if this one has all that it takes."""
+    can_route = network is not None and has_room(network.subnet) and options.dns != OFF
+    if not (network and can_route and await trio.to_thread.run_sync(own_address, options.endpoints)):
+        return Bridges(api, options.cluster, engine_id(info))
+    try:
+        await network.open_blocks()
+    except OSError as error:
+        raise AgentError(f"task subnet {network.subnet} is unavailable: {error.strerror}") from None
+    return RoutedBridges(api, options.cluster, instance, network, info.get("ServerVersion", ""))
+
+
 async def _docker(
     options: AgentOptions,
     folder: AgentFolder,
@@ -161,7 +180,7 @@ async def _docker(
         credentials=Credentials(log),
         file_systems=options.task_file_systems,
         network=network,
-        bridges=Bridges(api, options.cluster, engine_id(info)),
+        bridges=await _bridges(options, instance, network, api, info),
         gpus_total=options.resources.get(GPU, 0),
         is_confined=options.confine,
         logs=LogDefaults(

@@ -275,8 +275,8 @@ class Kind(StrEnum):
         agent_reads="names/**")
     TASK_ENDPOINT = "task endpoint", Declaration(
         "names/task/<cluster>/<task>/<owner>", "records.Endpoint",
-        "a task's address, port and health in the registry `owner`", scheduler="put delete",
-        agent_reads="names/**")
+        "a task's address, port and health in the registry `owner`, or its names in networks",
+        scheduler="put delete", agent_reads="names/**")
     ALIASES = "aliases", Declaration(
         "names/aliases/<cluster>", "records.Aliases", "a cluster's Service Connect aliases",
         scheduler="put delete", agent_reads="names/**")

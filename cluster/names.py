@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from cluster.codec import RecordInvalid
+from cluster.networks import REACH, ROUTED, names_in
 from cluster.records import HealthStatus, InstanceStatus, Service, TargetState
 from cluster.records.names import Endpoint, ServiceRegistry
 from cluster.state import ClusterState, InstanceView, TaskView
@@ -44,6 +45,36 @@ def endpoints_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoi
         if address and entry.registry in state.names.registries and not endpoint.problem():
             found[entry.registry] = endpoint
     return found
+
+
+def members_of(state: ClusterState, task: TaskView | None) -> dict[str, Endpoint]:
+    """Return what other machines are to know of a task's containers that are in networks, by a key for each.
+
+    One is listed from its placement, so that a look-up can wait for its address, and until it has stopped,
+    so that firewalls let it finish its work.
+    """
+    if task is None or task.stopped or (host := state.instance(task.cluster, task.instance)) is None:
+        return {}
+    at = state.definition(task.task.task_definition)
+    if at is None or host.attributes.get(REACH) != ROUTED or host.status is InstanceStatus.INACTIVE:
+        return {}
+    is_leaving = task.phase is Phase.STOPPING
+    health = HealthStatus.UNKNOWN if is_leaving or not host.connected else HealthStatus.HEALTHY
+    if is_leaving and not host.connected:
+        health = HealthStatus.UNHEALTHY
+    addresses = {each.name: each.address for each in task.status.containers} if task.status else {}
+    found = {
+        f"networks-{number}": Endpoint(
+            id=task.id,
+            address=addresses.get(each.name, ""),
+            health=health,
+            cluster=task.cluster,
+            networks=names,
+        )
+        for number, each in enumerate(at.record.container_definitions)
+        if (names := names_in(each.docker_labels))
+    }
+    return {key: endpoint for key, endpoint in found.items() if not endpoint.problem()}
 
 
 def place_of(state: ClusterState, task: TaskView, container: str, port: int) -> tuple[str, int]:

@@ -17,14 +17,46 @@ from agent.control.loop import Agent
 from agent.control.presence import AgentError
 from agent.control.surroundings import Surroundings
 from agent.decide.model import LEFT
-from agent.decide.subnets import ways
+from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
 from agent.host.folder import AgentFolder
 from agent.logs.serve import address_towards
-from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear
+from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear, noted_subnet, routed_elsewhere
+from cluster import keys
+from cluster.keys import Kind
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.offers import prefix_range
 
 RETRY_S = 5.0
 LOOK_AGAIN_S = 30.0
 """So often routes are looked at even if nobody came or went."""
+
+
+async def choose_subnet(
+    journal: Journal, folder: AgentFolder, is_taken: bool, log: FilteringBoundLogger
+) -> str:
+    """Return the subnet for ``--task-subnet auto``; registering claims it. Raises ``AgentError``.
+
+    The journal is needed only the first time, and if the last choice ``is_taken``.
+    """
+    known, identity = noted_subnet(folder.path), folder.identity
+    if known is not None and not known.subnet_of(UNTOLD.within) and not is_taken:
+        return str(known)
+    while True:
+        try:
+            found = await journal.scan(*prefix_range(keys.within(identity.cluster, Kind.INSTANCE)))
+            break
+        except JournalError as error:
+            log.warning("network.waits", why="--task-subnet auto needs the journal once", reason=str(error))
+            await trio.sleep(RETRY_S)
+    try:
+        routed = await trio.to_thread.run_sync(routed_elsewhere, identity.instance)
+    except OSError as error:
+        raise AgentError(f"--task-subnet auto is unavailable: {error.strerror}") from None
+    if (subnet := auto_subnet(instances_of(found.items), identity.instance, routed)) is None:
+        raise AgentError(f"--task-subnet auto: no part of {OF_AUTO.within} is free; name a subnet instead")
+    log.info("network.subnet", subnet=str(subnet))
+    return str(subnet)
 
 
 def open_network(folder: AgentFolder, told: str, log: FilteringBoundLogger) -> TaskNetwork | None:

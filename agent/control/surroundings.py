@@ -6,6 +6,7 @@ thousands of agents. While the journal is away, what was heard last stays.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 import trio
@@ -29,6 +30,8 @@ class Surroundings:
     def __init__(self, cluster: str, *, names: bool, machines: bool) -> None:
         self.machines_changed = trio.Event()
         """Set once ``machines`` would return something else than it did last."""
+        self.on_names: Callable[[], None] = lambda: None
+        """Is called when the names have changed."""
         self._cluster = cluster
         self._registrations = keys.within(cluster, Kind.INSTANCE)
         self._prefixes = [keys.NAMES] * names + [self._registrations] * machines
@@ -58,3 +61,5 @@ class Surroundings:
     def _hear(self, commit: Commit | None) -> None:
         if commit is None or any(change.key.startswith(self._registrations) for change in commit.changes):
             self.machines_changed.set()
+        if commit is None or any(change.key.startswith(keys.NAMES) for change in commit.changes):
+            self.on_names()

@@ -59,7 +59,7 @@ class ContainerState:
     network_bindings: tuple[NetworkBinding, ...] = ()
     network_interfaces: tuple[NetworkInterface, ...] = ()
     addresses: tuple[str, ...] = field(default=(), compare=False)
-    """In the engine's networks. Only the task itself is told of them."""
+    """In the engine's networks. Only the task itself and the members of its networks are told of them."""
     image_digest: str = ""
     started_at: float | None = None
     stopped_at: float | None = None

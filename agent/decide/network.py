@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
+from agent.decide.blocks import Pair
 from cluster.records import NetworkMode, TaskDefinition
 
 PREFIX = "sytn"
@@ -24,6 +25,13 @@ PROTOCOL = 83
 """Of our routes, as the kernel keeps it of each: who made it."""
 CHAINS = (("nat", "POSTROUTING", ""), ("filter", "FORWARD", ""), ("filter", "INPUT", "-in"))
 """An agent's chains: the table, the chain from which packets come, and what follows the agent's name."""
+BLOCK_CHAINS = (
+    ("mangle", "FORWARD", "-net"),
+    ("filter", "FORWARD", "-net"),
+    ("filter", "DOCKER-USER", "-net"),
+)
+"""For blocks (``agent.decide.blocks``). Docker puts its rules in front of others, but for DOCKER-USER. What
+is dropped, is dropped in mangle: before any rule can accept it."""
 TABLES = ("nat", "filter")
 
 Command = tuple[str, ...]
@@ -44,6 +52,8 @@ class Network:
     """Of the task metadata endpoint at the gateway."""
     services: tuple[IPv4Network, ...] = ()
     """Addresses of this machine that exist for tasks alone: its DNS server's, and Service Connect's."""
+    admitted: frozenset[Pair] | None = None
+    """Who may connect to its blocks; None: it has none."""
 
     @property
     def gateway(self) -> IPv4Interface:
@@ -89,6 +99,22 @@ def link_of(name: str, number: int) -> str:
     return f"{name}-{number}"
 
 
+def bridge_of(name: str, block: IPv4Network) -> str:
+    """Return the name of a block's bridge."""
+    return f"{name}b{int(block.network_address) >> 6 & 0xFFFFF:x}"
+
+
+def blocks_in(name: str, found: Found) -> list[IPv4Network]:
+    bridges = (link for each, link in found.links.items() if each.startswith(f"{name}b"))
+    return sorted(address.network for link in bridges for address in link.addresses)
+
+
+def admitted_in(name: str, found: Found) -> frozenset[Pair]:
+    """Return who may connect to an agent's blocks at present."""
+    rules = (it.split() for it in found.rules.get("mangle", ()) if it.startswith(f"-A {name}-net -s "))
+    return frozenset((IPv4Network(words[3]), IPv4Network(words[5])) for words in rules)
+
+
 def mac_of(address: IPv4Address) -> str:
     """Return a hardware address that is as unique as the address."""
     return ":".join(f"{byte:02x}" for byte in b"\x02\x42" + address.packed)
@@ -108,8 +134,33 @@ def mending(network: Network, found: Found) -> Iterator[Command]:
     if not bridge.is_up:
         yield ("ip", "link", "set", name, "up")
     rules = _rules(network)
+    if network.admitted is not None:
+        yield from _mending_blocks(name, network.admitted, found)
+        rules["INPUT"] += [f"-A {name}-in -d {each} -i {name}b+ -j ACCEPT" for each in network.services]
+        # A task on the bridge takes the whole subnet for its neighbours, and would not answer a block.
+        rules["POSTROUTING"][:0] = [
+            f"-A {name} -o {name}b+ -j RETURN",
+            *(f"-A {name} -s {block} -o {name} -j MASQUERADE" for block in blocks_in(name, found)),
+        ]
     for table, hook, suffix in CHAINS:
         yield from _mending_rules(table, hook, name + suffix, rules[hook], found.rules.get(table, ()))
+
+
+def _mending_blocks(name: str, admitted: frozenset[Pair], found: Found) -> Iterator[Command]:
+    """Published ports (DNAT) stay the business of Docker's rules and the operator's."""
+    chain, to_blocks = f"{name}-net", f"-o {name}b+"
+    guards = [
+        f"-A {chain} {to_blocks} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j RETURN",
+        *(f"-A {chain} -s {source} -d {block} -j RETURN" for source, block in sorted(admitted)),
+        f"-A {chain} {to_blocks} -j DROP",
+    ]
+    yield from _mending_rules("mangle", "FORWARD", chain, guards, found.rules.get("mangle", ()))
+    accepts, present = (
+        f"-A {chain} {to_blocks} -m conntrack ! --ctstate DNAT -j ACCEPT",
+        found.rules.get("filter", ()),
+    )
+    hook = "DOCKER-USER" if "-N DOCKER-USER" in present else "FORWARD"
+    yield from _mending_rules("filter", hook, chain, [accepts], present)
 
 
 def _rules(network: Network) -> dict[str, list[str]]:
@@ -173,11 +224,14 @@ def clearing(name: str, found: Found) -> Iterator[Command]:
     mark = ("proto", str(PROTOCOL), "metric", str(metric_of(name)))
     for subnet in sorted(found.routes):
         yield ("ip", "route", "del", str(subnet), *mark)
-    for table, hook, suffix in CHAINS:
-        change, present, chain = ("iptables", "-w", "-t", table), found.rules.get(table, ()), name + suffix
-        if f"-A {hook} -j {chain}" in present:
-            yield (*change, "-D", hook, "-j", chain)
-        if f"-N {chain}" in present:
+    for table, hook, suffix in (*CHAINS, *BLOCK_CHAINS):
+        if f"-A {hook} -j {name}{suffix}" in found.rules.get(table, ()):
+            yield ("iptables", "-w", "-t", table, "-D", hook, "-j", name + suffix)
+    for table, chain in dict.fromkeys(
+        (table, name + suffix) for table, _, suffix in (*CHAINS, *BLOCK_CHAINS)
+    ):
+        change = ("iptables", "-w", "-t", table)
+        if f"-N {chain}" in found.rules.get(table, ()):
             yield (*change, "-F", chain)
             yield (*change, "-X", chain)
     if name in found.links:
@@ -185,7 +239,8 @@ def clearing(name: str, found: Found) -> Iterator[Command]:
 
 
 def has_tasks(name: str, found: Found) -> bool:
-    return any(link.startswith(f"{name}-") for link in found.links)
+    links = found.links.items()
+    return any(each.startswith(f"{name}-") or link.master.startswith(f"{name}b") for each, link in links)
 
 
 # -- a task ---------------------------------------------------------------------------
@@ -209,11 +264,21 @@ def pick(
     if known and found.links.get(link_of(network.name, known), Link(owner=task)).owner == task:
         return known
     count = network.subnet.num_addresses - 3  # without that of the network, the gateway, all
+    blocks = blocks_in(network.name, found)
     for step in range(count):
         number = 2 + (last - 1 + step) % count
-        if link_of(network.name, number) not in found.links and str(network.subnet[number]) not in reserved:
+        address = network.subnet[number]
+        is_taken = link_of(network.name, number) in found.links or str(address) in reserved
+        if not is_taken and not any(address in block for block in blocks):
             return number
     return None
+
+
+def used_addresses(network: Network, found: Found) -> list[IPv4Address]:
+    """Return the addresses of its tasks, and one of each block."""
+    numbers = (it.removeprefix(f"{network.name}-") for it in found.links if it.startswith(f"{network.name}-"))
+    own = [network.subnet.network_address + int(number) for number in numbers]
+    return [*own, *(block.network_address for block in blocks_in(network.name, found))]
 
 
 def joining(

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from agent.decide.lifecycle import End, States, has_ended, restarts
 from agent.decide.model import ContainerState, LocalTask, Phase
+from cluster.networks import NETWORKS_LABEL
 from cluster.records import (
     ContainerDefinition,
     ContainerStatus,
@@ -132,6 +133,7 @@ def _container_status(
         network_bindings=state.network_bindings,
         network_interfaces=state.network_interfaces,
         restart_count=state.attempt,
+        address=state.addresses[0] if state.addresses and NETWORKS_LABEL in container.docker_labels else "",
     )
 
 

@@ -32,6 +32,9 @@ class Pool(NamedTuple):
 
 UNTOLD = Pool(IPv4Network("10.213.0.0/16"), 24)
 """For the tasks of an agent that was told no subnet."""
+AUTO = "auto"
+OF_AUTO = Pool(IPv4Network("10.160.0.0/11"), 20)
+"""For ``--task-subnet auto``: 512 machines."""
 SPARE = Pool(IPv4Network("10.214.0.0/16"), 24)
 """For containers' networks, once the engine's own pools are used up."""
 
@@ -85,6 +88,15 @@ def overlap(subnet: str, instances: Mapping[str, ContainerInstance], own: str) -
         if is_ipv4(record.address) and IPv4Address(record.address) in wanted:
             return f"task subnet {subnet} holds {record.address}, the address of container instance {name}"
     return None
+
+
+def auto_subnet(
+    instances: Mapping[str, ContainerInstance], own: str, routed: Iterable[IPv4Network]
+) -> IPv4Network | None:
+    """Return a subnet that is clear of other instances, and of what the machine has routes to; or None."""
+    others = [record for _, record in _others(instances, own)]
+    machines = (IPv4Network(each.address) for each in others if is_ipv4(each.address))
+    return free_subnet(OF_AUTO, own, [*routed, *machines, *filter(None, map(_subnet, others))])
 
 
 def ways(instances: Mapping[str, ContainerInstance], own: str) -> dict[IPv4Network, IPv4Address]:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import random
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Address
 
 from agent.dns.wire import ANY, ASKED, SOA, SRV, A, Answer, Code, Query, name, record
 from cluster.aliases import addresses_of
 from cluster.names import usable
+from cluster.records import HealthStatus
 from cluster.records.names import (
     Endpoint,
     Namespace,
@@ -25,6 +26,26 @@ from cluster.state.names import NameTable
 RECORDS_MAX = 8
 """In one answer, as Route 53 has it."""
 ALIAS_TTL_S = 15
+MEMBERS_MAX, MEMBER_TTL_S = 24, 5
+"""As many as fit the smallest datagram."""
+
+
+def members_called(names: NameTable, cluster: str, networks: Iterable[str], query: Query) -> list[Endpoint]:
+    """Return the containers that have the name in one of these networks, and may be given out."""
+    asked = ".".join(query.labels)
+    return [
+        member
+        for network in sorted(networks)
+        for member in names.members(cluster, network)
+        if member.health is not HealthStatus.UNHEALTHY and asked in map(str.lower, member.networks[network])
+    ]
+
+
+def answer_members(members: Iterable[Endpoint], query: Query, rng: random.Random) -> Answer | None:
+    """Return the addresses of those that run; None if none does."""
+    addresses = sorted({each.address for each in usable(each for each in members if each.address)})
+    drawn = rng.sample(addresses, min(MEMBERS_MAX, len(addresses))) if query.type in (A, ANY) else []
+    return Answer(Code.NOERROR, [_a(ASKED, MEMBER_TTL_S, each) for each in drawn]) if addresses else None
 
 
 def answer_alias(names: NameTable, cluster: str, query: Query, *, on_loopback: bool) -> Answer | None:

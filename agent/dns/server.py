@@ -14,9 +14,10 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address
 
 import trio
 
-from agent.dns.answers import answer_alias, answer_name
+from agent.decide.blocks import Block
+from agent.dns.answers import answer_alias, answer_members, answer_name, members_called
 from agent.dns.upstream import Address, Upstream, receive_message, send_message
-from agent.dns.wire import Answer, Code, code_of, read_query, write_reply
+from agent.dns.wire import Answer, Code, Query, code_of, read_query, write_reply
 from cluster.state.names import NameTable
 from journal.open_files import allowed
 
@@ -25,6 +26,8 @@ CONNECTIONS_MAX = 128
 """At a time; one address gets half of either. Each takes a file, and the agent needs its files for tasks."""
 IDLE_S_MAX = 10.0
 QUERY_BYTES_MAX = 4096
+STARTING_S_MAX, LOOK_AGAIN_S = 2.0, 0.02
+"""How long a query waits for the address of a container that was placed: it may run already."""
 
 
 class Shares:
@@ -49,7 +52,8 @@ class Shares:
 class DnsServer:
     """``names`` returns None until the journal was heard. ``local``: see ``Listening``.
 
-    ``gateways`` returns the same for containers' networks, which come and go.
+    ``gateways`` returns the same for containers' networks, which come and go, and ``blocks`` those
+    among them whose names are answered here.
     """
 
     def __init__(
@@ -59,12 +63,14 @@ class DnsServer:
         upstream: Upstream,
         local: Sequence[IPv4Interface | IPv6Interface],
         gateways: Callable[[], Iterable[IPv4Interface]] = tuple,
+        blocks: Callable[[], Iterable[Block]] = tuple,
     ) -> None:
         self._names = names
         self._cluster = cluster
         self._upstream = upstream
         self._local = local
         self._gateways = gateways
+        self._blocks = blocks
         self._rng = random.Random()
         self._forwards = Shares(allowed(FORWARDS_MAX, 0.2))
         self._connections = Shares(allowed(CONNECTIONS_MAX, 0.1))
@@ -99,6 +105,18 @@ class DnsServer:
                     with trio.fail_after(IDLE_S_MAX):
                         await send_message(stream, reply)
 
+    async def _member(self, block: Block, query: Query, client: str) -> Answer | None:
+        """Return what the client's networks say to a query; None if it is for somebody else here."""
+        with self._forwards.take(client) as may_wait, trio.move_on_after(STARTING_S_MAX):
+            while (names := self._names()) is not None:
+                members = members_called(names, self._cluster, block.networks, query)
+                if answer := answer_members(members, query, self._rng):
+                    return answer
+                if not (members and may_wait):
+                    break
+                await trio.sleep(LOOK_AGAIN_S)
+        return Answer(Code.REFUSED) if block.has_resolvers else None  # then the engine asks the next
+
     async def reply(self, data: bytes, client: str, *, by_tcp: bool) -> bytes | None:
         """Return the reply to any message from the address ``client``; None where it gets none."""
         query = read_query(data)
@@ -108,6 +126,8 @@ class DnsServer:
         own = next((each.ip for each in (*self._local, *self._gateways()) if address in each.network), None)
         is_local, here = own is not None, str(own) if own is not None and own.version == 4 else ""
         answer = Answer(query.problem) if query.problem else None
+        if answer is None and (block := next((it for it in self._blocks() if address in it.subnet), None)):
+            answer = await self._member(block, query, client)
         if answer is None and names is not None:
             if is_local:
                 answer = answer_alias(names, self._cluster, query, on_loopback=address.is_loopback)

@@ -15,6 +15,7 @@ from agent.dns.server import DnsServer
 from agent.dns.upstream import Upstream
 from agent.docker import DockerRuntime
 from agent.docker.api import DockerApi
+from agent.docker.routed import RoutedBridges
 from agent.net.network import TaskNetwork
 from agent.process import ProcessRuntime
 from agent.serve.task_metadata import engine_bridge
@@ -53,7 +54,13 @@ async def serve_names(
         log.info(
             "dns.listening", at=",".join(endpoint_of(*address) for address in sorted(listening.addresses))
         )
-        task_status.started()
-        gateways = docker.bridges.gateways if docker else tuple
-        server = DnsServer(surroundings.names, agent.cluster, upstream, listening.local, gateways)
-        await server.serve(listening.sockets)
+        bridges = docker.bridges if docker else None
+        gateways = bridges.gateways if bridges else tuple
+        blocks = bridges.blocks if isinstance(bridges, RoutedBridges) else tuple
+        server = DnsServer(surroundings.names, agent.cluster, upstream, listening.local, gateways, blocks)
+        async with trio.open_nursery() as nursery:
+            if isinstance(bridges, RoutedBridges):
+                bridges.resolver, surroundings.on_names = agent.resolvers.bridge, bridges.wake
+                nursery.start_soon(bridges.guard, surroundings.names, log)
+            task_status.started()
+            await server.serve(listening.sockets)

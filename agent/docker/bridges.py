@@ -2,6 +2,7 @@
 
 Each is a bridge network in which the container has its names as aliases, as under Compose: the engine
 resolves them and keeps networks apart, with or without an agent. Agents that share an engine share them.
+``agent.docker.routed`` is the variant for machines that route to each other.
 
 A network is removed when no container has run in it for a while. So every start checks that the container's
 networks are there, and are the ones that it was connected to.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Interface, IPv4Network, ip_interface
 from typing import Any
@@ -35,10 +37,13 @@ NO_POOL = ("non-overlapping", "fully subnetted")
 """What old and new engines say when their address pools are used up."""
 OPTION = "com.docker.network.bridge."
 
+Provided = list[tuple[dict[str, Any], Sequence[str]]]
+"""The engine's networks, each with a container's aliases in it."""
+
 
 def engine_id(info: Mapping[str, Any]) -> str:
     """Return what tells engines apart. Their ``ID`` alone is copied with a machine's image."""
-    return _digest(*(str(info.get(name)) for name in ("ID", "Name", "DockerRootDir")))
+    return digest(*(str(info.get(name)) for name in ("ID", "Name", "DockerRootDir")))
 
 
 class Bridges:
@@ -49,8 +54,9 @@ class Bridges:
         self._cluster = cluster
         self._engine = engine
         self._lock = trio.Lock()
-        self._gateways: dict[str, IPv4Interface] = {}
-        """By the engine's name of a network."""
+        self._known: dict[str, dict[str, Any]] = {}
+        """What the engine says of each network, by its name there."""
+        self._gateways: list[IPv4Interface] = []
         self._idle: set[str] = set()
         """The ids of those that the last sweep found unused."""
 
@@ -65,36 +71,35 @@ class Bridges:
 
     def gateways(self) -> Iterable[IPv4Interface]:
         """Return this machine's address in each network."""
-        return self._gateways.values()
+        return self._gateways
 
     async def configured(self, config: dict[str, Any]) -> dict[str, Any]:
         """Return the body of a create call with the container's first network. Raises ``Unfit``."""
-        for network, names in names_in(config["Labels"]).items():
-            name = (await self._provide(network))["Name"]
-            return {
-                **config,
-                "HostConfig": {**config["HostConfig"], "NetworkMode": name},
-                "NetworkingConfig": {"EndpointsConfig": {name: {"Aliases": list(names)}}},
-            }
-        return config
+        if not (names := names_in(config["Labels"])):
+            return config
+        (network, aliases), *_ = await self._provide_all(names, config["HostConfig"])
+        return {
+            **config,
+            "HostConfig": {**config["HostConfig"], "NetworkMode": network["Name"]},
+            "NetworkingConfig": {"EndpointsConfig": {network["Name"]: {"Aliases": list(aliases)}}},
+        }
 
     async def join(self, container: str, labels: Mapping[str, str]) -> None:
         """Connect a container that is about to start to all of its networks. Raises ``Unfit``."""
-        wanted = names_in(labels)
-        found = await self._api.inspect(container) if wanted else None
-        if found is not None:
-            for network, names in wanted.items():
-                await self._connect(found, await self._provide(network), names)
+        if (names := names_in(labels)) and (found := await self._api.inspect(container)):
+            for network, aliases in await self._provide_all(names, found["HostConfig"]):
+                await self._connect(found, network, aliases)
 
     async def sweep(self) -> None:
         """Remove the networks that are unused, and were so at the last sweep."""
         async with self._lock:
-            present = await self._api.networks([f"{CLUSTER}={self._cluster}"])
-            self._gateways = {each["Name"]: it for each in present if (it := _gateway(each))}
-            idle = {each["Id"] for each in present if not await self._api.is_network_used(each["Name"])}
-            for network in idle & self._idle:
-                await self._api.remove_network(network)
-            self._idle = idle
+            self._know(await self._list())
+            idle = {it["Id"] for name, it in self._known.items() if not await self._api.is_network_used(name)}
+            due, self._idle = idle & self._idle, idle
+            for network in due:
+                with suppress(DockerRefused):  # another agent has just started a container in it
+                    await self._api.remove_network(network)
+                    self._know({name: it for name, it in self._known.items() if it["Id"] != network})
 
     async def _connect(
         self, found: Mapping[str, Any], network: Mapping[str, Any], names: Sequence[str]
@@ -106,8 +111,24 @@ class Bridges:
             await self._api.disconnect(network["Name"], found["Id"])
         await self._api.connect(network["Name"], found["Id"], names)
 
+    async def _list(self) -> dict[str, dict[str, Any]]:
+        return {each["Name"]: each for each in await self._api.networks([f"{CLUSTER}={self._cluster}"])}
+
+    def _know(self, networks: dict[str, dict[str, Any]]) -> None:
+        self._gateways = [it for each in networks.values() if (it := gateway_of(each))]
+        self._known = networks
+
+    def _use(self, network: dict[str, Any]) -> dict[str, Any]:
+        self._idle.discard(network["Id"])
+        self._know({**self._known, network["Name"]: network})
+        return network
+
+    async def _provide_all(self, names: Mapping[str, Sequence[str]], host: Mapping[str, Any]) -> Provided:
+        """Return the engine's networks for a container with these names and this ``HostConfig``."""
+        return [(await self._provide(network), aliases) for network, aliases in names.items()]
+
     async def _provide(self, network: str) -> dict[str, Any]:
-        own = _digest(self._engine, self._cluster, network)
+        own = digest(self._engine, self._cluster, network)
         name = f"synod-{network[:40]}-{own}"
         body: dict[str, Any] = {
             "Name": name,
@@ -124,16 +145,13 @@ class Bridges:
                     if (tries := tries + 1) == CREATE_TRIES:
                         raise Unfit(f"network {network}: {refused}") from None
                     if "IPAM" in body or any(words in str(refused) for words in NO_POOL):
-                        body["IPAM"] = {"Config": [_addresses(await self._spare(network))]}
+                        body["IPAM"] = ipam(await self._spare(network))
                     await trio.sleep(CREATE_AGAIN_S * (tries - 1))
-            self._idle.discard(found["Id"])
-            if gateway := _gateway(found):
-                self._gateways[name] = gateway
-            return found
+            return self._use(found)
 
     async def _spare(self, network: str) -> IPv4Network:
         """Return addresses for a network beyond the engine's pools, which hold about 30."""
-        taken = [it.network for each in await self._api.networks([]) if (it := _gateway(each))]
+        taken = [it.network for each in await self._api.networks([]) if (it := gateway_of(each))]
         for addresses in psutil.net_if_addrs().values():
             ours = (it for it in addresses if it.family == trio.socket.AF_INET and it.netmask)
             taken += [IPv4Network(f"{it.address}/{it.netmask}", strict=False) for it in ours]
@@ -142,11 +160,11 @@ class Bridges:
         return subnet
 
 
-def _addresses(subnet: IPv4Network) -> dict[str, str]:
-    return {"Subnet": str(subnet), "Gateway": str(subnet[1])}
+def ipam(subnet: IPv4Network) -> dict[str, Any]:
+    return {"Config": [{"Subnet": str(subnet), "Gateway": str(subnet[1])}]}
 
 
-def _gateway(network: Mapping[str, Any]) -> IPv4Interface | None:
+def gateway_of(network: Mapping[str, Any]) -> IPv4Interface | None:
     for each in (network.get("IPAM") or {}).get("Config") or ():
         subnet = ip_interface(each.get("Subnet") or "::").network
         if isinstance(subnet, IPv4Network) and subnet.num_addresses > 1:
@@ -154,5 +172,5 @@ def _gateway(network: Mapping[str, Any]) -> IPv4Interface | None:
     return None
 
 
-def _digest(*parts: str) -> str:
+def digest(*parts: str) -> str:
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()[:12]

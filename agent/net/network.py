@@ -14,8 +14,8 @@ import random
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
@@ -24,6 +24,7 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.decide.blocks import Pair, free_block
 from agent.decide.network import (
     INSIDE,
     PROTOCOL,
@@ -32,6 +33,8 @@ from agent.decide.network import (
     Found,
     Link,
     Network,
+    admitted_in,
+    bridge_of,
     clearing,
     has_tasks,
     joining,
@@ -43,6 +46,7 @@ from agent.decide.network import (
     number_of,
     pick,
     routing,
+    used_addresses,
 )
 from agent.decide.subnets import parse_subnet, untold_subnet
 from agent.supervisor import write_json
@@ -105,7 +109,7 @@ class TaskNetwork:
                 return "no subnet is free: set one with --task-subnet"
         except OSError as error:
             return str(error.strerror or error)
-        network = Network(name=name, subnet=subnet, is_open=bool(told))
+        network = Network(name=name, subnet=subnet, is_open=bool(told), others=found.routes)
         return cls(network, log, random.randrange(subnet.num_addresses))
 
     @property
@@ -126,6 +130,28 @@ class TaskNetwork:
     def allow(self, metadata_port: int, services: tuple[IPv4Network, ...]) -> None:
         """Let tasks through the machine's firewall to what the agent serves them: see ``Network``."""
         self._network = replace(self._network, metadata_port=metadata_port, services=services)
+
+    async def open_blocks(self) -> None:
+        """Guard blocks from now on; until ``admit``, as an earlier agent left them. Raises ``OSError``."""
+        found = await trio.to_thread.run_sync(look, self._network.name, True)
+        self._network = replace(self._network, admitted=admitted_in(self._network.name, found))
+
+    @asynccontextmanager
+    async def new_block(self) -> AsyncIterator[tuple[IPv4Network, str] | None]:
+        """Give a free block and the name for its bridge, or None. No task gets its addresses meanwhile."""
+        async with self._lock:
+            found = await trio.to_thread.run_sync(self._mend)
+            used = [*used_addresses(self._network, found), *map(IPv4Address, self.reserved())]
+            block = free_block(self._network.subnet, used)
+            yield None if block is None else (block, bridge_of(self._network.name, block))
+            self._mended = None  # the new bridge needs a rule, which is no repair
+
+    async def admit(self, pairs: frozenset[Pair]) -> None:
+        """Let these connect to its blocks, and no others. Raises ``OSError``."""
+        async with self._lock:
+            self._network = replace(self._network, admitted=pairs)
+            if self._network != self._mended:
+                await trio.to_thread.run_sync(self._mend)
 
     async def repair(self) -> None:
         """Restore what somebody removed, once there is a bridge. Raises ``OSError``."""
@@ -185,7 +211,7 @@ class TaskNetwork:
 
     def _mend(self) -> Found:
         """Have the bridge and the rules as they should be; return what there was."""
-        found = look(self._network.name)
+        found = look(self._network.name, self._network.admitted is not None)
         network, commands = self._network, list(mending(self._network, found))
         for command in commands:
             run(*command)
@@ -220,10 +246,14 @@ def clear(instance: str, patience_s: float = 0.0) -> None:
     name, deadline = name_of(instance), time.monotonic() + patience_s
     if not _exists(name):
         return  # the bridge is made first, and removed last
-    while has_tasks(name, found := look(name)) and time.monotonic() < deadline:
+    while has_tasks(name, found := look(name, _has_blocks(name))) and time.monotonic() < deadline:
         time.sleep(LOOK_AGAIN_S)
     for command in clearing(name, found):
         run(*command)
+
+
+def _has_blocks(name: str) -> bool:
+    return f"-N {name}-net" in run("iptables", "-w", "-S").splitlines()
 
 
 def _exists(link: str) -> bool:
@@ -242,9 +272,9 @@ def address_of(folder: Path) -> NetworkInterface | None:
         return None
 
 
-def look(name: str) -> Found:
+def look(name: str, has_blocks: bool = False) -> Found:
     """Return what there is on this machine; of routes only those of the agent with this name."""
-    metric = metric_of(name)
+    metric, tables = metric_of(name), (*TABLES, "mangle") if has_blocks else TABLES
     return Found(
         links=links(),
         routes={
@@ -252,7 +282,7 @@ def look(name: str) -> Found:
             for each in _ask("-4", "route", "show", "proto", str(PROTOCOL))
             if each.get("metric") == metric and "gateway" in each
         },
-        rules={table: run("iptables", "-w", "-t", table, "-S").splitlines() for table in TABLES},
+        rules={table: run("iptables", "-w", "-t", table, "-S").splitlines() for table in tables},
     )
 
 
@@ -297,24 +327,35 @@ def _ask(*words: str) -> list[dict[str, Any]]:
     return [each for each in json.loads(run("ip", "-j", *words) or "[]") if each]
 
 
+def noted_subnet(folder: Path) -> IPv4Network | None:
+    """Return the subnet that the agent of a folder had last."""
+    try:
+        return parse_subnet(json.loads((folder / NOTE).read_text("utf-8"))["subnet"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+
+
+def routed_elsewhere(instance: str) -> list[IPv4Network]:
+    """Return what this machine has routes to, but for an agent's own tasks. Raises ``OSError``."""
+    name, routes = name_of(instance), _ask("-4", "route", "show")
+    others = (each["dst"] for each in routes if not each.get("dev", "").startswith(name))
+    return [IPv4Network(each) for each in others if each != "default"]
+
+
 def _choose(note: Path, instance: str, told: str, found: Found) -> IPv4Network | None:
     """Return the subnet of an agent's tasks, and write it down: what runs keeps its addresses."""
-    known: IPv4Network | None = None
-    with suppress(OSError, ValueError, KeyError, TypeError):
-        known = parse_subnet(json.loads(note.read_text("utf-8"))["subnet"])
-    name = name_of(instance)
+    known, name = noted_subnet(note.parent), name_of(instance)
     subnet: IPv4Network | None
     if told:
         subnet = parse_subnet(told)
         own = {each.ip: link for link, facts in found.links.items() for each in facts.addresses}
         for address, link in sorted(own.items()):
-            if address in subnet and link != name:
+            if address in subnet and link != name and not link.startswith(f"{name}b"):
                 raise SubnetRefused(f"task subnet {told} holds this machine's own address {address} ({link})")
     elif known is not None and has_tasks(name, found):
         subnet = known
     else:
-        routes = [each for each in _ask("-4", "route", "show") if each["dst"] != "default"]
-        taken = [IPv4Network(each["dst"]) for each in routes if each.get("dev") != name]
+        taken = routed_elsewhere(instance)
         free = known is not None and not any(known.overlaps(each) for each in taken)
         subnet = known if free else untold_subnet(instance, taken)
     if subnet is not None and subnet != known:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, VOLUME
+from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME
 from schedulers.service.events import STUCK, UNABLE, UNHEALTHY
 
 PLACEMENT_FAILURE = "SERVICE_TASK_PLACEMENT_FAILURE"
@@ -38,6 +38,7 @@ _REASONS = (
     (r"has a task of group", DISTINCT_INSTANCE),
     (re.escape(MEMBER_OF_MARK), MEMBER_OF),
     (r"is not meant by", MEMBER_OF),  # as stored by 0.2.0
+    (r"cannot reach network ", NETWORK),
     (r"\bvolume \S+ (?:is|has|may|exists|that)\b|\bvolume \S+[:,] ", VOLUME),
     (r"has no agent connected|cannot start tasks:", "AGENT"),
     (r"has no container instances|, not ACTIVE", "RESOURCE:INSTANCE"),

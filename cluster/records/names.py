@@ -79,6 +79,8 @@ class Endpoint(Record):
     """Of a task."""
     attributes: Mapping[str, str] = empty_map()
     """Of one that was registered by hand."""
+    networks: Mapping[str, tuple[str, ...]] = empty_map()
+    """Of a container, in no registry: its names by network. It has no address until it runs."""
 
     def problem(self) -> str | None:
         if self.address and not is_ipv4(self.address):

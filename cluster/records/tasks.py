@@ -233,6 +233,8 @@ class ContainerStatus(Record):
     network_interfaces: tuple[NetworkInterface, ...] = ()
     managed_agents: tuple[ManagedAgent, ...] = ()
     restart_count: int = 0
+    address: str = ""
+    """In its networks (``cluster.networks``), while it runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,6 +24,8 @@ class NameTable:
         """By (cluster, task), then by registry."""
         self._by_hand: dict[str, dict[str, At[Endpoint]]] = {}
         self._of_tasks: dict[str, dict[str, At[Endpoint]]] = {}
+        self._members: dict[tuple[str, str], dict[tuple[str, str], At[Endpoint]]] = {}
+        """By (cluster, network), then by (task, owner)."""
         self._below: dict[tuple[str, str], dict[str, bool]] = {}
         """The ids of the registries below (namespace id, name), and of the namespaces below ("", name)."""
 
@@ -36,6 +38,10 @@ class NameTable:
         by_hand, of_tasks = self._by_hand.get(registry, {}), self._of_tasks.get(registry, {})
         return by_hand | of_tasks if by_hand and of_tasks else by_hand or of_tasks
 
+    def members(self, cluster: str, network: str) -> list[Endpoint]:
+        """Return the containers in a network, on the machines that route to each other."""
+        return [at.record for at in self._members.get((cluster, network), {}).values()]
+
     def put(self, parsed: Parsed, record: At[Any] | None) -> None:
         match parsed.kind:
             case Kind.NAMESPACE:
@@ -47,6 +53,12 @@ class NameTable:
             case Kind.ENDPOINT:
                 put_within(self._by_hand, parsed.owner, endpoint_label(parsed.name), record)
             case Kind.TASK_ENDPOINT:
+                old = self.published.get((parsed.cluster, parsed.task), {}).get(parsed.owner)
+                for at, value in ((old, None), (record, record)):
+                    for network in at.record.networks if at else ():
+                        put_within(
+                            self._members, (parsed.cluster, network), (parsed.task, parsed.owner), value
+                        )
                 put_within(self._of_tasks, parsed.owner, endpoint_label(parsed.task), record)
                 put_within(self.published, (parsed.cluster, parsed.task), parsed.owner, record)
 

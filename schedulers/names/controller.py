@@ -8,7 +8,8 @@ from cluster import keys, offers
 from cluster.aliases import seen_by_clusters
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
-from cluster.names import endpoints_of, registries_of
+from cluster.names import endpoints_of, members_of, registries_of
+from cluster.networks import REACH, ROUTED
 from cluster.records.names import Aliases
 from cluster.state import ClusterState
 from journal.offers import Delete, Offer, Put
@@ -37,7 +38,7 @@ class NameController(Controller):
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
         state, cluster = context.state, changed.cluster
-        if not (state.names.registries or state.names.published):
+        if not (state.names.registries or state.names.published or _is_routed(state, changed)):
             return []
         if changed.kind is Kind.REGISTRY:
             return [ALL]
@@ -91,14 +92,29 @@ class AliasController(Controller):
         return Result(parts=parts, pause_s=GATHER_S)
 
 
+def _is_routed(state: ClusterState, changed: Parsed) -> bool:
+    view = state.instance(changed.cluster, changed.instance) if changed.instance else None
+    return view is not None and view.attributes.get(REACH) == ROUTED
+
+
 def _named_tasks(state: ClusterState) -> set[tuple[str, str]]:
-    return state.names.published.keys() | {
-        (cluster, task)
+    routed = {
+        (cluster, task.id)
         for cluster in state.cluster_names()
-        for view in state.services(cluster)
-        if registries_of(view.service)
-        for task in state.service_index(cluster, view.name)
+        for view in state.instances_with(cluster, REACH, ROUTED)
+        for task in state.live_tasks(cluster, view.id)
     }
+    return (
+        state.names.published.keys()
+        | routed
+        | {
+            (cluster, task)
+            for cluster in state.cluster_names()
+            for view in state.services(cluster)
+            if registries_of(view.service)
+            for task in state.service_index(cluster, view.name)
+        }
+    )
 
 
 def _of_task(state: ClusterState, cluster: str, task: str) -> Offer | None:
@@ -106,7 +122,7 @@ def _of_task(state: ClusterState, cluster: str, task: str) -> Offer | None:
     if state.is_set_aside(cluster, task):
         return None
     view = state.task(cluster, task)
-    wanted = endpoints_of(state, view)
+    wanted = endpoints_of(state, view) | members_of(state, view)
     present = {name: at.record for name, at in state.names.published.get((cluster, task), {}).items()}
     mutations: list[Put | Delete] = []
     reads: list[bytes] = []

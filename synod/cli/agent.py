@@ -189,9 +189,9 @@ def _introspection_address(text: str) -> str:
     "--task-subnet",
     default="",
     metavar="SUBNET",
-    help="Subnet for tasks in network mode awsvpc, such as 10.5.1.0/24, routable from every machine of"
-    " the cluster; 'off': tasks share this machine's address.  [default: a subnet local to this "
-    "machine]",
+    help="Subnet for tasks in network mode awsvpc and, with --dns, for projects' networks, such as"
+    " 10.5.1.0/24, routable from every machine of the cluster; 'auto': a free one; 'off': tasks share this"
+    " machine's address.  [default: a subnet local to this machine]",
 )
 @option(
     "--dns",

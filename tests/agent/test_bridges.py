@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import IPv4Address
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,6 @@ from agent.decide.model import LocalTask, Phase
 from agent.decide.subnets import SPARE
 from agent.docker import DockerRuntime
 from agent.docker.bridges import NETWORK, Bridges
-from agent.docker.spec import container_name
 from cluster.networks import NETWORKS_LABEL
 from cluster.records import PortMapping
 from tests.dockerd import Dockerd, dockerd
@@ -43,8 +43,8 @@ async def finds(on: Host, local: LocalTask, name: str) -> str:
         f"at=$(timeout 1 nslookup -type=a {name}. | sed -n '/^Name/,$s/^Address: //p');"
         ' test "$at" && until wget -qO- $at:8080; do :; done'
     )
-    inside = ("docker", "-H", f"unix://{on.api.socket}", "exec", container_name(local.id, "main"))
-    command = (*inside, "timeout", "20", "sh", "-c", asks)
+    inside = ("nsenter", "--net", "--mount", "--target", str((await on.found(local))["State"]["Pid"]))
+    command = ("timeout", "20", *inside, "/bin/sh", "-c", f"PATH=/bin; {asks}")
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     return done.stdout.decode().strip()
 
@@ -73,7 +73,9 @@ async def test_members_that_two_agents_start_at_once_find_each_other_and_no_othe
         assert await finds(on, db, "api") == app.id
         assert [await finds(on, stranger, name) for name in ("app", "proxy")] == [stranger.id, ""]
 
-        (binding,) = (await first.inspect(proxy.id, "main")).network_bindings
+        state = await first.inspect(proxy.id, "main")
+        assert any(IPv4Address(state.addresses[0]) in each.network for each in first.bridges.gateways())
+        (binding,) = state.network_bindings
         async with await trio.open_tcp_stream("127.0.0.1", binding.host_port) as stream:
             await stream.send_all(b"GET / HTTP/1.0\r\n\r\n")
             assert b"200 OK" in await stream.receive_some()

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from api.stream.actions import action
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.confinement import tenant_refusal
@@ -98,14 +99,8 @@ class World(VolumeWorld):
                 offers.change_settings(CLUSTER, name, settings, view.settings.revision, registration=at)
             )
 
-    def drain(self, name: str) -> None:
-        view = self.truth.instance(CLUSTER, name)
-        assert view and view.registration
-        at = view.registration
-        self.must(offers.set_instance_status(CLUSTER, name, at.record, at.revision, InstanceStatus.DRAINING))
-
     def live(self) -> list[str]:
-        return [view.instance for view in self.truth.tasks(CLUSTER) if not view.stopped]
+        return [view.instance for view in self.truth.tasks(CLUSTER) if view.task.desired_status == "RUNNING"]
 
 
 @pytest.mark.parametrize(("reaches", "used"), [((ROUTED,) * 3, "abc"), (("e", "e", ""), "ab")])
@@ -140,9 +135,12 @@ def test_networks_that_a_service_joins_stay_together_and_move_together(seed: int
         world.serve(member(label, name), count, name=name)
     world.run_until(lambda: len(world.live()) == 4, 120)
     (first,) = world.used()
-    world.drain(first)
+    world.set_status(first, InstanceStatus.DRAINING)
     world.run_until(lambda: first not in world.live(), 600)
-    assert len(set(world.live())) == 1
+    (second,) = set(world.live())
+    world.disconnect(second)
+    world.run_until(lambda: len(world.live()) == 4 and second not in world.live(), 1200)
+    assert set(world.live()) == set("abc") - {first, second}
 
 
 def test_members_go_where_the_volume_of_one_is_or_say_why_not() -> None:
@@ -153,7 +151,7 @@ def test_members_go_where_the_volume_of_one_is_or_say_why_not() -> None:
     world.serve(db, 0)
     world.register(web)
     assert {min(world.placing(web, seed)[0]) for seed in range(8)} == {"b"}
-    world.drain("b")
+    world.set_status("b", InstanceStatus.DRAINING)
     plan = place(world.truth, Request(cluster=CLUSTER, need=need_of(web)), random.Random(0))
     assert "cannot reach network n, which is with volume" in plan.why and "--task-subnet" in plan.why
 
@@ -163,3 +161,4 @@ def test_a_daemon_runs_in_the_largest_reach() -> None:
     world.serve(member("n=web"), 0, daemon=True)
     world.run_until(lambda: len(world.live()) == 2 and world.says("cannot reach network n"), 120)
     assert world.used() == {"b", "c"}
+    assert "NETWORK" in [(action(event) or {}).get("reason") for event in world.events()]

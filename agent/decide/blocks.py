@@ -1,0 +1,55 @@
+"""Containers' networks on machines that route to each other. PURE.
+
+There a container has one address, in a *block*: a part of its machine's task subnet for all containers with
+the same set of networks. So a packet's or a query's source says which networks it comes from, whichever of
+them it is meant for, and the firewall needs a rule for each pair of blocks, not of containers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+
+from cluster.state.names import NameTable
+
+BITS = 26
+"""61 containers."""
+
+Pair = tuple[IPv4Network, IPv4Network]
+"""A block that may open connections, and one of this machine that takes them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    subnet: IPv4Network
+    networks: frozenset[str]
+    has_resolvers: bool = False
+    """Its containers name ``dnsServers``, which answer for all other names."""
+
+
+def has_room(subnet: str) -> bool:
+    """Say whether a task subnet has blocks. Its first part is the gateway's."""
+    return bool(subnet) and IPv4Network(subnet).prefixlen < BITS
+
+
+def free_block(subnet: IPv4Network, used: Collection[IPv4Address]) -> IPv4Network | None:
+    """Return the last block without any of these addresses; None if there is none."""
+    taken = {_block_of(each) for each in (subnet[1], *used)}
+    return next((it for it in reversed(list(subnet.subnets(new_prefix=BITS))) if it not in taken), None)
+
+
+def admitted(own: Iterable[Block], names: NameTable, cluster: str) -> frozenset[Pair]:
+    """Return who may connect to this machine's blocks: the blocks, anywhere, with a network in common."""
+    own = list(own)
+    pairs = {
+        (other.subnet, block.subnet) for block in own for other in own if other.networks & block.networks
+    }
+    for block in own:
+        members = (it for network in block.networks for it in names.members(cluster, network))
+        pairs.update((_block_of(IPv4Address(it.address)), block.subnet) for it in members if it.address)
+    return frozenset(pairs)
+
+
+def _block_of(address: IPv4Address) -> IPv4Network:
+    return IPv4Network((address, BITS), strict=False)

@@ -1,0 +1,111 @@
+"""The engine's networks on a machine that routes to the others' tasks: one for each block.
+
+See ``agent.decide.blocks``. Containers have no aliases here, since the engine would answer with the replicas
+on this machine alone. It passes their queries on to the agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.decide.blocks import Block, admitted
+from agent.decide.volumes import Unfit
+from agent.docker.api import DockerApi
+from agent.docker.bridges import CLUSTER, NETWORK, OPTION, Bridges, Provided, digest, gateway_of, ipam
+from agent.docker.spec import INSTANCE, LABEL
+from agent.net.network import TaskNetwork
+from cluster.networks import ROUTED, names_in
+from cluster.state.names import NameTable
+
+HAS_RESOLVERS = LABEL + "has-resolvers"
+RETRY_S = 1.0
+GUARDS_SINCE = 28
+"""From this version on, the engine drops what other machines send to its containers, unless told."""
+
+
+class RoutedBridges(Bridges):
+    """The blocks of one agent. ``version``: the engine's."""
+
+    def __init__(
+        self, api: DockerApi, cluster: str, instance: str, network: TaskNetwork, version: str
+    ) -> None:
+        super().__init__(api, cluster, instance)
+        self.resolver = ""
+        """Where containers reach the agent's DNS server."""
+        self._instance = instance
+        self._network = network
+        major = version.partition(".")[0]
+        self._options = {OPTION + "enable_ip_masquerade": "false"}  # the agent does, but not to other tasks
+        if major.isdecimal() and int(major) >= GUARDS_SINCE:
+            self._options[OPTION + "gateway_mode_ipv4"] = "nat-unprotected"
+        self._blocks: list[Block] | None = None
+        """None until the engine was asked."""
+        self._changed = trio.Event()
+
+    @property
+    def reach(self) -> str:
+        return ROUTED
+
+    def blocks(self) -> Iterable[Block]:
+        return self._blocks or ()
+
+    def wake(self) -> None:
+        """Have ``guard`` look again."""
+        self._changed.set()
+
+    async def guard(self, names: Callable[[], NameTable | None], log: FilteringBoundLogger) -> None:
+        """Keep the firewall in line with the blocks and with the members elsewhere, until cancelled."""
+        while True:
+            self._changed = trio.Event()
+            try:
+                if self._blocks is not None and (known := names()) is not None:
+                    await self._network.admit(admitted(self._blocks, known, self._cluster))
+            except OSError as error:
+                log.error("machine.refused", action="firewall", reason=str(error))
+                await trio.sleep(RETRY_S)
+            else:
+                await self._changed.wait()
+
+    async def configured(self, config: dict[str, Any]) -> dict[str, Any]:
+        if not names_in(config["Labels"]):
+            return config
+        if not self.resolver:
+            raise Unfit("its networks need the agent's DNS server: see dns.not_for_containers in the log")
+        servers = list(dict.fromkeys((self.resolver, *config["HostConfig"]["Dns"])))
+        return await super().configured({**config, "HostConfig": {**config["HostConfig"], "Dns": servers}})
+
+    def _know(self, networks: dict[str, dict[str, Any]]) -> None:
+        super()._know(networks)
+        self._blocks = [
+            Block(gateway.network, frozenset(labels[NETWORK].split(",")), bool(labels.get(HAS_RESOLVERS)))
+            for each in networks.values()
+            if (labels := each["Labels"]).get(INSTANCE) == self._instance and (gateway := gateway_of(each))
+        ]
+        self.wake()
+
+    async def _provide_all(self, names: Mapping[str, Sequence[str]], host: Mapping[str, Any]) -> Provided:
+        networks, has_resolvers = ",".join(names), "yes" if len(host.get("Dns") or ()) > 1 else ""
+        name = (
+            f"synod-{min(names)[:40]}-{digest(self._instance, self._network.subnet, networks, has_resolvers)}"
+        )
+        labels = {CLUSTER: self._cluster, INSTANCE: self._instance, NETWORK: networks}
+        async with self._lock:
+            if self._blocks is None:  # the firewall must not forget the others
+                self._know(await self._list())
+            while (found := await self._api.network(name)) is None:
+                await self._create(name, {**labels, HAS_RESOLVERS: has_resolvers})
+            return [(self._use(found), ())]
+
+    async def _create(self, name: str, labels: Mapping[str, str]) -> None:
+        async with self._network.new_block() as free:
+            if free is None:
+                raise Unfit(
+                    f"network {labels[NETWORK]}: task subnet {self._network.subnet} has no free block"
+                )
+            options = {**self._options, OPTION + "name": free[1]}
+            body = {"Name": name, "Labels": labels, "Options": options, "IPAM": ipam(free[0])}
+            await self._api.create_network(body)

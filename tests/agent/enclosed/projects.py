@@ -1,0 +1,189 @@
+"""Two machines with a Docker engine each: the members of a network find and reach each other, and no others.
+
+The engines keep their usual firewall rules, and forward nothing else.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from ipaddress import IPv4Address
+from pathlib import Path
+
+import psutil
+import pytest
+import trio
+
+from agent.decide.subnets import OF_AUTO
+from agent.docker.api import DockerApi
+from agent.net.network import NOTE
+from cluster import offers
+from cluster.feed import ClusterFeed, follow
+from cluster.networks import NETWORKS_LABEL, REACH, ROUTED
+from cluster.ops import stop_task
+from cluster.records import ContainerStatus, PortMapping
+from journal.client import Journal, connect
+from tests.agent.enclosed.conftest import run
+from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place
+from tests.dockerd import dockerd
+from tests.names.world import BEYOND, Beyond
+
+SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
+LOOKS_UP = "nslookup -type=a {}. | sed -n '/^Name/,$s/^Address: //p' | sort"
+
+
+class Engines(Machines):
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.sockets: dict[int, Path] = {}
+
+    def start_worker(self, number: int) -> None:
+        docker = ("--docker-socket", str(self.sockets[number]), "--pull", "prefer-cached")
+        self.start_agent(number, "auto", "--runtime", "docker,process", *docker, "--dns-upstream", LAN)
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
+    machines = Engines(tmp_path_factory.mktemp("projects"))
+    machines.start("node", *SYNOD, *machines.commands["node 1"][0], "--election-timeout-ms", "300")
+    with ExitStack() as stack:
+        try:
+            for number in (1, 2):
+                machines.add(number)
+                run("ip", "-n", f"sytnm{number}", "link", "add", "engine", "up", "type", "bridge")
+                run("ip", "-n", f"sytnm{number}", "addr", "add", "172.30.0.1/24", "dev", "engine")
+                run(*machines.inside(number), "iptables", "-P", "FORWARD", "DROP")
+                usual = ("--iptables=true", "--ip-masq=true")
+                engine = stack.enter_context(dockerd(machines.inside(number), "engine", usual))
+                machines.sockets[number] = engine.socket
+                if number == 1:
+                    machines.start_worker(number)
+            own = ("--identity", str(machines.folder / "scheduler"))
+            machines.start("scheduler", *SYNOD, *machines.commands["scheduler"][0], *own)
+            yield machines
+        finally:
+            for process in reversed(machines.processes.values()):
+                process.terminate()
+                process.wait()
+
+
+class Project:
+    """Tasks by a name of the test's."""
+
+    def __init__(self, machines: Engines, journal: Journal, feed: ClusterFeed) -> None:
+        self.machines, self.journal, self.feed = machines, journal, feed
+        self.tasks: dict[str, str] = {}
+        self.pids: dict[str, int] = {}
+        self._starting: dict[str, int] = {}
+
+    async def place(self, name: str, machine: int, label: str, **fields) -> None:
+        definition = defined(name, SERVES, "bridge")
+        main = replace(definition.container_definitions[0], docker_labels={NETWORKS_LABEL: label}, **fields)
+        definition = replace(definition, container_definitions=(main,))
+        await self.feed.reached(await self.journal.offer(offers.register_task_definition(definition)))
+        self.tasks[name] = await place(self.journal, self.feed, definition, machine)
+        self._starting[name] = machine
+
+    async def run(self) -> None:
+        """Wait until all that were placed run."""
+        while self._starting:
+            name, machine = self._starting.popitem()
+            while not (container := self.container(name)) or container.last_status == "PENDING":
+                await self.feed.step()
+            assert container.runtime_id and not container.reason, container
+            async with DockerApi(self.machines.sockets[machine]) as api:
+                self.pids[name] = (await api.inspect(container.runtime_id) or {})["State"]["Pid"]
+
+    def container(self, name: str) -> ContainerStatus | None:
+        view = self.feed.state.task(CLUSTER, self.tasks[name])
+        return view.status.containers[0] if view and view.status else None
+
+    def address(self, name: str) -> str:
+        container = self.container(name)
+        assert container and container.address
+        return container.address
+
+    async def says(self, name: str, script: str) -> list[str]:
+        inside = ("nsenter", "--net", "--mount", "--target", str(self.pids[name]))
+        command = (*inside, "/bin/sh", "-c", f"PATH=/bin; {script}")
+        done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+        return done.stdout.decode().split()
+
+    async def finds(self, name: str, other: str) -> list[str]:
+        return await self.says(name, LOOKS_UP.format(other))
+
+    async def reaches(self, name: str, other: str, patience_s: int = 20) -> bool:
+        asks = (
+            f"timeout {patience_s} sh -c 'until timeout 1 wget -qO- {self.address(other)}:8080; do :; done'"
+        )
+        return await self.says(name, asks) == [self.tasks[other]]
+
+    async def cannot_reach(self, name: str, other: str) -> None:
+        assert not await self.reaches(name, other, 1), (name, other)
+
+
+async def test_members_find_and_reach_each_other_across_machines(machines: Engines, nursery) -> None:
+    await nursery.start(Beyond().serve, LAN, 53)
+    async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
+        with trio.fail_after(4 * DEADLINE_S):
+            # As if both had chosen the same subnet at once.
+            await feed.until(lambda state: state.instance_count(CLUSTER) == 1)
+            (machines.folder / "agent-2").mkdir()
+            shutil.copy(machines.folder / "agent-1" / NOTE, machines.folder / "agent-2")
+            machines.start_worker(2)
+            await feed.until(lambda state: len(state.instances_with(CLUSTER, REACH, ROUTED)) == 2)
+            subnets = {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
+            it = Project(machines, journal, feed)
+            await it.place("proxy", 1, "front=proxy", port_mappings=(PortMapping(container_port=8080),))
+            await it.place("app1", 1, "front=app;back=api")
+            await it.place("app2", 2, "front=app,WWW;back=api")
+            await it.place("stranger", 2, "other=app", dns_servers=(LAN,))
+            await it.place("db", 2, "back=db")
+            await it.run()
+            assert IPv4Address(it.address("db")) in OF_AUTO.within
+
+            # At once, with the replicas of all machines, and only in the asker's networks.
+            assert await it.finds("app1", "db") == [it.address("db")]
+            while await it.finds("proxy", "app") != sorted(map(it.address, ("app1", "app2"))):
+                pass  # a look-up does not wait for a second replica
+            assert await it.finds("proxy", "www") == [it.address("app2")]
+            assert await it.finds("stranger", "app") == [it.address("stranger")]
+            for name, other in (("proxy", "db"), ("proxy", "api"), ("stranger", "proxy")):
+                assert not await it.finds(name, other)
+            for name in ("proxy", "stranger"):  # by the agent, and by the container's own resolver
+                assert await it.finds(name, "www.example") == [BEYOND]
+            for name, other in (("proxy", "app1"), ("proxy", "app2"), ("app1", "db"), ("db", "app1")):
+                assert await it.reaches(name, other), (name, other)
+            async with trio.open_nursery() as tries:
+                for pair in (("proxy", "db"), ("stranger", "db"), ("stranger", "app1"), ("app1", "stranger")):
+                    tries.start_soon(it.cannot_reach, *pair)
+
+            # A published port is open to all, and a member is told of itself.
+            (binding,) = (it.container("proxy") or ContainerStatus).network_bindings
+            published = f"wget -qO- 10.77.0.1:{binding.host_port}"
+            assert await it.says("stranger", published) == [it.tasks["proxy"]]
+            uri = psutil.Process(it.pids["db"]).environ()["ECS_CONTAINER_METADATA_URI_V4"]
+            told = await it.says("db", f"wget -qO- {uri}")
+            assert json.loads("".join(told))["Networks"][0]["IPv4Addresses"] == [it.address("db")]
+
+            # Connections need no agent; one that comes back has its subnet, and its names follow.
+            machines.processes["agent-1"].kill()
+            machines.processes["agent-1"].wait()
+            assert await it.reaches("app1", "db")
+            machines.start_worker(1)
+            old = feed.state.task(CLUSTER, it.tasks["db"])
+            assert old is not None
+            await stop_task(journal, old, now=0)
+            await feed.until(lambda state: (CLUSTER, old.id) not in state.names.published)
+            await it.place("db2", 1, "back=db")
+            await it.run()
+            assert await it.finds("app2", "db") == [it.address("db2")]
+            while await it.finds("app1", "db") != [it.address("db2")]:
+                pass  # its agent may not have heard the journal yet
+            assert await it.reaches("app2", "db2") and await it.reaches("app2", "proxy")
+            assert subnets == {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
+    assert machines.said("agent-2").count("agent.started") == 2
+    assert "network.repaired" not in machines.said("agent-1") + machines.said("agent-2")
