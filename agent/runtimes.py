@@ -135,8 +135,8 @@ async def _bridges(
     options: AgentOptions, instance: str, network: TaskNetwork | None, api: DockerApi, info: Mapping[str, Any]
 ) -> Bridges:
     """Return what provides containers' networks: across machines, if this one has all that it takes."""
-    can_route = network is not None and has_room(network.subnet) and options.dns != OFF
-    if not (network and can_route and await trio.to_thread.run_sync(own_address, options.endpoints)):
+    address = await trio.to_thread.run_sync(own_address, options.endpoints) if network else ""
+    if network is None or not (has_room(network.subnet) and options.dns != OFF and address):
         return Bridges(api, options.cluster, engine_id(info))
     try:
         await network.open_blocks()

@@ -62,6 +62,8 @@ class Need:
     networks: frozenset[str] = frozenset()
     """It must reach their other members."""
     daemon: bool = False
+    lost: frozenset[str] = frozenset()
+    """Instances whose services' tasks are being replaced: its networks do not stay with those."""
 
 
 def need_of(
@@ -182,7 +184,9 @@ class Judge:
         """Return where the need's networks are, if it has any."""
         if cluster not in self._reaches:
             need = self.need
-            self._reaches[cluster] = Reach(self.state, cluster, need.networks, self._first, need.daemon)
+            self._reaches[cluster] = Reach(
+                self.state, cluster, need.networks, self._first, daemon=need.daemon, lost=need.lost
+            )
         return self._reaches[cluster]
 
     def volume_conditions(self, cluster: str, instance: str) -> tuple[Offer, ...]:

@@ -37,7 +37,7 @@ class Reach:
     """Where a task of these networks may go, at one revision.
 
     ``first``: the instance that an earlier task of the same plan got. ``daemon``: each instance is judged
-    alone, so without members the largest reach is taken.
+    alone, so without members the largest reach is taken. ``lost``: see ``Need``.
     """
 
     def __init__(
@@ -45,8 +45,10 @@ class Reach:
         state: ClusterState,
         cluster: str,
         networks: frozenset[str],
-        first: str = "",
-        daemon: bool = False,
+        first: str,
+        *,
+        daemon: bool,
+        lost: frozenset[str],
     ) -> None:
         self._state, self._cluster, self._at = state, cluster, state.revision
         self._network = min(networks)
@@ -58,7 +60,7 @@ class Reach:
         """By reach. With several, the members are apart already."""
         if not self._has_choice:
             return
-        for anchor in self._find(networks):
+        for anchor in self._find(networks, lost):
             self._anchors.setdefault(self._reaches[anchor.instance], anchor)
         if daemon:
             first = min(self._reaches, key=lambda it: (-sizes[self._reaches[it]], it))
@@ -88,16 +90,16 @@ class Reach:
             return (Offer(mutations=(), reads=reads, at=self._at),)
         return (exclusively(self._cluster, GUARD, at=self._at),)
 
-    def _find(self, networks: frozenset[str]) -> Iterator[Anchor]:
+    def _find(self, networks: frozenset[str], lost: frozenset[str]) -> Iterator[Anchor]:
         state, cluster = self._state, self._cluster
         networks, services = _linked(state, cluster, networks)
         known: dict[str, bool] = {}
         for instance in self._reaches:
             host = state.instance(cluster, instance)
-            is_draining = host is not None and host.status is InstanceStatus.DRAINING
+            is_left = instance in lost or (host is not None and host.status is InstanceStatus.DRAINING)
             for view in state.live_tasks(cluster, instance):
                 task, name = view.task, view.task.task_definition
-                if task.desired_status is DesiredStatus.STOPPED or (is_draining and task.service):
+                if task.desired_status is DesiredStatus.STOPPED or (is_left and task.service):
                     continue  # it is on its way out
                 if name not in known:
                     known[name] = not networks.isdisjoint(_networks(state, name))

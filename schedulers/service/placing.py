@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from cluster.feasible import Judge, Need, need_of, over_quota
 from cluster.query import QueryInvalid
@@ -41,15 +41,17 @@ def choose(
     rng: random.Random,
     leaving: Mapping[str, int],
     now: float,
+    lost: frozenset[str] = frozenset(),
 ) -> Chosen:
     """Choose instances for ``count`` more tasks of a service, as far as there is room.
 
     A service that names no strategy is spread over zones, as ECS does, and within a zone over instances.
     ``leaving`` counts its tasks that are about to go, by instance: what stays is to be even.
+    ``lost``: see ``Need``.
     """
     request = Request(
         cluster=cluster,
-        need=_need(service, definition),
+        need=replace(_need(service, definition), lost=lost),
         count=count,
         strategy=service.placement_strategy or SPREAD,
         leaving=leaving,

@@ -426,7 +426,8 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
     count = min(count, making.batch - len(making.starts))
     asked = making.cluster, making.service, definition
     state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
-    chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now)
+    lost = frozenset(view.instance for view in making.tasks.lost)
+    chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost)
     for instance in chosen.instances:
         if _awaits_first_task(making, deployment, definition, instance):
             break
