@@ -2,6 +2,7 @@
 
 * ``main``: the program. ``runtimes`` sets up the runtimes that its ``options`` name.
 * ``directories``: the checkpoints, outputs and inputs of jobs' tasks.
+* ``images``: the images that `synod apply` builds.
 * ``executors``: the API for Mesos executors, and the tasks inside them.
 * ``client``: what calls an agent, for logs, commands in containers and volumes.
 * ``dns``: the DNS server. ``serve``: the other listeners, for tasks, this machine and the cluster.

@@ -39,6 +39,8 @@ from agent.host.attributes import ZONE, machine_attributes
 from agent.host.confine import prepare, prepare_for_tenants
 from agent.host.folder import AgentFolder, FolderError
 from agent.host.size import Size, measure
+from agent.images.start import Fetcher, keep_images
+from agent.images.store import ImageStore
 from agent.logs.copies import Copies
 from agent.logs.engine import of_engine
 from agent.logs.keeper import LogKeeper
@@ -79,6 +81,7 @@ from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
 from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES, OPTIONS, PROBES
+from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
@@ -203,7 +206,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         known = (
             opened.attributes | prepare(folder, options.confinement, log) | prepare_for_tenants(folder, log)
         )
-        known |= sandbox.attributes(folder.path)
+        known |= sandbox.attributes(folder.path) | ({KEEPS_IMAGES: ""} if has_docker else {})
         known |= executor_attributes(is_docker=only_docker)
         sockets, address = await listen_for_logs(options.logs_listen, options.endpoints, log)
         registration = replace(
@@ -327,6 +330,10 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             volumes,
         )
         directories = await keep_directories(options, folder, agent, port, journal, access, nursery, log)
+        if engine is not None and opened.docker is not None:
+            store_of_images = ImageStore(engine, folder.path)
+            fetcher = Fetcher(store_of_images, journal, options.cluster, agent.instance, access, log)
+            keep_images(fetcher, opened.docker.pulls, port, nursery)
         agent.leaving = partial(_leave, directories, volumes, keeper)
         nursery.start_soon(port.serve, sockets, journal)
         _show(agent, watched, options)

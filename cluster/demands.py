@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazards_of
+from cluster.images import KEEPS_IMAGES, is_built
 from cluster.networks import REACH
 from cluster.records import TaskDefinition, TaskOverride
 from cluster.records.container_options import OPTIONS_LABEL
@@ -66,6 +67,9 @@ MESOS_SANDBOXES = Demand(
     "synod.mesos-sandboxes", None, reason="cannot provide a Mesos sandbox: its agent is too old"
 )
 NETWORKS = Demand(REACH, None, reason="cannot provide networks: it has no Docker, or its agent is too old")
+BUILT_IMAGES = Demand(
+    KEEPS_IMAGES, None, reason="cannot fetch a built image: its agent has no Docker, or is too old"
+)
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
 OPTIONS = Demand(
@@ -183,6 +187,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield MESOS_SANDBOXES
     if any(it.health_check and not it.health_check.is_of_ecs for it in definition.container_definitions):
         yield PROBES
+    if any(is_built(it.image) for it in definition.container_definitions):
+        yield BUILT_IMAGES
     if definition.networks:
         yield NETWORKS
     if any(OPTIONS_LABEL in it.docker_labels for it in definition.container_definitions):

@@ -76,11 +76,11 @@ class VolumeClient:
 
         async def export(send: Send) -> None:
             async with self._open(source, Operation.EXPORT, name, revision) as channel:
-                await _output(channel, send)
+                await read_output(channel, send)
 
         async def import_(receive: Receive) -> None:
             async with self._open(target, Operation.IMPORT, name, revision, labels) as channel:
-                await _upload(channel, receive)
+                await upload(channel, receive)
 
         await piped(export, import_)
 
@@ -93,7 +93,7 @@ class VolumeClient:
                 raise VolumeError(f"its response is over {ANSWER_BYTES_MAX} bytes")
 
         async with self._open(instance, operation, name, revision) as channel:
-            await _output(channel, keep)
+            await read_output(channel, keep)
         return json.loads(answer or b"null")
 
     @asynccontextmanager
@@ -122,7 +122,7 @@ class VolumeClient:
             await trio.aclose_forcefully(stream)
 
 
-async def _output(channel: Channel, send: Send | None) -> None:
+async def read_output(channel: Channel, send: Send | None) -> None:
     """Pass on what an agent sends until it has succeeded. Raises ``VolumeError`` if it has not."""
     while (frame := await channel.receive()).kind is not Kind.EXIT:
         if frame.kind is Kind.FAILED:
@@ -131,7 +131,7 @@ async def _output(channel: Channel, send: Send | None) -> None:
             await send(frame.data)
 
 
-async def _upload(channel: Channel, receive: Receive) -> None:
+async def upload(channel: Channel, receive: Receive) -> None:
     """Send a stream, and listen meanwhile: the agent may fail before its end."""
 
     async def send() -> None:
@@ -142,6 +142,6 @@ async def _upload(channel: Channel, receive: Receive) -> None:
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(send)
-            await _output(channel, None)
+            await read_output(channel, None)
     except ExceptionGroup as group:
         raise leaves(group)[0] from None

@@ -162,6 +162,24 @@ class DockerApi(trio.abc.AsyncResource):
         if errors:
             raise DockerRefused(500, errors[0])
 
+    async def tag_image(self, image: str, name: str, tag: str) -> None:
+        await self._send("POST", f"/images/{image}/tag", params={"repo": name, "tag": tag})
+
+    async def save_image(self, name: str, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Send an image as `docker save` does."""
+        plain = {"Accept-Encoding": "identity"}
+        async with self._stream("GET", "/images/get", params={"names": name}, headers=plain) as response:
+            async for data in response.aiter_raw():
+                await send(data)
+
+    async def load_image(self, tar: AsyncIterable[bytes]) -> None:
+        """Add the images of what `docker save` wrote, with their names."""
+        errors: list[str | None] = []
+        async with self._stream("POST", "/images/load", content=tar, limit_s=UNPACK_S_MAX) as response:
+            await _json_lines(response, lambda line: errors.append(_error_in(line)))
+        if error := next(filter(None, errors), None):
+            raise DockerRefused(500, error)
+
     async def import_image(self, tar: bytes, name: str, tag: str) -> None:
         """Make an image of a tar of its files."""
         params = {"fromSrc": "-", "repo": name, "tag": tag}

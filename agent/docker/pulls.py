@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -24,6 +24,7 @@ from agent.docker.notes import Notes
 from agent.docker.spec import Image
 from agent.host.task_inputs import login_of
 from agent.supervisor import write_json
+from cluster.images import is_built
 from cluster.records import ContainerDefinition
 
 IMAGES_PULLED_MAX = 10_000
@@ -72,11 +73,18 @@ class Pulls:
         self._wall, self._log = wall, log
         self._queues = WeakValueDictionary[str, _Queue]()
         """By image, for as long as a container waits for it."""
+        self.fetch_built: Callable[[str], Awaitable[None]] | None = None
+        """Gets an image that `synod apply` has built from another agent, unless it is here."""
 
     async def provide(self, local: LocalTask, container: ContainerDefinition, held: AsyncExitStack) -> str:
         """Have the container's image here, by the pull behaviour, while ``held``; return what to create the
         container from. That is the digest if the task names one. Raises ``Failed``."""
         spec.check_fit(container)
+        if self.fetch_built is not None and is_built(container.image):
+            self._notes.write(local.id, container.name, pullStartedAt=self._wall(), isLocalImage=True)
+            await self.fetch_built(container.image)
+            self._notes.write(local.id, container.name, pullStoppedAt=self._wall())
+            return container.image
         tagged, digest = Image.parse(container.image), local.task.image_digests.get(container.name)
         image, asked_at = Image(tagged.name, digest) if digest else tagged, trio.current_time()
         queue, behaviour = self._queues.setdefault(str(image), _Queue()), self._behaviour

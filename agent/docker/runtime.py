@@ -96,7 +96,7 @@ class DockerRuntime:
         self._events = Events(
             api, instance, self.pauses, on_trouble=lambda why: self.on_trouble(why), wall=wall, log=log
         )
-        self._pulls = Pulls(
+        self.pulls = Pulls(
             api,
             self._folder,
             self._notes,
@@ -127,7 +127,7 @@ class DockerRuntime:
             api=api,
             folder=self._folder,
             notes=self._notes,
-            pulls=self._pulls,
+            pulls=self.pulls,
             creator=creator,
             pauses=self.pauses,
             sandboxes=self.sandboxes,

@@ -97,6 +97,24 @@ class Channel:
             raise VolumeError(f"protocol error: {error}") from None
         return self._ready.popleft()
 
+    async def read_input(self, send: Send) -> None:
+        """Pass on what the caller uploads, up to its end."""
+        while True:
+            with trio.move_on_after(STALL_S_MAX) as scope:
+                frame = await self.receive()
+            if scope.cancelled_caught:
+                raise VolumeError(f"no data came for {STALL_S_MAX:g} s")
+            if not frame.data:
+                return
+            await send(frame.data)
+
+    async def fail(self, error: Exception) -> None:
+        """Tell the caller why its request has failed."""
+        with suppress(VolumeError), trio.move_on_after(LINGER_S):
+            await self.send_frames(Frame(Kind.FAILED, str(error).encode(errors="replace")[:DATA_MAX]))
+            while True:  # closing with unread input would reset the connection, and lose the reason
+                await self.receive()
+
 
 @dataclass
 class VolumeServer:
@@ -137,10 +155,7 @@ class VolumeServer:
             await channel.send_frames(numbered(Kind.EXIT, 0))
         except (VolumeError, JournalError) as error:
             self.log.warning("volume.failed", volume=asked.name, did=str(asked.operation), reason=str(error))
-            with suppress(VolumeError), trio.move_on_after(LINGER_S):
-                await channel.send_frames(Frame(Kind.FAILED, str(error).encode(errors="replace")[:DATA_MAX]))
-                while True:  # closing with unread input would reset the connection, and lose the reason
-                    await channel.receive()
+            await channel.fail(error)
 
     async def _do(self, asked: VolumeRequest, channel: Channel) -> Any:
         keeper, name = self.keeper, asked.name
@@ -175,7 +190,7 @@ class VolumeServer:
             await keeper.mark(name)
             await keeper.report()
             await keeper.store.create(name, DockerVolume(labels=asked.labels))
-            await self._fill(name, channel)
+            await piped(channel.read_input, partial(keeper.store.fill, name))
 
     async def _inspect(self, name: str) -> dict[str, Any]:
         inventory, found = await self.keeper.report(), await self.keeper.find(name)
@@ -192,16 +207,3 @@ class VolumeServer:
             return about
         users = await self.keeper.store.users(name)
         return {**about, "id": found.id, "labels": found.labels, "portable": found.portable, "users": users}
-
-    async def _fill(self, name: str, channel: Channel) -> None:
-        async def from_caller(send: Send) -> None:
-            while True:
-                with trio.move_on_after(STALL_S_MAX) as scope:
-                    frame = await channel.receive()
-                if scope.cancelled_caught:
-                    raise VolumeError(f"no data came for {STALL_S_MAX:g} s")
-                if not frame.data:
-                    return
-                await send(frame.data)
-
-        await piped(from_caller, partial(self.keeper.store.fill, name))

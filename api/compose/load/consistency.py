@@ -90,6 +90,11 @@ def _check_service(service: Mapping[str, Any], where: str) -> None:
         raise Unfit(f"{where}.build.platforms: it lacks the service's platform, {said(service['platform'])}")
     if "network_mode" in service and "networks" in service:
         raise Unfit(f"{where}: network_mode and networks exclude each other")
+    targets = {mount["target"] for mount in service.get("volumes", ())}
+    for line in service.get("tmpfs", ()):
+        if (target := line.partition(":")[0]) in targets:
+            raise Unfit(f"{where}.tmpfs: {said(target)} is mounted twice")
+        targets.add(target)
     for key, path in _SAME.items():
         other = _at(service, path)
         if key in service and other is not None and other != service[key]:

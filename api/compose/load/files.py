@@ -52,11 +52,14 @@ class Files:
             with naming(file):
                 self._reading.count_file("the file")
                 document = self._read(value, self._folder)
+                included: dict[str, Any] = {}
                 for index, entry in enumerate(untagged(document.pop("include", None)) or ()):
-                    whole = self._with_included(whole, entry, f"include[{index}]")
+                    included = self._with_included(included, entry, f"include[{index}]")
                 if "services" in document:
-                    document["services"] = self._all_extended(document["services"])
-                whole = untagged(_over(whole, document))
+                    document["services"] = self._all_extended(
+                        document["services"], included.get("services", {})
+                    )
+                whole = untagged(_over(_over(whole, included), document))
         for service in whole.get("services", {}).values():
             if service and "build" in service:
                 service["build"].setdefault("context", self._folder)
@@ -71,10 +74,11 @@ class Files:
 
     # -- extends ----------------------------------------------------------------------
 
-    def _all_extended(self, services: Any) -> Any:
+    def _all_extended(self, services: Any, included: Mapping[str, Any]) -> Any:
         if isinstance(services, Tagged):
-            return Tagged(services.tag, services.value and self._all_extended(services.value))
-        return {name: self._extended(services[name], services, (("", name),)) for name in services}
+            return Tagged(services.tag, services.value and self._all_extended(services.value, included))
+        known = _over({"services": included}, {"services": services})["services"]
+        return {name: self._extended(services[name], known, (("", name),)) for name in services}
 
     def _extended(self, service: Any, services: Mapping[str, Any], chain: tuple[tuple[str, str], ...]) -> Any:
         """Return a service over the one that it extends. ``chain``: the files and services that led to it."""

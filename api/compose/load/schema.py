@@ -36,6 +36,10 @@ def _pull_policy(value: Any, place: Place) -> str:
     return policy
 
 
+def _duration_unless_zero(value: Any, place: Place) -> str:
+    return "" if (duration := values.duration(value, place)) == "0s" else duration
+
+
 def _ulimit(value: Any, place: Place) -> Any:
     if not isinstance(value, dict):
         return values.integer(value, place)
@@ -147,7 +151,7 @@ _BUILD = Fields(
 )
 
 _UPDATE = Fields(
-    _each("delay monitor", DURATION)
+    _each("delay monitor", Value(_duration_unless_zero))
     | {
         "parallelism": COUNT,
         "failure_action": STRING,

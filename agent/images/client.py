@@ -1,0 +1,76 @@
+"""Asks an agent for a built image, or gives it one (``agent.images.serve``)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import trio
+
+from agent.client.reach import AgentAway, connect
+from agent.client.sessions import upgraded
+from agent.client.volumes import read_output, upload
+from agent.images.archive import ImageError
+from agent.images.serve import PATH, ImageRequest, Operation
+from agent.sessions.command import CannotRun
+from agent.sessions.frames import FROM_AGENT, Kind
+from agent.volumes.serve import Channel
+from agent.volumes.store import Receive, Send, VolumeError
+from journal.security.access import Access
+
+ANSWER_S_MAX = 40.0
+SILENT_S_MAX = 600.0
+"""An engine packs a whole image before it sends any of it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keeper:
+    """An agent that keeps images. ``access``: as whom to ask. Methods raise ``ImageError``."""
+
+    access: Access | None
+    instance: str
+    address: str
+
+    async def has(self, image: str, *, renew: bool = False) -> bool:
+        """``renew``: it is to count as the latest of its service there."""
+        async with self._open(Operation.RENEW if renew else Operation.FIND, image, ANSWER_S_MAX) as (
+            channel,
+            _,
+        ):
+            frame = await channel.receive()
+            if frame.kind is Kind.FAILED:
+                raise VolumeError(frame.data.decode("utf-8", "replace"))
+        return frame.data == b"true"
+
+    async def download(self, image: str, send: Send) -> None:
+        async with self._open(Operation.EXPORT, image, SILENT_S_MAX) as (channel, timeout):
+
+            async def received(piece: bytes) -> None:
+                timeout.relative_deadline = SILENT_S_MAX
+                await send(piece)
+
+            await read_output(channel, received)
+
+    async def upload(self, image: str, receive: Receive) -> None:
+        async with self._open(Operation.IMPORT, image, float("inf")) as (channel, _):
+            await upload(channel, receive)
+
+    @asynccontextmanager
+    async def _open(
+        self, operation: Operation, image: str, limit_s: float
+    ) -> AsyncIterator[tuple[Channel, trio.CancelScope]]:
+        request = ImageRequest(operation=operation, instance=self.instance, image=image).pack()
+        peer = f"the agent of instance {self.instance}"
+        try:
+            stream = await connect(self.access, self.address, self.instance)
+            try:
+                with trio.fail_after(limit_s) as timeout:
+                    received = await upgraded(stream, request, peer, PATH, {"host": self.address})
+                    yield Channel(stream, FROM_AGENT, received), timeout
+            finally:
+                await trio.aclose_forcefully(stream)
+        except AgentAway as error:
+            raise ImageError(str(error)) from None
+        except (VolumeError, CannotRun, trio.TooSlowError) as error:
+            raise ImageError(f"{peer}: {str(error) or 'it does not answer'}") from None

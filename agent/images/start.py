@@ -1,0 +1,108 @@
+"""Connects this package to an agent, and fetches the built images that its tasks need."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from weakref import WeakValueDictionary
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from agent.docker.api import DockerError
+from agent.docker.failures import Failed
+from agent.docker.pulls import Pulls
+from agent.images.archive import ImageError
+from agent.images.client import Keeper
+from agent.images.serve import PATH, ImageServer
+from agent.images.store import ImageStore
+from agent.repeat import repeat
+from agent.serve.listener import Port
+from cluster import keys
+from cluster.codec import RecordInvalid
+from cluster.images import keepers
+from cluster.records import ContainerInstance
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.offers import prefix_range
+from journal.security.access import Access
+
+COLLECT_S = 600.0
+ASKED_AT_ONCE = 16
+
+
+@dataclass
+class Fetcher:
+    """Of one agent."""
+
+    store: ImageStore
+    journal: Journal
+    cluster: str
+    instance: str
+    access: Access | None
+    log: FilteringBoundLogger
+    _turns: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+
+    async def fetch(self, image: str) -> None:
+        """Have an image here. Raises ``Failed``, and ``DockerError`` if this machine's engine is away."""
+        async with self._turns.setdefault(image, trio.Lock()):
+            if await self.store.has(image):
+                return
+            failures: list[str] = []
+            try:
+                others = await self._others(image)
+            except JournalError as error:
+                raise Failed(f"CannotPullContainerError: the journal is unavailable: {error}") from None
+            while keeper := await _first_with(image, others, failures):
+                try:
+                    await self.store.add(image, partial(keeper.download, image))
+                except (ImageError, DockerError, OSError) as error:
+                    failures.insert(0, f"from instance {keeper.instance}: {error}")
+                else:
+                    self.log.info("image.fetched", image=image, source=keeper.instance)
+                    return
+        why = f" ({failures[0]})" if failures else ""
+        raise Failed(
+            f"CannotPullContainerError: no reachable agent has the built image {image}{why};"
+            " `synod apply` builds and sends it again"
+        )
+
+    async def _others(self, image: str) -> list[Keeper]:
+        prefix = keys.within(self.cluster, keys.Kind.INSTANCE)
+        instances = {}
+        for key, record in (await self.journal.scan(*prefix_range(prefix))).items:
+            with suppress(RecordInvalid):
+                instances[key.removeprefix(prefix).decode()] = ContainerInstance.unpack(record.value)
+        instances.pop(self.instance, None)
+        return [Keeper(self.access, *each) for each in keepers(image, instances.items())]
+
+
+async def _first_with(image: str, others: list[Keeper], failures: list[str]) -> Keeper | None:
+    """Return the first agent to answer that it has an image. Those that have answered leave ``others``."""
+    having: list[Keeper] = []
+    pending = iter(list(others))
+
+    async def ask() -> None:
+        for keeper in pending:
+            try:
+                if await keeper.has(image):
+                    having.append(keeper)
+                    nursery.cancel_scope.cancel()
+                    return
+            except ImageError as error:
+                failures.append(str(error))
+            others.remove(keeper)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(ASKED_AT_ONCE):
+            nursery.start_soon(ask)
+    return others.pop(others.index(having[0])) if having else None
+
+
+def keep_images(fetcher: Fetcher, pulls: Pulls, port: Port, nursery: trio.Nursery) -> None:
+    """Serve and collect built images in ``nursery``, and give them to the agent's tasks."""
+    server = ImageServer(fetcher.store, fetcher.instance, port.audit, secure=fetcher.access is not None)
+    port.routes[PATH], pulls.fetch_built = server.respond, fetcher.fetch
+    failed = partial(fetcher.log.warning, "images.not_collected")
+    nursery.start_soon(repeat, fetcher.store.collect, COLLECT_S, DockerError, failed)

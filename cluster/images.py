@@ -1,0 +1,67 @@
+"""Images that `synod apply` builds. No registry has them: agents keep them, and pass them on. PURE.
+
+The name of such an image is its content: a digest of its layers and of how it is run. So a build that changes
+nothing restarts nothing, and an agent can check what another one sends. The engine's own id would not do: it
+covers the time of the build, and differs between the engine's two kinds of store.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from cluster.records import ContainerInstance, InstanceStatus
+
+BUILT = "synod.invalid/"
+"""Before such an image's name. No registry can have that host (RFC 2606)."""
+KEEPS_IMAGES = "synod.built-images"
+"""The attribute of an instance whose agent keeps such images."""
+COPIES = 3
+"""How many machines get an image when it is built."""
+
+_NAME = re.compile(rf"{re.escape(BUILT)}[a-z0-9]+(?:-[a-z0-9]+)*:[0-9a-f]{{64}}")
+_NAME_CHARACTERS_MAX = 100
+_HOW_IT_RUNS = (
+    *("Cmd", "Entrypoint", "Env", "ExposedPorts", "Healthcheck", "Labels"),
+    *("Shell", "StopSignal", "User", "Volumes", "WorkingDir"),
+)
+
+
+def is_built(image: str) -> bool:
+    return len(image) < 256 and _NAME.fullmatch(image) is not None
+
+
+def content_digest(platform: str, layers: Sequence[str], config: Mapping[str, Any]) -> str:
+    """``platform``: as ``linux/amd64``. ``layers``: the digests of the uncompressed layers."""
+    how = {key: config[key] for key in _HOW_IT_RUNS if config.get(key)}
+    if "Healthcheck" in how:
+        how["Healthcheck"] = {key: value for key, value in how["Healthcheck"].items() if value}
+    return hashlib.sha256(json.dumps([platform, layers, how], sort_keys=True).encode()).hexdigest()
+
+
+def built_name(project: str, service: str, digest: str) -> str:
+    words = re.findall("[a-z0-9]+", f"{project}-{service}".lower()[:_NAME_CHARACTERS_MAX])
+    return f"{BUILT}{'-'.join(words)}:{digest}"
+
+
+def keepers(image: str, instances: Iterable[tuple[str, ContainerInstance]]) -> list[tuple[str, str]]:
+    """Return the id and the address of the instances that may have an image, the likeliest first.
+
+    Whoever builds sends it to the first, and whoever needs it asks them first. Those that are being drained
+    come last.
+    """
+
+    def rank(instance: tuple[str, ContainerInstance]) -> tuple[bool, bytes]:
+        name, record = instance
+        spread = hashlib.sha256(f"{image.partition(':')[0]} {name}".encode()).digest()
+        return record.status is not InstanceStatus.ACTIVE, spread
+
+    return [
+        (name, record.logs)
+        for name, record in sorted(instances, key=rank)
+        if record.logs and record.status is not InstanceStatus.INACTIVE
+        if any(attribute.name == KEEPS_IMAGES for attribute in record.attributes)
+    ]

@@ -1,0 +1,118 @@
+"""Built images without an engine: their names, who may have them, and what an archive may contain."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+import tarfile
+from contextlib import suppress
+
+import pytest
+
+from agent.images.archive import ImageError, checked
+from agent.images.serve import Operation, why_not
+from agent.images.store import BUILDS_KEPT, outdated
+from cluster.demands import BUILT_IMAGES, demands_of
+from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, keepers
+from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
+from journal.security.identity import Role
+
+CONFIG = {
+    "os": "linux",
+    "architecture": "amd64",
+    "rootfs": {"diff_ids": ["sha256:1"]},
+    "config": {"Cmd": ["a"]},
+}
+IMAGE = built_name("shop", "web", content_digest("linux/amd64", ["sha256:1"], {"Cmd": ["a"]}))
+ENTRY = {"Config": "c", "RepoTags": ["postgres:17"], "Layers": ["l"]}
+
+
+def archive(config=CONFIG, manifest=(ENTRY,)):
+    files = {"manifest.json": json.dumps(manifest), "c": json.dumps(config), "l": "layer", "index.json": "{}"}
+    file = io.BytesIO()
+    with tarfile.open(fileobj=file, mode="w") as tar:
+        for name, text in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(text)
+            tar.addfile(entry, io.BytesIO(text.encode()))
+    file.seek(0)
+    return file
+
+
+def test_the_engine_gets_one_image_under_one_name():
+    with tarfile.open(fileobj=io.BytesIO(b"".join(checked(archive(), IMAGE)))) as tar:
+        files = {entry.name: tar.extractfile(entry).read() for entry in tar}
+    assert json.loads(files.pop("manifest.json")) == [
+        {"Config": "config.json", "RepoTags": [IMAGE], "Layers": ["0.tar"]}
+    ]
+    assert files == {"config.json": json.dumps(CONFIG).encode(), "0.tar": b"layer"}
+
+
+@pytest.mark.parametrize(
+    ("changed", "error"),
+    [
+        ({"config": CONFIG | {"config": {"Cmd": ["b"]}}}, "does not match its name"),
+        ({"config": CONFIG | {"rootfs": {"diff_ids": ["sha256:2"]}}}, "does not match its name"),
+        ({"manifest": [ENTRY | {"Layers": ["l", "l"]}]}, "does not match its name"),
+        ({"manifest": [ENTRY | {"Layers": ["absent"]}]}, "invalid"),
+        ({"manifest": [ENTRY, ENTRY]}, "invalid"),
+        ({"config": []}, "invalid"),
+    ],
+)
+def test_another_content_is_refused_before_the_first_piece(changed, error):
+    with pytest.raises(ImageError, match=error):
+        next(checked(archive(**changed), IMAGE))
+
+
+def test_a_damaged_archive_is_passed_on_or_refused():
+    rng, whole = random.Random(31), archive().read()
+    for _ in range(1000):
+        data = bytearray(whole[: rng.choice([len(whole), rng.randrange(1, 4096)])])
+        data[rng.randrange(min(len(data), 4096))] = rng.randrange(256)
+        with suppress(ImageError):
+            assert b"postgres" not in b"".join(checked(io.BytesIO(data), IMAGE))
+
+
+def test_a_name_ignores_what_engines_write_differently():
+    verbose = {
+        "Cmd": ["a"],
+        "Env": None,
+        "User": "",
+        "Image": "sha256:parent",
+        "Healthcheck": {"Test": ["x"], "Retries": 0},
+    }
+    terse = {"Healthcheck": {"Test": ["x"]}, "Cmd": ["a"]}
+    assert content_digest("p", [], verbose) == content_digest("p", [], terse)
+    assert is_built(built_name("a__b", "-My.Web_" + "x" * 200, "0" * 64))
+    assert not any(map(is_built, ("postgres:17", IMAGE + "0", IMAGE.replace("shop", "../shop"))))
+
+
+def test_only_operators_add_images_and_agents_read_them():
+    allowed = {(role, each) for role in (*Role, None) for each in Operation if not why_not(role, each)}
+    assert allowed == {(Role.OPERATOR, each) for each in Operation} | {
+        (Role.AGENT, Operation.FIND),
+        (Role.AGENT, Operation.EXPORT),
+    }
+
+
+def test_the_latest_builds_of_each_service_stay_and_those_in_use():
+    tagged_at = {f"web:{n}": n for n in range(BUILDS_KEPT + 3)} | {"db:0": 0}
+    assert outdated(tagged_at, {"web:1"}) == ["web:2", "web:0"]
+
+
+def test_images_go_to_agents_that_keep_them_and_last_to_those_being_drained():
+    def instance(status=InstanceStatus.ACTIVE, logs="host:1", has=KEEPS_IMAGES):
+        return ContainerInstance(
+            registered_resources=(), status=status, logs=logs, attributes=attributes({has: ""})
+        )
+
+    instances = {f"active{n}": instance() for n in range(9)}
+    instances |= {"draining": instance(InstanceStatus.DRAINING), "gone": instance(InstanceStatus.INACTIVE)}
+    instances |= {"closed": instance(logs=""), "old": instance(has="other")}
+    names = [name for name, _ in keepers(IMAGE, instances.items())]
+    assert len(names) == 10 and names[-1] == "draining"
+    container = ContainerDefinition(name="web", image=IMAGE, memory=8)
+    assert BUILT_IMAGES in demands_of(
+        TaskDefinition(family="web", revision=1, container_definitions=(container,))
+    )
