@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -105,12 +105,19 @@ def apply(
     merged. Prints what changed. Applying the same files again changes nothing.
     """
     cluster = cluster_name or DEFAULT_CLUSTER
+
+    def build(model: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+        from synod.cli.apply_images import with_built_images
+
+        api = api_target(endpoint_url, folder, identity, profile, timeout_s)
+        return with_built_images(model, api, folder, identity, cluster, dry_run=dry_run)
+
     with validating(hint=UNCHANGED):
         source = compose.source_of(project_name, env_files, profiles)
         described = together([_describe(file) for file in files or compose.usual_files(source)], cluster_name)
         if not described.compose and (project_name or env_files or profiles or processes):
             raise InputInvalid("-p, --env-file, --compose-profile and --processes need a Compose file")
-        projects = compose.projects_in(described.compose, source, processes=processes)
+        projects = compose.projects_in(described.compose, source, processes=processes, build=build)
         _check_distinct(described, projects, cluster)
     report = Report(dry_run, as_json)
     report.note(note for project in projects for note in project.notes)

@@ -16,7 +16,6 @@ from agent.images.archive import ImageError
 from agent.images.client import Keeper
 from api.compose.builds import Build, builds_of, with_images
 from api.compose.load.values import is_remote
-from api.files.shape import Unfit
 from cluster.images import KEEPS_IMAGES, keepers
 from cluster.records import ContainerInstance
 from journal.security.access import Access
@@ -41,17 +40,11 @@ def with_built_images(
     cluster: str,
     *,
     dry_run: bool,
-) -> tuple[Mapping[str, Any], list[str]]:
+) -> tuple[dict[str, Any], list[str]]:
     """Build a model's images and, unless ``dry_run``, send them. Return the model with them, and notes.
 
     A service that cannot be built here keeps its ``build``, if its ``image`` will do.
     """
-    try:
-        builds = builds_of(model)
-    except Unfit as error:
-        raise misuse(str(error), UNCHANGED) from None
-    if not builds:
-        return model, []
     instances: list[tuple[str, ContainerInstance]] = []
     access, notes = None, []
     if obstacle := no_engine():
@@ -62,7 +55,7 @@ def with_built_images(
         except ImageError as error:
             obstacle = f"a built image cannot be sent: {error}"
     possible = []
-    for build in builds:
+    for build in builds_of(model):
         why = obstacle or _no_context(build)
         if why and not build.can_pull:
             raise misuse(f"services.{build.service}.build: {why}", ELSEWHERE)

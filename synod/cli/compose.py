@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from api.apply.difference import Change
 from api.apply.steps import Step
 from api.commands import SERVICE
+from api.compose.builds import builds_of, with_images
 from api.compose.files import project_of
 from api.compose.load import Source, default_files, load
+from api.compose.load.source import naming
 from api.compose.project import ProjectSpec
 from api.files.read import FILE_BYTES_MAX
 from journal.text import printable
@@ -21,6 +24,9 @@ from synod.cli.api_client import KeyTarget
 from synod.cli.client import call
 from synod.cli.common import read_input, shown_path
 from synod.cli.failures import misuse
+
+Builder = Callable[[Mapping[str, Any]], tuple[dict[str, Any], list[str]]]
+"""Returns a model with the images that it has built, and notes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +53,24 @@ def usual_files(source: Source) -> list[str]:
     return [shown_path(Path(path)) for path in default_files(source)]
 
 
-def projects_in(files: Sequence[ComposeFile], source: Source, *, processes: bool) -> list[Project]:
+def projects_in(
+    files: Sequence[ComposeFile], source: Source, *, processes: bool, build: Builder | None = None
+) -> list[Project]:
     """Raises ``InputInvalid``."""
     found = []
     for own in by_project(files, is_one=bool(source.name)):
         written = [each.file for each in own]
         loaded = load(written, replace(source, folder=own[0].folder))
-        made = project_of(written, loaded, processes=processes)
         names = ", ".join(each.name for each in written)
+        with naming(names):
+            builds = builds_of(loaded.model) if build and not processes else []
+        if build and builds:  # which take long: an error in the file comes first
+            project_of(
+                written, replace(loaded, model=with_images(loaded.model, [(it, it.tag) for it in builds]))
+            )
+            model, notes = build(loaded.model)
+            loaded = replace(loaded, model=model, notes=(*loaded.notes, *notes))
+        made = project_of(written, loaded, processes=processes)
         found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in made.notes)))
     return found
 
