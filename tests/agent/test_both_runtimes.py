@@ -129,8 +129,11 @@ def test_whoever_starts_a_definition_whose_image_is_not_used_is_warned(site: Sit
 
     steps = {
         "existing": {"task_definition": "bare", "command": ["true"]},
-        "own": {"image": IMAGE, "command": f"{WHAT}; test $what = container", "count": 2},
-        "none": {"command": f"{WHAT}; test $what = process", "count": 2},
+        "own": {"image": IMAGE, "command": f"{WHAT}; echo $what > $SYNOD_OUTPUT/what"},
+        "none": {
+            "command": f"{WHAT}; test $what = process && grep -rq container $SYNOD_INPUTS/",
+            "after": ["own"],
+        },
     }
     (tmp_path / "job.yaml").write_text(json.dumps({"tasks": steps}))
     said = site.must("job", "run", str(tmp_path / "job.yaml"), "--wait").err

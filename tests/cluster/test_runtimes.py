@@ -10,11 +10,14 @@ from typing import Any
 import pytest
 
 from agent.decide.model import LocalTask
+from agent.decide.reconcile import Start, View, reconcile
 from agent.host.folder import AgentFolder, FolderError
 from agent.runtimes import joined
+from cluster.confinement import Confinement
 from cluster.demands import demands_of
 from cluster.records import Sandbox, Task, TaskDefinition, TaskOverride
 from cluster.runtimes import as_containers, runtime_for
+from cluster.state import At
 from journal.types import Revision
 
 PD, DP = "process,docker", "docker,process"
@@ -131,3 +134,24 @@ def test_a_directory_gains_a_runtime_and_loses_one_only_without_its_tasks(tmp_pa
         folder.remove("old")
     with opened("process") as folder:
         assert folder.identity.runtime == "process"
+
+
+@pytest.mark.parametrize(
+    ("runtime", "rules", "refused"),
+    [
+        ("process", {"confinement": Confinement(PD)}, ""),
+        ("docker", {"confinement": Confinement(PD)}, "networkMode host"),
+        ("process", {"confines": PD}, ""),
+        ("docker", {"confines": PD}, "networkMode host"),
+        ("process", {"confines": "docker"}, "cannot confine"),
+    ],
+)
+def test_the_agent_too_confines_by_the_runtime_of_the_task(runtime: str, rules: Any, refused: str) -> None:
+    task = Task(task_definition="f:1", cpu=0, memory=1, team="red", confined="confines" in rules)
+    local = LocalTask(
+        id="t", task=task, revision=Revision(1), definition=defined(network="host"), runtime=runtime
+    )
+    view = View(desired={"t": At(task, Revision(1))}, local={"t": local}, **rules)
+    actions = reconcile(view).actions
+    assert any(isinstance(each, Start) for each in actions) == (not refused)
+    assert refused in repr(actions)

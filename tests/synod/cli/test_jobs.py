@@ -184,7 +184,7 @@ def test_an_image_waits_for_an_agent_that_runs_containers_and_show_stays_small(j
     )
     assert "huge.yaml:1: tasks.a: it has an image, so it waits for an agent with --runtime docker" in done.err
     shown = job("show huge")
-    assert "100000 waiting" in shown.out and "runtime" in shown.out and len(shown.out.splitlines()) < 12
+    assert "100000 waiting" in shown.out and "has an image" in shown.out and len(shown.out.splitlines()) < 12
     assert len(job("show huge --json").out) < 3_000
     assert job("run other.yaml --wait", "tasks: {a: {command: 'true'}}").code == 0
     assert job("cancel huge --wait --json").json["state"] == "CANCELLED" and not Path("ran").exists()
