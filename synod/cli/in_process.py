@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 import trio
@@ -22,8 +22,11 @@ from cluster.feed import ClusterFeed
 from journal.client import Journal
 from synod.cli.common import Target, open_feed, print_from, with_journal
 from synod.cli.failures import api_failure
+from synod.cli.output import warn
 
 if TYPE_CHECKING:
+    from structlog.typing import FilteringBoundLogger
+
     from agent.client.logs import LogReader
     from api.core.calls import Call
     from journal.security.access import Access
@@ -52,6 +55,21 @@ def with_session(
         raise api_failure(error.code, error.message, error.status) from None
 
 
+def _logger() -> FilteringBoundLogger:
+    """Return the API's log in a command: its warnings are the user's, and standard output is the result's."""
+    import logging
+
+    import structlog
+
+    def show(_logger: object, _level: str, event: Mapping[str, Any]) -> NoReturn:
+        warn(event.get("reason") or event["event"])
+        raise structlog.DropEvent
+
+    kind = structlog.make_filtering_bound_logger(logging.WARNING)
+    logger: FilteringBoundLogger = structlog.wrap_logger(None, processors=[show], wrapper_class=kind).bind()
+    return logger
+
+
 @dataclass(eq=False)
 class _Local(Session):
     journal: Journal
@@ -72,12 +90,11 @@ class _Local(Session):
         from api.core.live import LiveState
         from api.core.settings import ApiSettings
         from api.ecs.arns import EcsArns
-        from journal.program.logs import get_logger
 
         if self._call is None:
             settings, live = ApiSettings(local_reads=True), LiveState(self.journal, await self.feed())
             self.nursery.start_soon(live.run)
-            rng, log = random.SystemRandom(), get_logger()
+            rng, log = random.SystemRandom(), _logger()
             api = Api(settings=settings, journal=self.journal, live=live, wall=time.time, rng=rng, log=log)
             arns = EcsArns(settings.region, settings.account)
             self._call = Call(api=api, operation="", params={}, arns=arns, here="")
