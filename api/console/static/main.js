@@ -12,6 +12,7 @@ import { definitionPage, definitionsPage } from "./pages/definitions.js";
 import { jobPage, jobsPage } from "./pages/jobs.js";
 import { journalPage } from "./pages/journal.js";
 import { machinePage, machinesPage } from "./pages/machines.js";
+import { projectPage } from "./pages/projects.js";
 import { schedulePage, schedulesPage } from "./pages/schedules.js";
 import { servicePage, servicesPage } from "./pages/services.js";
 import { signInPage, takeKeysFromAddress } from "./pages/signin.js";
@@ -23,10 +24,11 @@ import { hasKeys, signOut } from "./signing.js";
 import { timebar } from "./timebar.js";
 import { link, note, problem, quiet, select, title } from "./widgets.js";
 
-/** @type {{name: string, all: () => Child, one?: (id: string) => Child, needs?: "journal" | "balancers"}[]} */
+/** @type {{name: string, all: () => Child, one?: (id: string) => Child, needs?: "journal" | "balancers", under?: string}[]} */
 const SECTIONS = [
   { name: "Cluster", all: clusterPage },
   { name: "Services", all: servicesPage, one: servicePage },
+  { name: "Projects", all: servicesPage, one: projectPage, under: "services" },
   { name: "Tasks", all: tasksPage, one: taskPage },
   { name: "Definitions", all: definitionsPage, one: definitionPage },
   { name: "Machines", all: machinesPage, one: machinePage },
@@ -46,13 +48,16 @@ const focusPage = () => document.querySelector("main")?.focus({ preventScroll: t
 /** @param {Answers["session"]} known */
 function header({ user, clusters }) {
   const names = [...new Set([clusterName(), ...clusters.map(({ name }) => name)])].sort();
-  const links = sections().map(({ name }) =>
-    h(
-      "a",
-      { href: href(name.toLowerCase()), "aria-current": name.toLowerCase() === here.section && "page" },
-      name,
-    ),
-  );
+  const current = sections().find(({ name }) => name.toLowerCase() === here.section)?.under ?? here.section;
+  const links = sections()
+    .filter(({ under }) => !under)
+    .map(({ name }) =>
+      h(
+        "a",
+        { href: href(name.toLowerCase()), "aria-current": name.toLowerCase() === current && "page" },
+        name,
+      ),
+    );
   const leave = () => {
     signOut();
     location.reload();

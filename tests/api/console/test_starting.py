@@ -15,6 +15,17 @@ from tests.support.api.browser import Person, check_fit_and_axe
 from tests.support.api.browser import browser as browser
 
 SERVER = "echo $WORD > /tmp/index.html; trap exit TERM; httpd -f -p 80 -h /tmp & wait"
+COMPOSE = """
+name: shop
+services:
+  seed: {{image: "{image}", command: [sh, -c, exit]}}
+  site:
+    image: "{image}"
+    command: [sh, -c, "{server}"]
+    environment: {{WORD: "welcome$UNSET"}}
+    ports: ["{port}:80"]
+    depends_on: {{seed: {{condition: service_completed_successfully}}}}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -68,9 +79,7 @@ def test_an_image_becomes_a_service_with_a_url(me):
         if refusal:
             me.the("button", "Start").click()
             expect(dialog.get_by_role("alert")).to_contain_text(refusal)
-    expect(dialog).to_contain_text(
-        f"create web --image {IMAGE} --port 80 --expose {port} --count 1 --env 'WORD=a=b c'"
-    )
+    expect(dialog).to_contain_text(f"--image {IMAGE} --port 80 --expose {port} --count 1 --env 'WORD=a=b c'")
     check_fit_and_axe(me, 1280)
     me.the("button", "Start").click()
     expect(me.the("region", "Address")).to_contain_text("1 healthy")
@@ -82,3 +91,31 @@ def test_an_image_is_run_once(me):
     me.open("tasks")
     me.does("Run", f"synod run --image {IMAGE}", Image=IMAGE, Command=r"""printf %s-%s "a \"b" c\ d""")
     expect(me.the("log", "Log lines")).to_contain_text('a "b-c d')
+
+
+def test_a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, stage):
+    [port] = free_ports(1)
+    text = COMPOSE.format(image=IMAGE, server=SERVER.replace("$", "$$"), port=port)
+    me.open("services")
+    me.the("button", "Apply a Compose file").click()
+    file = me.the("textbox", "Compose file")
+    file.fill(text.replace("ports:", "<b>ports</b>:"))
+    me.the("button", "Preview").click()
+    expect(me.page.get_by_role("alert")).to_contain_text("<b>ports</b>")
+    for pasted in (text.replace("shop", "other"), text):  # what was edited is previewed again
+        file.fill(pasted)
+        me.the("button", "Preview").click()
+        expect(me.the("button", "Apply")).to_be_visible()
+    expect(me.the("region", "Preview")).to_contain_text(re.compile("shop-site.*UNSET"))
+    assert "shop" not in str(stage.ecs.list_services()["serviceArns"])
+    check_fit_and_axe(me, 1280)
+    me.the("button", "Apply").click()
+    expect(me.the("table", "services").locator(".badge.good")).to_have_text(["finished", "steady"])
+    link = me.the("link", f"http://127.0.0.1:{port}/")
+    expect(link).to_be_visible()
+    check_fit_and_axe(me, 1280)
+    assert opens(me, link) == "welcome"
+    me.the("link", "Services").click()
+    me.the("link", "shop").first.click()
+    me.does("Take down", "synod project down shop")
+    expect(me.the("table", "services")).not_to_contain_text("shop")

@@ -7,6 +7,7 @@ import { map, measure } from "../map.js";
 import { history, jobs, machines, room, services, sum, tally, tasks } from "../model.js";
 import { latencyPlot, leaderOf, samples, syncLatency } from "../nodes.js";
 import { plot, SAMPLES_MAX } from "../plots.js";
+import { applyCompose } from "../projects.js";
 import { derived, isLive, moment } from "../replica.js";
 import { RUN_IMAGE, START_SERVICE, startButtons } from "../starting.js";
 import { watch } from "../watch.js";
@@ -195,7 +196,7 @@ function firstSteps() {
       h(
         "div.filter.first",
         null,
-        startButtons([START_SERVICE, { ...RUN_IMAGE, label: "Run an image once" }]),
+        startButtons([START_SERVICE, applyCompose(), { ...RUN_IMAGE, label: "Run an image once" }]),
       ),
       command(`${synod("run --count 3")} -- sleep 600`),
     ),

@@ -7,6 +7,7 @@ import { list, paged, table } from "../lists.js";
 import { FOLLOWED_MAX, logs } from "../logs.js";
 import { history, services, tasks } from "../model.js";
 import { plot } from "../plots.js";
+import { applyCompose } from "../projects.js";
 import { reachedAt } from "../reached.js";
 import { pastRevision, rows } from "../replica.js";
 import { START_SERVICE, startButtons } from "../starting.js";
@@ -39,10 +40,10 @@ import { liveFirst, taskList } from "./tasks.js";
 const DEPLOYMENTS_SHOWN = 5;
 
 /** @param {Service} service */
-export const serviceTexts = (service) => [service.id, service.definition, service.health];
+export const serviceTexts = (service) => [service.id, service.project, service.definition, service.health];
 
 /** @type {Column<Service>[]} */
-const COLUMNS = [
+export const SERVICE_COLUMNS = [
   ["Service", ({ id }) => link("services", id, [swatch(id), id])],
   ["State", healthOf],
   [
@@ -61,6 +62,13 @@ const COLUMNS = [
     "number minor",
     ({ events }) => -(events[0]?.time ?? 0),
   ],
+];
+
+/** @type {Column<Service>[]} */
+const WITH_PROJECT = [
+  SERVICE_COLUMNS[0],
+  ["Project", ({ project }) => project && link("projects", project), "minor"],
+  ...SERVICE_COLUMNS.slice(1),
 ];
 
 /** The deployments of now, then those of the past. @param {string} id @param {Deployment[]} current */
@@ -104,9 +112,14 @@ export const servicesPage = () =>
   h(
     "div.page",
     null,
-    title("Services", count(services().length, "service"), startButtons([START_SERVICE])),
+    title("Services", count(services().length, "service"), startButtons([START_SERVICE, applyCompose()])),
     services().length
-      ? list("services", services(), serviceTexts, COLUMNS)
+      ? list(
+          "services",
+          services(),
+          serviceTexts,
+          services().some(({ project }) => project) ? WITH_PROJECT : SERVICE_COLUMNS,
+        )
       : empty(
           "A service keeps a number of tasks running, and replaces them in rolling updates.",
           synod("service create web --image nginx --port 80 --expose 8080"),
@@ -132,6 +145,7 @@ export function servicePage(id) {
         " · ",
         definitionLink(service.definition),
         service.daemon && " · one on each machine",
+        service.project && [" · project ", link("projects", service.project)],
       ],
       buttons(serviceActions(service), more?.may),
     ),
