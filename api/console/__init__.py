@@ -15,7 +15,7 @@ any API process can answer it. Changes go through the ECS API or ``api.commands`
 ``past``       the state at any revision
 ``timeline``   revisions and their times
 ``details``    what a page needs beyond rows
-``addresses``  where a service is reached (pure)
+``addresses``  where a service is reached
 ``settings``   a task definition as lines, and how two differ (pure)
 ``jobs``       graphs, attempts and shares; ``job_rows`` (pure)
 ``rollback``   rolls a service back to the image digests that ran

@@ -1,4 +1,4 @@
-"""Where a service is reached: at balancers' listeners, or else at the ports that its tasks publish. PURE."""
+"""Where a service is reached: at balancers' listeners, or else at the ports that its tasks publish."""
 
 from __future__ import annotations
 

@@ -16,9 +16,12 @@ from api.ecs.present import ASKED
 from cluster.records import TaskDefinition
 
 MASK = "(hidden)"
-_SECRET_NAME = re.compile(r"pass(w|phrase|\b|_)|pwd|secret|token|credential|(\b|_|api)key\b", re.IGNORECASE)
+_SECRET = r"(?:pass(?:w|phrase|\b|_)|pwd|secret|token|credential|(?:\b|_|api)key\b)"
+_SECRET_NAME = re.compile(_SECRET, re.IGNORECASE)
 _URL_PASSWORD = re.compile(r"(://[^/\s:]{0,256}:)[^/\s]{1,256}@")
-_ASSIGNMENT = re.compile(r"(?<![\w-])([\w-]+)=(\"[^\"]*\"|[^\s'\"&;]+)")
+_ASSIGNMENT = re.compile(
+    rf"""(?<![\w-])(?=[\w-]*{_SECRET})([\w-]+=|--[\w-]+ (?!-))("[^"]*"|'[^']*'|[^\s'"&;]+)""", re.IGNORECASE
+)
 _OF_REGISTRATION = (
     *("family", "revision", "status", "tags", "registeredAt", "registeredBy", "deregisteredAt"),
     *("deleteRequestedAt", "jobDigest", "unusedSince", ASKED),
@@ -81,6 +84,5 @@ def _masked(path: str, text: str | None) -> str | None:
 
 
 def without_passwords(text: str) -> str:
-    """Mask the password of a URL, and the value in the likes of ``--token=VALUE``."""
-    text = _URL_PASSWORD.sub(rf"\1{MASK}@", text)
-    return _ASSIGNMENT.sub(lambda it: f"{it[1]}={MASK}" if _SECRET_NAME.search(it[1]) else it[0], text)
+    """Mask the password of a URL, and the value in the likes of ``TOKEN=VALUE`` and ``--token VALUE``."""
+    return _ASSIGNMENT.sub(rf"\1{MASK}", _URL_PASSWORD.sub(rf"\1{MASK}@", text))

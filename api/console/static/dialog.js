@@ -100,11 +100,13 @@ async function submit(asked) {
   }
   asked.isBusy = false;
   redraw();
+  // A preview or an error may be below what a small window shows of the dialog.
+  requestAnimationFrame(() => document.querySelector("dialog :is(.problem, .heading)")?.scrollIntoView());
 }
 
 /** @param {Asked} asked */
-const inputs = ({ action, values }) =>
-  Object.entries(action.fields ?? {}).map(([label, props], place) =>
+const inputs = (asked) =>
+  Object.entries(asked.action.fields ?? {}).map(([label, props], place) =>
     h(
       "label",
       { class: props.type === "number" && "narrow" },
@@ -114,9 +116,9 @@ const inputs = ({ action, values }) =>
         spellcheck: "false",
         autocapitalize: "off",
         ...props,
-        list: place === 0 && action.suggest && "suggested",
-        value: values[label],
-        oninput: (event) => (values[label] = event.target.value),
+        list: place === 0 && asked.action.suggest && "suggested",
+        value: asked.values[label],
+        oninput: (event) => ([asked.values[label], asked.trouble] = [event.target.value, ""]),
       }),
     ),
   );

@@ -8,9 +8,9 @@ import { table } from "./lists.js";
 import { note, section, synod, withCode } from "./widgets.js";
 
 /** @import {Action, Values} from "./dialog.js" */
-/** @typedef {{kind: string, name: string, action: string, changes: {place: string}[]}} Step */
+/** @typedef {{kind: string, name: string, action: string, is_new: boolean, changes: {place: string}[]}} Step */
 
-const [FILE, NAME] = ["Compose file", "Project name (optional if the file has one)"];
+const [FILE, NAME] = ["Compose file", "Project name (needed unless the file has one)"];
 const EXAMPLE = "services:\n  web:\n    image: nginx\n    ports: ['8080:80']";
 
 /** @param {Values} values @param {boolean} isPreview @returns {Promise<{project: string, steps: Step[], notes: string[]}>} */
@@ -23,8 +23,8 @@ async function apply(values, isPreview) {
 /** Of a change only the place is shown: its values may be passwords. @type {Column<Step>[]} */
 const STEPS = [
   ["What", ({ kind, name }) => `${kind} ${name}`],
-  ["Action", ({ action }) => action],
-  ["Changes", ({ changes }) => changes.map(({ place }) => h("div", null, place)), "minor"],
+  ["Action", ({ action }) => h("span.unbroken", null, action)],
+  ["Changes", ({ changes, is_new }) => !is_new && changes.map(({ place }) => h("div", null, place)), "minor"],
 ];
 
 /** @param {string} [name] of a project that exists @returns {Action} */
@@ -44,13 +44,13 @@ export const applyCompose = (name) => ({
     return section(
       "Preview",
       `project ${project}; nothing has been changed yet`,
-      steps.length ? table("steps", steps, STEPS) : note("There is nothing to do."),
       notes.length > 0 &&
         h(
           "ul.why.notes",
           null,
           notes.map((text) => h("li", null, withCode(text))),
         ),
+      steps.length ? table("steps", steps, STEPS) : note("There is nothing to do."),
     );
   },
   send: (values) => apply(values, false),

@@ -36,7 +36,9 @@ export function usage(key, tasks) {
   );
   const each = rows.tasks.has(key) ? "" : " per task";
   return [
-    plot(`CPU${each}`, value?.cpu ?? [], cpu, { remark: `of ${cpu(running[0].cpu)}` }),
+    plot(`CPU${each}`, value?.cpu ?? [], cpu, {
+      remark: running[0].cpu ? `of ${cpu(running[0].cpu)}` : "none is reserved",
+    }),
     plot(`Memory${each}`, value?.memory ?? [], memory, { remark: `of ${memory(running[0].memory)}` }),
   ];
 }

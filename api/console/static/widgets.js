@@ -109,7 +109,19 @@ export function copyButton(label, text) {
 }
 
 /** @param {string} line */
-export const command = (line) => h("div.command", null, h("code", null, line), copyButton("Copy", line));
+export const command = (line) =>
+  h(
+    "div.command",
+    null,
+    h(
+      "code",
+      null,
+      line
+        .split(/((?<= )--[a-z-]{1,24})/)
+        .map((part, place) => (place % 2 ? h("span.unbroken", null, part) : part)),
+    ),
+    copyButton("Copy", line),
+  );
 /** @param {string} text @param {string[]} lines what to type to change that */
 export const empty = (text, ...lines) => h("div.empty", null, note(text), isLive() && lines.map(command));
 /** @param {string} what */

@@ -6,13 +6,16 @@ import random
 import re
 import time
 from configparser import ConfigParser
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Error, expect
 
-from cluster import offers
-from cluster.records import QueuedRun, Schedule
+from cluster import keys, offers
+from cluster.records import QueuedRun, Schedule, Task
+from cluster.records.tasks import FrameworkTask
+from journal.offers import Offer, Put
 from journal.sync import connect
 from scripts.console.stage import DEADLINE_S, staged
 from tests.api.world import register
@@ -186,13 +189,18 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
         me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
 
 
-def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, stage):
-    last = r"\033[?25l\033(B\033[31mred\033[0m \033]8;;http://x\033\\link\033]8;;\007\n10%%\r50%%\n"
-    stage.define("chatty", f"seq -f 'line %g.' 3000; printf '{last}'; exec sleep 900", cpu=16)
+def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, stage, tmp_path):
+    said, expected = tmp_path / "said", [*(f"line {n}." for n in range(1, 3001)), "red link", "50%"]
+    last = "\x1b[?25l\x1b(B\x1b[31mred\x1b[0m \x1b]8;;http://x\x1b\\link\x1b]8;;\a\n10%\r50%\n"
+    said.write_text("line 1.\n")
+    stage.define("chatty", f"exec tail -f {said}", cpu=16)
     stage.serve("chatty", 1)
     me.opens_a_task("chatty")
     log = me.the("log", "Log lines")
     lines = log.locator("div")
+    expect(lines).to_have_count(1)
+    with said.open("a") as file:  # more than one answer holds
+        file.write("\n".join([*expected[1:-2], last]))
     expect(lines.last).to_have_text(re.compile(r"^[\d:]+ 50%$"))
     expect(lines.nth(-2)).to_have_text(re.compile(r"^[\d:]+ red link$"))
     expect(log.get_by_text("red", exact=True)).to_have_css("color", "rgb(179, 38, 30)")
@@ -201,6 +209,7 @@ def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, sta
     expect(lines).to_have_count(1000)
     expect(lines.first).to_contain_text("line 2003.")
     expect(log.get_by_text("line 2503.")).to_be_in_viewport()
+    check_fit_and_axe(me, 1280)
     me.page.get_by_label("Search the log").fill("LINE 100.")
     expect(lines).to_have_text([re.compile(r"line 100\.")])
     height = log.bounding_box()["height"]
@@ -208,7 +217,6 @@ def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, sta
     expect(log).not_to_have_css("height", f"{height:g}px")
     with me.page.expect_download() as saved:
         me.the("button", "Download").click()
-    expected = [*(f"line {n}." for n in range(1, 3001)), "red link", "50%"]
     assert saved.value.path().read_text().splitlines() == expected
     stage.ecs.delete_service(service="chatty", force=True)
 
@@ -369,7 +377,7 @@ def test_the_keyboard_finds_and_filters(me):
 
 def test_lists_sort_by_a_column_and_the_start_of_an_id_will_do(me, stage):
     stage.ecs.create_cluster(clusterName="sizes")
-    register(stage.ecs, "sizes")
+    machine = register(stage.ecs, "sizes").rpartition("/")[2]
     for memory in (90, 100, 8):
         stage.define(f"m{memory}", memory=memory)
         task = stage.ecs.run_task(cluster="sizes", taskDefinition=f"m{memory}")["tasks"][0]["taskArn"][-32:]
@@ -377,6 +385,12 @@ def test_lists_sort_by_a_column_and_the_start_of_an_id_will_do(me, stage):
     for column, order in (("Memory", (8, 90, 100)), ("Memory", (100, 90, 8)), ("Name", (8, 90, 100))):
         me.the("button", column).click()
         expect(me.the("table", "tasks").locator("tbody tr")).to_contain_text([f"m{n}:1" for n in order])
+    with connect(stage.cluster.endpoints, **stage.cluster.terms) as journal:
+        key, theirs = keys.task("sizes", machine, task), FrameworkTask(id="f", task_id=MARKUP)
+        record = replace(Task.unpack(journal.get(key).value), framework=theirs)
+        journal.offer(Offer((Put(key, record.pack()),)))
+    expect(me.the("table", "tasks").get_by_title("Its Mesos task ID")).to_have_text(MARKUP)
+    check_fit_and_axe(me, 1280)
     me.open(f"tasks/{task[:8]}?cluster=sizes")
     expect(me.the("region", "About")).to_contain_text(task)
 

@@ -55,6 +55,7 @@ async def test_revisions_are_compared_by_name_and_passwords_are_masked(tmp_path,
     ("text", "shown"),
     [
         ("run --db-password=abc --port=1", "run --db-password=(hidden) --port=1"),
+        ("redis --requirepass 'a b' --env TOKEN=c", "redis --requirepass (hidden) --env TOKEN=(hidden)"),
         ("redis://:abc@cache:6379", "redis://:(hidden)@cache:6379"),
         ("http://host:80/a@b?token=abc&x=1", "http://host:80/a@b?token=(hidden)&x=1"),
         ("KEYBOARD=us BYPASSED=1", "KEYBOARD=us BYPASSED=1"),

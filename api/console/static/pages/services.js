@@ -50,7 +50,7 @@ export const SERVICE_COLUMNS = [
     "Running",
     ({ running, wanted, health }) => [
       meter(running / wanted, health),
-      `${number(running)} of ${number(wanted)}`,
+      health === "finished" ? "done" : `${number(running)} of ${number(wanted)}`,
     ],
     "",
     ({ running }) => running,
@@ -158,7 +158,7 @@ export function servicePage(id) {
       plot("Running", history(own).tasks, number, {
         value: number(service.running),
         isBad: isBad(service.health),
-        remark: `of ${number(service.wanted)} wanted`,
+        remark: service.health === "finished" ? "all have finished" : `of ${number(service.wanted)} wanted`,
       }),
       usage(id, own),
     ),
