@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import trio
 
 from api.console import addresses
 from api.console.viewer import Viewer
 from api.ecs.arns import EcsArns
+from cluster import keys
+from cluster.records import NetworkBinding
+from journal.offers import Offer, Put
 from tests.agent.world import CLUSTER
 from tests.support.api.console import user
 from tests.support.api.tenants import shared_cluster
@@ -18,6 +23,15 @@ async def test_routes_and_published_ports_each_need_their_permission(tmp_path, a
         await it.aws("admin", "CreateService", serviceName="site", taskDefinition="site", desiredCount=1)
         await it.command("admin", "ExposeService", name="site", port=8080, host="shop.example", path="/a/*")
         await trio.sleep(60)
+        [task] = it.state.service_tasks(CLUSTER, "site")  # the runtime in memory binds no port
+        bound = replace(
+            task.status.containers[0], network_bindings=(NetworkBinding(container_port=81, host_port=81),)
+        )
+        status = replace(task.status, containers=(bound,))
+        await it.here.journal.offer(
+            Offer((Put(keys.status(CLUSTER, task.instance, task.id), status.pack()),))
+        )
+        await it.app.api.live.latest()
 
         def shown(*actions):
             viewer = Viewer(user(("Allow", list(actions), "*")), EcsArns("r", "1"), CLUSTER)
