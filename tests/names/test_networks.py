@@ -162,3 +162,11 @@ def test_a_daemon_runs_in_the_largest_reach() -> None:
     world.run_until(lambda: len(world.live()) == 2 and world.says("cannot reach network n"), 120)
     assert world.used() == {"b", "c"}
     assert "NETWORK" in [(action(event) or {}).get("reason") for event in world.events()]
+
+
+def test_a_plan_for_the_only_engine_falls_when_another_one_registers() -> None:
+    world, defined = World("e", "e", "e"), member("n=web")
+    world.register(defined)
+    _, offer = world.placing(defined, 0)
+    world.add_instance("d")
+    assert isinstance(world.offer(offer), Rejected)
