@@ -37,7 +37,8 @@ def test_a_refusal_says_what_is_wrong(case, tmp_path):
         case.load(tmp_path)
 
 
-@pytest.mark.parametrize("title", sorted(RECORDED.keys() - {"interpolation"}))  # which has $ in a key
+# Of the two that are left out, one has $ in a key, and one depends on a service that it lacks.
+@pytest.mark.parametrize("title", sorted(RECORDED.keys() - {"interpolation", "profiles, none active"}))
 def test_what_compose_config_prints_is_read_as_itself(title):
     model = copy.deepcopy(RECORDED[title])
     for service in model["services"].values():
