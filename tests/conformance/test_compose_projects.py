@@ -49,7 +49,7 @@ class Project:
 
     def expect(self, reports: dict[str, str]) -> None:
         try:
-            until(lambda: self.reports() == reports, PATIENCE_S)
+            until(lambda: self.reports() == reports)
         finally:
             assert self.reports() == reports
 
@@ -68,8 +68,12 @@ class Project:
 @pytest.fixture(scope="module")
 def engine() -> Iterator[Dockerd]:
     with dockerd() as running:
-        derived_image(running, "synod-test:checked", "HEALTHCHECK --interval=200ms --retries=100 CMD ls /tmp/ready")
-        derived_image(running, "synod-test:entrypoint", 'ENTRYPOINT ["sh", "-c", "echo image $0 $1 > /out/$NAME"]')
+        derived_image(
+            running, "synod-test:checked", "HEALTHCHECK --interval=200ms --retries=100 CMD ls /tmp/ready"
+        )
+        derived_image(
+            running, "synod-test:entrypoint", 'ENTRYPOINT ["sh", "-c", "echo image $0 $1 > /out/$NAME"]'
+        )
         yield running
 
 
@@ -109,9 +113,9 @@ def test_names(project: Project):
 
 def test_migration(project: Project):
     project.up()
-    project.expect({"order": "db migrate-1 web-1 proxy"})
+    project.expect({"order": "db migrate-1 web-1", "proxy": "1"})
     project.up(2)
-    project.expect({"order": "db migrate-1 web-1 proxy migrate-2 web-2"})
+    project.expect({"order": "db migrate-1 web-1 migrate-2 web-2", "proxy": "1"})
 
 
 def test_restarts(project: Project):
@@ -139,7 +143,7 @@ def test_options(project: Project):
         "given": "0 77 s3cret release 1 5:6:440",
     }
     project.expect({**reports, "stopped": "up"})
-    until(lambda: answers("127.0.0.1", private) and answers("127.0.0.2", public), PATIENCE_S)
+    until(lambda: answers("127.0.0.1", private) and answers("127.0.0.2", public))
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.2", private)).close()
     project.down()

@@ -19,5 +19,5 @@ services:
     depends_on: {migrate: {condition: service_completed_successfully}}
   proxy:
     <<: *step
-    command: [sh, -c, "sleep 1; echo proxy >> /out/order; exec sleep 600"]
+    command: [sh, -c, "grep -c migrate /out/order > /out/proxy; exec sleep 600"]
     depends_on: {web: {condition: service_started}}

@@ -14,7 +14,7 @@ x-client: &client
     - sh
     - -c
     - |
-      for name in web www site db sql pg; do echo $$name=$$(wget -T 5 -qO- $$name || echo -); done > /out/part
+      for name in web www site db sql pg; do echo $$name=$$(wget -qO- $$name || echo -); done > /out/part
       mv /out/part /out/found
 
 services:
