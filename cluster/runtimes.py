@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from cluster.records import ContainerDefinition, InstanceStatus, TaskDefinition, TaskOverride
+from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.pins import pinned_volumes
 from cluster.state import ClusterState, InstanceView
 
@@ -36,7 +37,8 @@ def needs_container(definition: TaskDefinition) -> bool:
     containers = definition.container_definitions
     if definition.networks or (definition.mesos_sandbox is not None and not needs_processes(definition)):
         return True
-    return any(it.docker_labels.get(RUNTIME_LABEL) == CONTAINER for it in containers)
+    labels = (it.docker_labels for it in containers)
+    return any(it.get(RUNTIME_LABEL) == CONTAINER or OPTIONS_LABEL in it for it in labels)
 
 
 def as_containers(definition: TaskDefinition) -> TaskDefinition:

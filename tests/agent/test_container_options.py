@@ -16,9 +16,11 @@ from agent.docker import spec
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerDefinition, HealthStatus, PortMapping
 from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, ContainerOptions, File
+from cluster.runtimes import runtime_for
 from tests.dockerd import Dockerd, dockerd
 from tests.support.agent.docker import ended, host, of_task, started, text_of
 from tests.support.agent.images import derived_image
+from tests.support.agent.processes import local_task
 
 OWN = "synod-test:own"
 """An image with an entrypoint and a health check."""
@@ -95,6 +97,11 @@ async def test_a_container_has_the_network_of_another(engine: Dockerd, tmp_path:
         await runtime.start(local, "side")
         await machine.api.wait(spec.container_name(local.id, "side"), 30)
         assert await text_of(machine.api, spec.container_name(local.id, "side")) == "shared\n"
+
+
+def test_options_are_never_lost_on_a_process():
+    definition = local_task("true", image=OWN, **with_(cpu_limit=1)).definition
+    assert runtime_for(definition, ("process", "docker")) == "docker"
 
 
 async def test_an_option_of_a_later_release_is_not_ignored(engine: Dockerd, tmp_path: Path):

@@ -127,9 +127,9 @@ def test_restarts(project: Project):
 
 def test_volumes(project: Project):
     project.up()
-    project.expect(first := {"named-1": "1 read-only", "anonymous-1": "1"})
+    project.expect(first := {"named-1": "1 second read-only", "anonymous-1": "1"})
     project.up(2)
-    project.expect({**first, "named-2": "1 2 read-only", "anonymous-2": "1 2"})
+    project.expect({**first, "named-2": "1 2 second read-only", "anonymous-2": "1 2"})
 
 
 def test_options(project: Project):

@@ -133,6 +133,9 @@ def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
     for key in ("pidMode", "ipcMode"):
         if key in main.of_task and key not in guest.of_task:
             raise given.refuse("network_mode", f"it runs in the task of {main.name}, and needs its {key}")
+    for key in ("hostname", "dns", "dns_search", "dns_opt", "extra_hosts"):
+        if given.get(key):
+            raise given.refuse(key, f"set it in {main.name}, whose network it has")
     service_of(guest, "")  # checks its settings, for which those of ``main`` stand
     awaited = {it.condition for each in needs.values() for it in each if it.other == guest.name}
     is_essential = restart_of(guest) is None or Condition.HEALTHY in awaited

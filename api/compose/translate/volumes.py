@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from api.compose.translate.draft import Draft, Drafts
+from api.compose.translate.network import host_of
 from api.compose.translate.section import Section, mib
 from api.files.shape import said
 from cluster.records.container_options import File
@@ -76,6 +77,7 @@ class Volumes:
             path = _DATABASES.get(re.split("[:@]", draft.container["image"].rpartition("/")[2])[0])
             if path and not draft.is_process and not any(_overlap(path, it.target) for it in mounts):
                 draft.given.note("", f"the image's data in {path} is lost with each task: mount a volume")
+        self._pin_host_paths()
         self._keep_together()
 
     def _of(self, draft: Draft, asking: tuple[str, ...] = ()) -> dict[str, _Mount]:
@@ -160,11 +162,10 @@ class Volumes:
             "dockerVolumeConfiguration": {"scope": "shared", "autoprovision": True, "labels": labels},
         }
 
-    def _keep_together(self) -> None:
+    def _pin_host_paths(self) -> None:
         """Services that share a machine's path, which one of them writes, get an empty pinned volume.
 
-        Nothing mounts it, but all that have it run at its home. It is one for the project, since a service
-        with two such volumes could find them on two machines.
+        Nothing mounts it, but all that have it run at its home.
         """
         paths = [
             (draft, mount.host_path, mount.read_only)
@@ -181,6 +182,27 @@ class Volumes:
                         draft.given.note(
                             "volumes", f"it shares {written}, so it runs where the volume {anchor['name']} is"
                         )
+
+    def _keep_together(self) -> None:
+        """Have services that are linked by pinned volumes each list all of those, mounted or not.
+
+        Then whichever is placed first gives all one home. Otherwise two could get different homes, and a
+        service that mounts both could run nowhere.
+        """
+        groups: list[tuple[set[str], dict[str, dict[str, Any]]]] = []
+        for draft in self._drafts.values():
+            pinned = {name: it for name, it in draft.volumes.items() if _labels(it).get(PINNED, NO) != NO}
+            hosts = {host_of(draft, self._drafts).name}
+            for group in [it for it in groups if it[0] & hosts or it[1].keys() & pinned.keys()]:
+                groups.remove(group)
+                hosts, pinned = hosts | group[0], group[1] | pinned
+            groups.append((hosts, pinned))
+        for hosts, pinned in groups:
+            for name, volume in sorted(pinned.items()):
+                # An anonymous volume must be created by its own service, which may have data to fill it with.
+                if _labels(volume)[PINNED] == YES and REPLACES not in _labels(volume):
+                    for host in hosts:
+                        self._drafts[host].volumes.setdefault(name, volume)
 
     def _files(self, draft: Draft) -> list[_Mount]:
         """Return the mounts of secrets and configs that are files. The others are copied in."""
@@ -217,6 +239,10 @@ class Volumes:
                     raise each.refuse("", problem)
                 draft.set_option(each, "", files=(*draft.options.files, file))
         return mounts
+
+
+def _labels(volume: dict[str, Any]) -> dict[str, str]:
+    return dict(volume.get("dockerVolumeConfiguration", {}).get("labels", {}))
 
 
 def _target(given: Section) -> str:

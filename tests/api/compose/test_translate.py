@@ -218,6 +218,21 @@ def test_what_ecs_has_no_field_for_is_an_option(keys: str, options: dict[str, An
     assert keys.startswith("entrypoint") or any(it.startswith("services.web") for it in as_process.notes)
 
 
+def test_volumes_that_one_service_needs_together_get_one_home():
+    found = made(
+        "volumes: {a: , b: , c: }",
+        one="volumes: ['a:/a', /own]",
+        two="volumes: ['b:/b']",
+        web="volumes: ['a:/a:ro', 'b:/b:ro']",
+        apart="volumes: ['c:/c']",
+    )
+    writes = {
+        name: {it.name: it.writes for it in pinned_volumes(definition(found, name))}
+        for name in ("two", "apart")
+    }
+    assert writes == {"two": {"shop_a": False, "shop_b": True}, "apart": {"shop_c": True}}
+
+
 def test_a_check_within_the_ranges_of_ecs_needs_no_option():
     found = made(web="healthcheck: {test: x, interval: 10s}")
     assert container(found).health_check.timeout == 30
@@ -259,6 +274,7 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("hostname: 'a;other=b'", "", "web.hostname: "),
         ("links: ['db:web']", "", "already names another service"),
         ("ports: ['127.0.0.1:1:1', '127.0.0.2:1:2']", "", "services.web: .*the same hostPort"),
+        ("network_mode: 'service:db', dns: 10.0.0.1", "", "web.dns: set it in db"),
         ("cpus: 0.001", "", "web.cpus: the CPU limit"),
         ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
     ],

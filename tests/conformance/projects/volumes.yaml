@@ -7,11 +7,15 @@ services:
     healthcheck: {test: "test -s /memory/f", interval: 200ms, retries: 100}
     volumes: ["data:/named", /anonymous]
     tmpfs: ["/memory:size=1m"]
+  second:
+    image: synod-test:1
+    command: [sh, -c, "echo second > /more/f"]
+    volumes: ["more:/more"]
   reader:
     image: synod-test:1
-    command: [sh, -c, "echo $$(cat /data/f; touch /data/g || echo read-only) > /out/named-$RELEASE"]
-    volumes: ["data:/data:ro", ./out:/out]
-    depends_on: {writer: {condition: service_healthy}}
+    command: [sh, -c, "echo $$(cat /data/f /more/f; touch /data/g || echo read-only) > /out/named-$RELEASE"]
+    volumes: ["data:/data:ro", "more:/more", ./out:/out]
+    depends_on: {writer: {condition: service_healthy}, second: {condition: service_completed_successfully}}
   borrower:
     image: synod-test:1
     command: [sh, -c, "echo $$(cat /anonymous/f) > /out/anonymous-$RELEASE"]
@@ -19,4 +23,4 @@ services:
     volumes_from: [writer]
     depends_on: {writer: {condition: service_healthy}}
 
-volumes: {data: }
+volumes: {data: , more: }
