@@ -21,7 +21,11 @@ WORKERS ?= 3
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
+set.PHONY: dist
+dist: $(STAMP) ## Build dist/synod-….run, which installs Synod on a machine without a network
+	@$(BIN)/python scripts/dist.py dist
+
+up: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
 
 $(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/space/plain.py journal/space/plain.pxd
 	@sh scripts/setup $(VENV)

@@ -78,13 +78,15 @@ async def restore(
     on_progress: Callable[[str], None] = lambda _text: None,
     check: Callable[[Space], None] | None = None,
     is_presence: Callable[[bytes], bool] | None = None,
+    keeps_id: bool = False,
 ) -> Header:
     """Make ``folders``, by node, of a new ``cluster`` with the space of ``file``; return its header.
 
     ``at``: as it was at that revision. ``raise_by``: the new history begins so much above that. Each folder
     is there whole or not at all. ``check`` sees the restored space before any folder is there, and refuses it
     by raising. ``is_presence`` picks the keys that say that a program is connected: none is to the new
-    cluster, so their leases expire as soon as it has a leader. Raises ``SnapshotDamaged``,
+    cluster, so their leases expire as soon as it has a leader. ``keeps_id``: the caller knows that the old
+    cluster is gone, and its certificates stay valid. Raises ``SnapshotDamaged``,
     ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture`` or ``OSError``.
     """
     for path in folders.values():
@@ -92,7 +94,7 @@ async def restore(
             raise DataFolderError(f"{path} is not empty: restore into a new directory")
     with reading(file) as reader:
         header = reader.header
-    if cluster == header.cluster:
+    if cluster == header.cluster and not keeps_id:
         raise DataFolderError(
             f"the snapshot is of cluster {cluster!r}: a restored cluster needs an id of its own, because the"
             " old one may still be running"
@@ -123,7 +125,8 @@ async def restore(
                     check(Space.load(storage))
             finally:
                 storage.close()
-            write_origin(partial, Origin(header.cluster, then))
+            if not keeps_id:
+                write_origin(partial, Origin(header.cluster, then))
             if path.exists():
                 path.rmdir()
             partial.rename(path)

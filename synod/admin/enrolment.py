@@ -83,6 +83,21 @@ def carry_over(
     return operator
 
 
+def make_authority(
+    cluster: str, node: int, host: str, home: Path, operator: str, operator_home: Path, life: timedelta
+) -> Authority:
+    """Make a new cluster's keys and its first node's identity in ``home``, and its first operator's."""
+    person = identity(cluster, Role.OPERATOR, operator)
+    authority = Authority.new(cluster)
+    ring = Keyring(home)
+    ring.take_in([authority.pack()])
+    Vault.make(home)
+    registrar = Registrar(home, life)
+    ring.note_issued(registrar.write(person, (), operator_home))
+    registrar.write(identity(cluster, Role.NODE, str(node)), [host], home)
+    return authority
+
+
 def found(
     cluster: str,
     members: Mapping[int, str],
@@ -100,14 +115,9 @@ def found(
     The tokens are kept on this disk, for their hour: until a majority runs there is no journal to keep them.
     ``is_upgrade``: the cluster runs already, plain. Only its nodes get tokens then: agents have their names.
     """
-    home, person = folder / IDENTITY, identity(cluster, Role.OPERATOR, operator)
-    authority = Authority.new(cluster)
+    home = folder / IDENTITY
+    authority = make_authority(cluster, node, host_of(members[node]), home, operator, home / OPERATOR, life)
     ring = Keyring(home)
-    ring.take_in([authority.pack()])
-    Vault.make(home)
-    registrar = Registrar(home, life)
-    ring.note_issued(registrar.write(person, (), home / OPERATOR))
-    registrar.write(identity(cluster, Role.NODE, str(node)), [host_of(members[node])], home)
 
     def token(role: Role, name: str, hosts: Sequence[str] = ()) -> JoinToken:
         made, kept = new_token(role, name, hosts, authority.fingerprint)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import NamedTuple
 
 from cluster.feed import follow
@@ -20,6 +20,7 @@ from journal.security.records import (
     ISSUED,
     REVOKED,
     TOKENS,
+    Token,
     issued_key,
     pack_revoked,
     read_authorities,
@@ -43,6 +44,8 @@ SILENT_S = 3.0
 """A node that was not heard for so long is taken to be down: peers say something each second."""
 TOKENS_KEPT_S = 86_400
 """So long it is known of a token that has expired what became of it."""
+TOKENS_FORGOTTEN_MAX = 500
+"""With each new one: an offer's size is limited."""
 
 
 class Known(NamedTuple):
@@ -88,6 +91,13 @@ async def create_token(
     journal: Journal, role: Role, name: str, hosts: Iterable[str], life_s: float = LIFE_S
 ) -> JoinToken:
     """Create a one-time join token. Raises ``InvalidRequest`` if neither journal nor caller knows a CA."""
+    token, kept = new_token(role, name, hosts, await signing_fingerprint(journal), life_s)
+    await keep_tokens(journal, {token.digest: kept}, f"a token for {role}/{name or 'whoever joins'}")
+    return token
+
+
+async def signing_fingerprint(journal: Journal) -> str:
+    """Return the fingerprint of the CA that signs for those who join. Raises ``InvalidRequest``."""
     authority = (journal.credentials.folder / TRUSTED).read_bytes() if journal.credentials else None
     record = await journal.get(AUTHORITIES)
     authorities = read_authorities(record.value if record is not None else None)
@@ -98,13 +108,16 @@ async def create_token(
         authority = authorities.trusted[authorities.signs].encode()
     if authority is None:
         raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/security.md")
-    token, kept = new_token(role, name, hosts, fingerprint_of(authority), life_s)
+    return fingerprint_of(authority)
+
+
+async def keep_tokens(journal: Journal, kept: Mapping[str, Token], label: str) -> None:
+    """Enter join tokens by their digests, and forget those that expired long ago."""
     old = time.time() - TOKENS_KEPT_S
     tokens = await journal.scan(*prefix_range(TOKENS))
     gone = [Delete(key) for key, record in tokens.items if read_token(record.value).expires_s < old]
-    made = Put(token_key(token.digest), kept.pack())
-    await journal.offer(Offer((made, *gone), label=f"a token for {role}/{name or 'whoever joins'}"))
-    return token
+    made = [Put(token_key(digest), token.pack()) for digest, token in kept.items()]
+    await journal.offer(Offer((*made, *gone[:TOKENS_FORGOTTEN_MAX]), label=label))
 
 
 async def revoke(journal: Journal, name: str, *, is_unlisted: bool = False, force: bool = False) -> Revoked:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from synod.cli.common import Target, load_local, target_options
+from synod.cli.common import Target, load_local, machine_here, target_options
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
 
@@ -68,6 +68,11 @@ def chosen_target(given: dict[str, Any]) -> Target | KeyTarget:
 
 def local_url(folder: Path) -> str | None:
     """Return the URL of the API of the cluster in ``folder``; None: it has none."""
+    if here := machine_here(folder):
+        from synod.machine.plan import API_PORT, SERVER
+
+        machine = here.read()
+        return f"https://{machine.at(API_PORT)}" if SERVER in machine.roles else None
     local = load_local(folder)
     return local.api_endpoint and f"{'http' if local.tls == 'off' else 'https'}://{local.api_endpoint}"
 
@@ -93,6 +98,8 @@ def api_target(
     from synod.local.running import identity_folder
 
     settings = settings_of(profile)
+    if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
+        identity = here.speaker(here.read())
     url = url or settings.get("endpoint_url") or local_url(folder)
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."

@@ -54,6 +54,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "status": ("status", "Show the health of nodes and other processes."),
         "doctor": ("doctor", "Check this machine, and print how to fix what is wrong."),
         "kill": ("kill", "Kill a process of a local cluster, to test failures."),
+        "machine": ("machine", "Set up, upgrade and remove the machines of a cluster."),
         "console": ("console", "Open the web console in a browser."),
     },
     "Journal": {
@@ -80,7 +81,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "init": ("identities", "Initialize a secure cluster."),
         "ca": ("identities", "Manage certificates and the CA."),
         "token": ("tokens", "Create join tokens for new processes and people."),
-        "join": ("tokens", "Exchange a join token for a certificate."),
+        "join": ("tokens", "Join this machine to a cluster, or exchange a token for a certificate."),
         "revoke": ("tokens", "Revoke an identity."),
         "user": ("user", "Manage API users, access keys and task roles."),
     },

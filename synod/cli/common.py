@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from journal.client import Journal
     from journal.once import Once
     from synod.local import LocalCluster
+    from synod.machine.folder import MachineFolder
 
 T = TypeVar("T")
 
@@ -61,6 +62,30 @@ class Target(NamedTuple):
         return find_access(self.identity, self.tls)
 
 
+def machine_here(folder: Path) -> MachineFolder | None:
+    """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
+    if folder != Path(".synod") or folder.exists():
+        return None
+    from synod.machine.folder import MachineError, MachineFolder
+
+    here = MachineFolder()
+    if not here.file.exists() or not (machine := here.read()).roles:
+        return None
+    if os.geteuid() and not os.access(here.speaker(machine), os.R_OK):
+        hint = "Run it with sudo, or get an identity or an access key of your own: docs/deploy.md."
+        raise MachineError(f"only root may use this machine's identity in cluster {machine.cluster}", hint)
+    return here
+
+
+def or_machine(
+    endpoints: tuple[str, ...] | None, folder: Path, identity: Path | None
+) -> tuple[tuple[str, ...] | None, Path | None]:
+    """Return the endpoints and the identity to use: those of this machine, where no cluster is named."""
+    if endpoints is None and (here := machine_here(folder)):
+        return here.endpoints(), identity or here.speaker(here.read())
+    return endpoints, identity
+
+
 def find_target(
     endpoints: tuple[str, ...] | None,
     folder: Path,
@@ -70,7 +95,8 @@ def find_target(
     identity: Path | None = None,
     tls: str | None = None,
 ) -> Target:
-    """Return the target: the named endpoints, else those of the cluster in ``folder``."""
+    """Return the target: the named endpoints, else the cluster in ``folder``, else this machine's."""
+    endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         return Target(endpoints, cluster, timeout_s, as_json, None, identity, tls)
     from synod.local.running import find_running, identity_folder

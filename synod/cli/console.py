@@ -11,8 +11,8 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
-from synod.cli.api_client import check_url, settings_of
-from synod.cli.common import load_local
+from synod.cli.api_client import check_url, local_url, settings_of
+from synod.cli.common import load_local, machine_here
 from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
 from synod.cli.output import warn
@@ -69,6 +69,8 @@ def _check_listening(url: str) -> None:
 
 
 def _local(folder: Path) -> str:
+    if machine_here(folder) and (url := local_url(folder)):
+        return url
     local = load_local(folder)
     if "api" not in local.running():
         hint = "Start it with `synod up`, or name another with --endpoint-url."

@@ -113,6 +113,7 @@ _CODES = {
     "NoCluster": UNAVAILABLE,
     "NotReady": UNAVAILABLE,
     "LocalClusterError": FAILED,
+    "MachineError": FAILED,
     "JournalError": FAILED,
     "ClusterError": FAILED,
 }

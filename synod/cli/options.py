@@ -187,6 +187,19 @@ def endpoints_option(note: str = "", *, required: bool = False) -> Decorator:
     )
 
 
+def _roles(text: str) -> tuple[str, ...]:
+    from synod.machine.plan import ROLES
+
+    given = [word.strip().lower() for word in text.split(",")] if text else []
+    if unknown := [word for word in given if word not in ROLES]:
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(ROLES)}")
+    return tuple(role for role in ROLES if role in given)
+
+
+def roles_option(text: str) -> Decorator:
+    return option("--roles", type=_roles, default="", metavar="ROLE,…", help=text)
+
+
 def since_option(note: str = "") -> Decorator:
     text = f"Start time: 10m, 2h, or 2026-01-31T12:00.  {note}".rstrip()
     return option("--since", "since_ms", type=parse_since, metavar="TIME", help=text)
@@ -232,6 +245,11 @@ identity_options = options(
     identity_option(f"Client certificate directory (env {IDENTITY_VARIABLE})."), tls_option
 )
 RUNTIME_CHOICES = ("process", "docker", "process,docker", "docker,process")
+machine_options = options(
+    roles_option("This machine's roles: server, worker, edge.  [default: all that it may have]"),
+    option("--address", default="", metavar="IP", help="Where other machines reach it.  [default: detected]"),
+    option("--foreground", is_flag=True, help="Run the programs in the foreground, even with systemd."),
+)
 docker_socket_option = option(
     "--docker-socket",
     type=click.Path(path_type=Path),

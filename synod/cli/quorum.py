@@ -11,7 +11,7 @@ from journal.once import statuses
 from journal.security.access import Access, find_access
 from journal.types import NodeId
 from synod.admin.quorum import Asked, Diagnosis, Reach, diagnose
-from synod.cli.common import load_local
+from synod.cli.common import load_local, or_machine
 from synod.cli.failures import UNAVAILABLE
 from synod.cli.options import examples, identity_options, json_option, nodes_options, timeout_option
 from synod.cli.output import emit_json, table
@@ -44,6 +44,7 @@ def quorum(
     Asks every node about every other. A row shows which nodes one can reach: "no" if the other has not
     heard from it for three seconds, "?" if neither responds. Exit code 3 if there is no leader.
     """
+    endpoints, identity = or_machine(endpoints, folder, identity)
     asked = _ask(endpoints, folder, timeout_s, find_access(identity, tls))
     found = diagnose(asked)
     if as_json:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
-from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,19 +11,19 @@ from typing import Any
 import click
 import trio
 
-from cluster.keys import Kind, parse
 from journal.client import Journal
 from journal.security.identity import identity
 from journal.security.registrar import Registrar
-from journal.snapshots.file import SnapshotWriter, reading
+from journal.snapshots.file import reading
 from journal.snapshots.format import Header
 from journal.snapshots.offline import Salvage
 from journal.snapshots.restore import RAISE_BY, comes_back
 from journal.snapshots.restore import restore as restore_file
-from journal.snapshots.verify import Report, verify_file
+from journal.snapshots.verify import Report
 from journal.snapshots.verify import verify as verify_path
 from journal.space import Space
 from journal.types import Revision
+from synod.admin import snapshots
 from synod.admin.enrolment import IDENTITY, carry_over, keys_of
 from synod.admin.restored_keys import mismatch
 from synod.cli.common import Target, shown_path, target_options, with_journal
@@ -89,24 +88,8 @@ def save(target: Target, file: Path) -> None:
     """
 
     async def run(journal: Journal) -> tuple[Header, int, int]:
-        with SnapshotWriter(file) as writer, progress(f"saving to {file}", quiet=target.as_json) as tell:
-            header: Header | None = None
-            async with aclosing(journal.snapshot()) as parts:
-                async for part in parts:
-                    if header is None:
-                        header = part.header
-                        writer.header(header)
-                    writer.records(part.records)
-                    tell(size(writer.bytes))
-                    if part.end is not None:
-                        writer.end(part.end.pack())
-                        records = part.end.records
-            assert header is not None
-            tell("checking")
-            report = await verify_file(writer.partial)
-            if not report.is_whole:
-                raise CommandFailed(f"the snapshot that the node sent is corrupt: {report.findings[0]}")
-        return header, records, writer.bytes
+        with progress(f"saving to {file}", quiet=target.as_json) as tell:
+            return await snapshots.save(journal, file, lambda done: tell(size(done) if done else "checking"))
 
     require_new(file)
     header, records, count = with_journal(target, run, forever=True)
@@ -220,7 +203,7 @@ def restore(
                 raise_by=above,
                 on_progress=tell,
                 check=None if keys is None else partial(_check_keys, keys, old, ignore_key_mismatch),
-                is_presence=_is_agent_alive,
+                is_presence=snapshots.is_agent_alive,
             )
             return header, above
 
@@ -265,12 +248,6 @@ def restore(
         )
     else:
         click.echo(f"Use --identity {shown_path(operator)}. All other programs need new join tokens.")
-
-
-def _is_agent_alive(key: bytes) -> bool:
-    """Say whether a key shows an agent as connected. Restored as it is, it would vouch for its tasks."""
-    parsed = parse(key)
-    return parsed is not None and parsed.kind is Kind.ALIVE
 
 
 def _keys(keys: Path | None, from_folders: tuple[Path, ...], cluster: str) -> Path | None:

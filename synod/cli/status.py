@@ -13,7 +13,7 @@ import click
 from journal.once import statuses
 from journal.security.access import Access, find_access
 from journal.status import Alarm
-from synod.cli.common import find_target, load_local
+from synod.cli.common import find_target, load_local, or_machine
 from synod.cli.failures import UNAVAILABLE, unavailable
 from synod.cli.options import (
     Seconds,
@@ -25,7 +25,13 @@ from synod.cli.options import (
     timeout_option,
 )
 from synod.cli.output import emit_json, progress, size, table
-from synod.cli.status_warnings import agent_warnings, exposure_alarms, process_warnings, retention_warnings
+from synod.cli.status_warnings import (
+    agent_warnings,
+    is_agent,
+    journal_alarms,
+    process_warnings,
+    retention_warnings,
+)
 from synod.local.api import ApiView, view_api
 from synod.local.cluster import NodeView
 from synod.local.programs import ProgramView, view_programs
@@ -72,6 +78,7 @@ def status(
     if they are not ready in time.
     """
     api, programs = None, []
+    endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         access = find_access(identity, tls)
         look = partial(_ask_strangers, endpoints, timeout_s, access)
@@ -83,10 +90,11 @@ def status(
         cluster_id, access = cluster.cluster_id, cluster.access
         api, programs = view_api(cluster, timeout_s), view_programs(cluster, timeout_s)
     warnings = process_warnings([view.said for view in views if view.said], timeout_s, access)
-    warnings += agent_warnings(views, timeout_s, access)
+    if not is_agent(access):
+        warnings += agent_warnings(views, timeout_s, access)
     show_views(views, cluster_id, as_json, api, programs, warnings)
     target = partial(find_target, endpoints, folder, None, timeout_s, as_json, identity, tls)
-    for alarm in exposure_alarms(views, target):
+    for alarm in () if is_agent(access) else journal_alarms(views, target):
         click.echo(f"alarm: {alarm}", err=True)
     if missing:
         raise unavailable(f"not ready after {wait_s:g} s: {missing}", "")

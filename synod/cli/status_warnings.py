@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from cluster.processes import warnings
 from journal.errors import JournalError
@@ -15,6 +16,9 @@ from synod.admin.absent_agents import clusters_without_agents, scan_at
 from synod.cli.common import Target, with_journal
 from synod.cli.failures import CommandFailed
 from synod.local.cluster import NodeView
+
+if TYPE_CHECKING:
+    from journal.client import Journal
 
 
 def retention_warnings(statuses: Iterable[NodeStatus]) -> Iterator[str]:
@@ -49,8 +53,13 @@ def agent_warnings(views: Sequence[NodeView], timeout_s: float, access: Access |
     return [Alarm("no_agent", f"No agent of cluster {name} is reachable: {advice}") for name in names]
 
 
-def exposure_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:
-    """Return an alarm for each agent that is not confined beside a node, or why that is unknown.
+def is_agent(access: Access | None) -> bool:
+    """Whether the command runs with a worker's identity, which may not read what most warnings need."""
+    return access is not None and access.credentials.identity.role == "agent"
+
+
+def journal_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> list[str]:
+    """Return an alarm for each unconfined agent beside a node and each late backup, or why that is unknown.
 
     Nodes without TLS have no keys. With ``--tls local`` they trust everybody on their machine by design.
     """
@@ -58,10 +67,14 @@ def exposure_alarms(views: Sequence[NodeView], target: Callable[[], Target]) -> 
     if not any(status.leader for status in said):
         return []  # nothing can be read, and the nodes' rows say so
     from synod.admin.exposure import exposures
+    from synod.machine.roster import late_backups
 
     members = {int(member.node): member.endpoint for status in said for member in status.members}
+
+    async def find(journal: Journal) -> list[str]:
+        return [*map(str, await exposures(journal, members)), *await late_backups(journal)]
+
     try:
-        found = with_journal(target(), lambda journal: exposures(journal, members))
+        return with_journal(target(), find)
     except (JournalError, CommandFailed) as error:
         return [f"could not check whether tasks can read a node's keys: {error}"]
-    return [str(exposure) for exposure in found]

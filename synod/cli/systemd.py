@@ -16,6 +16,8 @@ from synod.cli.joining import NEEDS_IDENTITY, check_token
 from synod.cli.options import examples
 from synod.cli.programs import check_start
 from synod.local.kinds import DIALECTS
+from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
+from synod.machine.managers import TEND, TEND_S
 
 DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
@@ -42,10 +44,37 @@ def systemd(program: str, options: Sequence[str], user: str | None) -> None:
     agent's tasks keep running while it is stopped, and it gets --confine unless you pass --no-confine. A
     node's --create or --join applies to its first start only: the unit says how to pass it.
     """
-    from synod.cli.app import app
-
     if user is not None and not re.fullmatch(r"\w[\w.-]*", user):
         raise misuse(f"--user {user!r} is not the name of a user")
+    click.echo("\n".join(_unit(program, *_checked(program, options, user))))
+
+
+def machine_units(program: str, options: Sequence[str], folder: MachineFolder) -> dict[str, str]:
+    """Return the unit files of a program of `synod machine`. Its endpoints are read at each start."""
+    if program == TEND:
+        command = " ".join(map(_quoted, [*_program(), program, *options]))
+        place = _quoted(f"{FOLDER_VARIABLE}={folder.path}")
+        head = "[Unit]\nDescription=Synod: upkeep of this machine\n\n"
+        return {
+            f"synod-{program}.service": f"{head}[Service]\nType=oneshot\nTimeoutStartSec=3600\n"
+            f"Environment={place}\nExecStart={command}",
+            f"synod-{program}.timer": f"{head}[Timer]\nOnActiveSec=1\nOnUnitInactiveSec={TEND_S}\n"
+            "AccuracySec=10\n\n[Install]\nWantedBy=timers.target",
+        }
+    endpoints = [] if program == "node" else ["--endpoints", ",".join(folder.endpoints())]
+    given, user = _checked(program, [*options, *endpoints], None)
+    given.pop("--endpoints", None)
+    lines = list(_unit(program, given, user))
+    lines.insert(
+        lines.index("[Service]") + 1, f"EnvironmentFile={str(folder.environment).replace('%', '%%')}"
+    )
+    return {f"synod-{program}.service": "\n".join(lines[lines.index("[Unit]") :])}
+
+
+def _checked(program: str, options: Sequence[str], user: str | None) -> tuple[dict[str, Any], str]:
+    """Return a program's options by their flags, and its user."""
+    from synod.cli.app import app
+
     command = app.commands[program]
     context = command.make_context(f"synod systemd {program}", list(options))
     given = dict(_given(command, context, options))
@@ -53,7 +82,7 @@ def systemd(program: str, options: Sequence[str], user: str | None) -> None:
     user = user or ("root" if program == "agent" else "synod")
     if program == "agent":
         _confine(given, user)
-    click.echo("\n".join(_unit(program, given, user)))
+    return given, user
 
 
 def _confine(given: dict[str, Any], user: str) -> None:

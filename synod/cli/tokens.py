@@ -18,10 +18,11 @@ from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import misuse, validating
-from synod.cli.identities import CONFINE_HINT, ROLES, host_option, identity_dir_option
+from synod.cli.identities import CONFINE_HINT, ROLES, host_option
 from synod.cli.joining import join
-from synod.cli.options import Number, endpoints_option, examples, option
+from synod.cli.options import DIRECTORY, Number, endpoints_option, examples, machine_options, option
 from synod.cli.output import clock, emit, emit_json, warn
+from synod.machine.tokens import PREFIX as MACHINE_PREFIX
 
 PROGRAMS = ("agent", "scheduler", "api", "balancer")
 """Whose commands need nothing but a token, and where the cluster is."""
@@ -110,16 +111,46 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
 
 @click.command(
     "join",
-    epilog=examples("synod join synod-operator-… --endpoints 10.0.0.1:7401 --dir ~/.synod/identity/operator"),
+    epilog=examples(
+        "sudo synod join synod-machine-…",
+        "sudo synod join synod-machine-… --roles worker,edge",
+        "synod join synod-operator-… --endpoints 10.0.0.1:7401 --dir ~/.synod/identity/operator",
+    ),
 )
 @click.argument("join_token", metavar="TOKEN")
-@endpoints_option(required=True)
-@identity_dir_option
-def join_cluster(join_token: str, endpoints: tuple[str, ...], folder: Path) -> None:
-    """Exchange a join token for a certificate.
+@machine_options
+@endpoints_option("Not for a machine's token.")
+@option("--dir", "folder", type=DIRECTORY, help="Where to write the identity. Not for a machine's token.")
+@click.pass_context
+def join_cluster(
+    context: click.Context,
+    join_token: str,
+    roles: tuple[str, ...],
+    address: str,
+    foreground: bool,
+    endpoints: tuple[str, ...] | None,
+    folder: Path | None,
+) -> None:
+    """Join this machine to a cluster, or exchange a token for a certificate.
 
-    For people and your own programs. Synod's processes use --join-token instead.
+    With a token of `synod machine token` it installs and starts the programs of the machine's roles, as
+    systemd units or else in the foreground. With one of `synod token create` it writes an identity for a
+    person or your own program, and needs --endpoints and --dir.
     """
+    if join_token.strip().startswith(MACHINE_PREFIX):
+        from synod.cli.machine_setup import join_machine
+
+        if folder or context.get_parameter_source("endpoints") is click.core.ParameterSource.COMMANDLINE:
+            raise misuse("a machine's token takes neither --endpoints nor --dir")
+        join_machine(join_token, roles, address, foreground)
+        return
+    if roles or address or foreground:
+        raise misuse("--roles, --address and --foreground need a token of `synod machine token`")
+    if endpoints is None or folder is None:
+        name = "endpoints" if endpoints is None else "folder"
+        raise click.MissingParameter(
+            ctx=context, param=next(p for p in context.command.params if p.name == name)
+        )
     if not join(join_token, "", folder, endpoints):
         click.echo(f"{folder} already holds the identity from this token", err=True)
 

@@ -85,6 +85,11 @@ REFUSES = {
     "user update bbo --admin": "did you mean bob?",
     "user rm bbo": "did you mean bob?",
     "user rm bob --key AKIA": "bob has no access key AKIA",
+    "machine remove db3": "there is no machine db3",
+    **dict.fromkeys(
+        (f"machine {step}" for step in ("start", "leave", "upgrade", "backup", "restore", "tend")),
+        "this machine is not part of a cluster",
+    ),
     "balancer --stop --dir nowhere": "is not a balancer's directory",
     "node --node 1 --dir nowhere --cluster c --listen {dead} --members 1={dead} --moved": "nowhere",
     "systemd agent --endpoints {node} --dir /a --join-token junk": "it is not a join token",
@@ -96,6 +101,8 @@ CREATES = "it creates what it names"
 NEEDS_NO_TARGET = {
     "up": CREATES,
     "init --cluster c --members 1={dead} --dir new": CREATES,
+    "machine create": CREATES,
+    "machine token": CREATES,
     "lease grant 5": CREATES,
     "member add 2={dead}": CREATES,
     "secret put new --value 1": CREATES,
@@ -124,6 +131,7 @@ READS = (
     "diff 1 2",
     "blame key",
     "member list",
+    "machine list",
     "quorum",
     "verify .",
     "plan --cpu 1",
@@ -225,6 +233,7 @@ def furnished(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster
 def say(synod: Synod, furnished: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Synod:
     """Run a line against that cluster, in an empty directory."""
     monkeypatch.setenv("SYNOD_DIR", str(furnished.folder))
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path / "machine"))
     monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
     monkeypatch.chdir(tmp_path)

@@ -1,0 +1,317 @@
+"""``synod machine``: a whole machine of a cluster, with one command for each step of its life."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+import click
+
+from journal.client import Journal
+from journal.errors import JournalError
+from journal.security.identity import Role, identity
+from journal.security.tokens import LIFE_S
+from synod import __version__
+from synod.admin.identities import revoke
+from synod.admin.members import statuses_of
+from synod.cli.common import GRACE_S, Target, target_options, with_journal
+from synod.cli.failures import CommandFailed
+from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
+from synod.cli.options import DIRECTORY, FILE, Hours, Number, examples, machine_options, option, roles_option
+from synod.cli.output import clock, emit, emit_table
+from synod.machine import backups, enrol, host, leaving, roster, running
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.foreground import Foreground
+from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine, options_of
+from synod.machine.tokens import MACHINES_MAX
+
+
+@click.group(
+    epilog=examples(
+        "sudo synod machine create                on the first machine; prints the next command",
+        "sudo synod join synod-machine-…          on each other machine",
+        "sudo synod machine list",
+    )
+)
+def machine() -> None:
+    """Set up, upgrade and remove the machines of a cluster.
+
+    A server runs a journal node, a scheduler and the API; a worker runs tasks; an edge runs a load balancer.
+    A command that was interrupted can be run again.
+    """
+
+
+@machine.command(epilog=examples("sudo synod machine create", "sudo synod machine create --roles server"))
+@option("--cluster", default="main", metavar="ID", help="Id of the new cluster.")
+@machine_options
+def create(cluster: str, roles: tuple[str, ...], address: str, foreground: bool) -> None:
+    """Create a secure cluster, with this machine as its first server.
+
+    Installs and starts the programs as systemd units; without systemd it runs them in the foreground. Prints
+    the command that joins two more machines.
+    """
+    identity(cluster, Role.NODE, "1")  # raises for what is no id
+    folder = MachineFolder()
+
+    def plan() -> Machine:
+        it = planned(folder, cluster, address, host.own_address, foreground)
+        if it.roles and not it.is_founder:
+            raise MachineError(
+                f"this machine has joined cluster {cluster}", "Run `synod machine leave` first."
+            )
+        it, new = prepared(it, roles and (SERVER, *roles), list(ROLES))
+        return folder.write(it.with_roles(*new)._replace(is_founder=True))
+
+    with changing(folder, plan) as manager:
+        bring_up(folder, manager)
+        click.echo(f"API and console: https://{folder.read().at(API_PORT)}/console/")
+        if len(folder.endpoints()) == 1:
+            make = partial(enrol.create_machine_token, roles=list(ROLES), machines=2, life_s=LIFE_S)
+            click.echo(f"On two more machines, until {clock(time.time() + LIFE_S, '%H:%M')}:")
+            click.echo(f"  sudo synod join {roster.on_journal(folder, make)}")
+
+
+@machine.command(
+    epilog=examples(
+        "synod machine token --machines 20                       workers",
+        "synod machine token --roles server,worker,edge --machines 2",
+    )
+)
+@target_options
+@roles_option("Roles that it gives: server, worker, edge.  [default: worker]")
+@option("--machines", type=click.IntRange(1, MACHINES_MAX), default=1, help="How often it gives each role.")
+@option("--minutes", type=Number(0, 525_600, min_open=True), default=60.0, help="How long it is valid.")
+def token(target: Target, roles: tuple[str, ...], machines: int, minutes: float) -> None:
+    """Print the command that joins more machines.
+
+    Whoever has a token for a server can take over the cluster.
+    """
+    roles = roles or (WORKER,)
+    make = partial(enrol.create_machine_token, roles=roles, machines=machines, life_s=minutes * 60)
+    made = with_journal(target, make)
+    emit(
+        target.as_json, {"token": str(made), "roles": roles, "machines": machines}, f"sudo synod join {made}"
+    )
+    if not target.as_json:
+        say(f"gives {', '.join(roles)} to {machines}, until {clock(time.time() + minutes * 60)}")
+
+
+@machine.command(epilog=examples("sudo synod machine start"))
+def start() -> None:
+    """Start this machine's programs. With systemd they start at boot anyway."""
+    folder = MachineFolder()
+    if not folder.read().roles:
+        raise MachineError("this machine has not joined yet", "Run `synod join TOKEN` again.")
+    with changing(folder, folder.read) as manager:
+        if running.is_set_up(folder, folder.read()):
+            running.start(folder, manager)
+        else:
+            bring_up(folder, manager)
+
+
+@machine.command("list", epilog=examples("synod machine list --json | jq -r '.machines[].name'"))
+@target_options
+def list_(target: Target) -> None:
+    """List the machines, with their roles and health."""
+
+    async def ask(journal: Journal) -> list[dict[str, object]]:
+        known = await leaving.machines(journal)
+        nodes = dict(await statuses_of(journal, [it.member for it in known.values() if it.member], 2.0))
+        rows: list[dict[str, object]] = []
+        for it in known.values():
+            status = nodes[it.member] if it.member else "not a member"
+            faults = {
+                "node": it.server and (isinstance(status, str) or not status.leader),
+                "agent": it.instance and not it.instance.connected,
+                "balancer": it.is_edge and not it.is_serving,
+            }
+            down = ", ".join(program for program, is_down in faults.items() if is_down)
+            node = it.member and f"{it.member.node} ({'voter' if it.member.voter else 'learner'})"
+            facts = {"name": it.name, "address": it.address, "roles": it.roles, "node": node}
+            rows.append({**facts, "health": f"down: {down}" if down else "ok"})
+        return rows
+
+    rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "health")
+    cells = [[",".join(it) if isinstance(it, list) else it or "-" for it in row.values()] for row in rows]
+    emit_table(target.as_json, {"machines": rows}, columns, cells)
+
+
+@machine.command(epilog=examples("synod machine remove db3", "synod machine remove 10.0.0.3 --force"))
+@target_options
+@click.argument("name")
+@option("--force", is_flag=True, help="Stop its tasks without moving them first, and give up its volumes.")
+def remove(target: Target, name: str, force: bool) -> None:
+    """Take a machine out of the cluster, whether it runs or is lost.
+
+    Moves its services' tasks, removes its node and revokes its identities. NAME is its name, host name or
+    address. If it still runs, finish with `synod machine leave` there.
+    """
+    known = leaving.find(with_journal(target, leaving.machines), name)
+    access = target.access()
+    if access is not None and access.credentials.identity.short == f"operator/{known.name}":
+        raise MachineError(f"{known.name} is this machine", "Run `synod machine leave`.")
+    _remove(target, known, force)
+    emit(target.as_json, {"removed": known.name}, f"{known.name} is removed, and its identities are revoked")
+
+
+def _remove(target: Target, known: leaving.Known, force: bool) -> None:
+    from synod.cli.instance import instance
+
+    with_journal(target, partial(leaving.check_leaves_a_server, known=known))
+    if known.instance is not None and known.instance.status != "INACTIVE":
+        words = [known.instance.id, "--cluster-name", known.instance.cluster]
+        words += ["--endpoints", ",".join(target.endpoints), "--timeout", str(target.timeout_s)]
+        words += ["--identity", str(target.identity)] if target.identity else []
+        is_drained = known.instance.connected and not force
+        steps: Sequence[list[str]] = (
+            [["drain", "--wait"], ["remove"]] if is_drained else [["remove", "--force"]]
+        )
+        say(f"{'moving' if is_drained else 'giving up'} the tasks of {known.name}")
+        with contextlib.redirect_stdout(None):
+            for step in steps:
+                instance.main([*step, *words], standalone_mode=False)
+    with_journal(target, partial(leaving.expel, known=known), forever=True)
+
+
+@machine.command(epilog=examples("sudo synod machine leave"))
+@option("--force", is_flag=True, help="Do not tell the cluster: only stop and uninstall what is here.")
+def leave(force: bool) -> None:
+    """Take this machine out of its cluster, and stop its programs.
+
+    A server removes itself, as `synod machine remove` does. Any other machine has no right to: remove it on a
+    server first. Its keys and its copy of the journal are deleted; volumes, logs and backups are kept.
+    """
+    folder = MachineFolder()
+    folder.read()
+    with changing(folder, folder.read, stays=False) as manager:
+        it = folder.read()
+        if it.roles and not force and not _is_refused(folder, it):
+            if SERVER not in it.roles:
+                hint = f"Run `synod machine remove {it.name}` on a server first; --force leaves without that."
+                raise MachineError(f"{it.name} is still part of cluster {it.cluster}", hint)
+            _remove_self(folder, it)
+        kept = leaving.uninstall(folder, manager)
+    click.echo(f"{it.name} has left cluster {it.cluster}. Its volumes, logs and backups are in {kept}")
+
+
+def _is_refused(folder: MachineFolder, it: Machine) -> bool:
+    """Whether the cluster has revoked this machine."""
+    from journal.once import statuses
+    from journal.security.access import find_access
+
+    answers = statuses(folder.endpoints(), it.cluster, GRACE_S, find_access(folder.speaker(it), "require"))
+    return any(isinstance(answer, str) and "revoked" in answer for answer in answers.values())
+
+
+def _remove_self(folder: MachineFolder, it: Machine) -> None:
+    running.look_after(folder)
+    others = tuple(each for each in folder.endpoints() if each != it.at(NODE_PORT)) or folder.endpoints()
+    target = Target(others, it.cluster, roster.CALL_S, False, None, folder.identity("operator"), "require")
+    if known := with_journal(target, leaving.machines).get(it.name):
+        _remove(target, known, force=False)
+    try:
+        with_journal(target, partial(revoke, name=f"operator/{it.name}"))
+    except (JournalError, CommandFailed):  # the revocation may close the connection before the answer
+        if not _is_refused(folder, it):
+            raise
+
+
+@machine.command(epilog=examples("sudo sh synod-0.4.0-x86_64-python3.11.run && sudo synod machine upgrade"))
+@option("--force", is_flag=True, help="Restart the node even if another server is not healthy.")
+def upgrade(force: bool) -> None:
+    """Restart this machine's programs with the installed version.
+
+    Restarts one at a time, and returns when all are healthy: then go on to the next machine. Tasks and
+    HAProxy keep running.
+    """
+    folder = MachineFolder()
+    folder.read()
+    with changing(folder, folder.read, stays=False) as manager:
+        if isinstance(manager, Foreground) and manager.is_supervisor:
+            manager.is_supervisor = False  # it must not stop what a killed one has left running
+            raise MachineError("this machine is not running", "`synod machine start` starts the new version.")
+        running.upgrade(folder, manager, say, force=force)
+    click.echo(f"{folder.read().name} runs version {__version__}")
+
+
+def _server() -> MachineFolder:
+    folder = MachineFolder()
+    if SERVER not in folder.read().roles:
+        raise MachineError("this machine is not a server")
+    host.require_root()
+    return folder
+
+
+@machine.command(epilog=examples("sudo synod machine backup --to /mnt/backups --hours 1 --keep 48"))
+@option("--to", "place", type=DIRECTORY, help="Directory for this and later backups.")
+@option("--hours", "every_s", type=Hours(0.1, 8760), help="Time between backups.  [at first: 6]")
+@option("--keep", type=click.IntRange(1), help="Number of backups to keep.  [at first: 4]")
+def backup(place: Path | None, every_s: float | None, keep: int | None) -> None:
+    """Take a backup on this server now. The options also apply to its scheduled ones."""
+    folder = _server()
+    with folder.locked():
+        it = folder.read()
+        if place is not None:
+            place.mkdir(mode=0o700, parents=True, exist_ok=True)
+            it = it._replace(backup_dir=str(place.absolute()))
+        folder.write(
+            it._replace(backup_every_s=every_s or it.backup_every_s, backups_kept=keep or it.backups_kept)
+        )
+        click.echo(f"saved and verified {backups.back_up(folder)}")
+
+
+@machine.command(
+    epilog=examples(
+        "sudo synod machine restore /mnt/backups/db1-3f2a-20260301T020000Z.synod     on one server",
+        "sudo synod machine restore                                                  then on each other",
+    )
+)
+@click.argument("file", type=FILE, required=False)
+@option("--force", is_flag=True, help="Restore FILE although a node still runs, and may have newer data.")
+def restore(file: Path | None, force: bool) -> None:
+    """Bring back a server whose journal is lost.
+
+    Without FILE its node joins the running cluster as a new member. With FILE the journal starts again from
+    that backup, on this server alone, and later writes are lost. All processes keep their identities.
+    """
+    folder = _server()
+    with changing(folder, folder.read) as manager:
+        it, nodes = folder.read(), backups.answering(folder)
+        leading = next((status for status in nodes if status.leader), None)
+        if leading is not None and file is not None:
+            raise MachineError(f"cluster {it.cluster} has a leader", "Without FILE this server rejoins it.")
+        if leading is not None:
+            backups.rejoin(folder, manager, leading)
+        elif file is None:
+            newest = "".join(f" The newest here is {each}" for each in backups.saved(folder, it)[-1:])
+            hint = f"If a majority of its disks is lost, name a backup, on one server only.{newest}"
+            raise MachineError(f"no node of cluster {it.cluster} that has a leader answers", hint)
+        elif nodes and not force:
+            hint = "Its data may be newer: docs/backup-and-recovery.md. --force restores the file anyway."
+            raise MachineError(f"node {nodes[0].node} still runs, at revision {nodes[0].revision}", hint)
+        else:
+            backups.restore_node(folder, manager, file, say)
+            manager.start("node", options_of(folder.read(), "node", folder.path))
+            running.wait_ready(folder, manager, "node", say)
+        roster.on_journal(folder, backups.adopt_agents)
+        bring_up(folder, manager)
+
+
+@machine.command(epilog=examples("sudo synod machine tend"))
+def tend() -> None:
+    """Do this machine's upkeep, as it does by itself every minute.
+
+    Notes the journal's current members. A server also promotes learners, renews its operator's certificate
+    and takes a backup if one is due.
+    """
+    folder = MachineFolder()
+    it = folder.read()
+    host.require_root()
+    running.look_after(folder)
+    if SERVER in it.roles:
+        running.renew_operator(folder)
+        if backups.is_due(folder, it):
+            click.echo(f"saved and verified {backups.back_up(folder)}")

@@ -1,0 +1,126 @@
+"""What ``synod machine create``, ``synod join`` and their kin share: roles, address, and the manager."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import ip_address
+
+import click
+
+from balancer.haproxy import HaproxyError, find_haproxy
+from journal.security.tokens import TokenInvalid
+from synod.cli.failures import misuse
+from synod.cli.output import warn
+from synod.cli.systemd import machine_units
+from synod.machine import enrol, host, running
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.foreground import Foreground
+from synod.machine.managers import Manager, Systemd
+from synod.machine.plan import EDGE, ROLES, WORKER, Machine
+from synod.machine.tokens import parse_machine_token
+
+
+def say(text: str) -> None:
+    with contextlib.suppress(OSError):  # a supervisor outlives its terminal
+        click.echo(text, err=True)
+
+
+@contextlib.contextmanager
+def changing(folder: MachineFolder, plan: Callable[[], Machine], *, stays: bool = True) -> Iterator[Manager]:
+    """Lock the machine for a change, and yield its manager. ``plan`` returns the machine, under that lock.
+
+    Without systemd and without a supervisor this process then becomes that, if it ``stays``.
+    """
+    host.require_root()
+    with contextlib.ExitStack() as stack:
+        with folder.locked():
+            if plan().has_systemd:
+                yield Systemd(folder, machine_units)
+                return
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))
+            manager = stack.enter_context(contextlib.closing(Foreground(folder)))
+            yield manager
+        if manager.is_supervisor and stays:
+            say("Running in the foreground. Ctrl-C stops it; `synod machine start` starts it again.")
+            with contextlib.suppress(KeyboardInterrupt):
+                manager.supervise(say)
+
+
+def planned(
+    folder: MachineFolder, cluster: str, address: str, find_address: Callable[[], str], foreground: bool
+) -> Machine:
+    """Return this machine as it is written down, or a new one. One that has no role yet may still change."""
+    before = folder.read() if folder.file.exists() else None
+    if before is not None and before.roles:
+        if before.cluster != cluster:
+            hint = "Run `synod machine leave` first."
+            raise MachineError(f"this machine is part of cluster {before.cluster}, not {cluster}", hint)
+        if address not in ("", before.address):
+            raise MachineError(f"this machine joined with the address {before.address}, not {address}")
+        return before
+    try:
+        address = str(ip_address(address)) if address else find_address()
+    except ValueError:
+        raise misuse(f"--address {address!r} is not an IP address") from None
+    if ip_address(address).is_unspecified:
+        raise misuse(f"--address {address} is not the address of one machine")
+    machine = host.describe(cluster, address, host.has_systemd() and not foreground)
+    if before is not None and before.cluster == cluster:  # the cluster may know its name already
+        return machine._replace(name=before.name, instance=before.instance)
+    return machine
+
+
+def prepared(machine: Machine, asked: Sequence[str], offered: Sequence[str]) -> tuple[Machine, list[str]]:
+    """Return the machine and the roles that it lacks, once it is known that their programs can run here."""
+    new = [role for role in asked or offered if role not in machine.roles]
+    if not asked and machine.roles:  # a command that is repeated completes what it began
+        new = [role for role in new if role in machine.wanted]
+    if EDGE in new:
+        try:
+            find_haproxy()
+        except HaproxyError as error:
+            if asked or new == [EDGE]:
+                raise MachineError(f"the role edge needs HAProxy: {error}") from None
+            warn(f"this machine will be no edge: {error}. Then repeat this command with --roles edge")
+            new.remove(EDGE)
+    if WORKER in new:
+        machine = machine._replace(runtime=host.runtime())
+        if "docker" not in machine.runtime:
+            warn(f"there is no Docker at {host.DOCKER_SOCKET}: this worker runs processes, and no images")
+    host.require_ports(machine, [program for role in new for program in ROLES[role]])
+    return machine._replace(wanted=tuple(dict.fromkeys((*machine.roles, *new)))), new
+
+
+def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool) -> None:
+    """``synod join`` with a machine's token."""
+    try:
+        token = parse_machine_token(text)
+    except TokenInvalid as error:
+        raise misuse(str(error)) from None
+    if more := [role for role in roles if role not in token.roles]:
+        raise misuse(f"--roles {more[0]}: this token gives only {', '.join(token.roles)}")
+    folder = MachineFolder()
+
+    def plan() -> Machine:
+        machine = planned(
+            folder, token.cluster, address, lambda: host.address_towards(token.endpoints[0]), foreground
+        )
+        machine, new = prepared(machine, roles, token.roles)
+        if not machine.roles:
+            folder.set_endpoints(token.endpoints)
+        folder.write(machine)
+        for role in new:
+            machine = enrol.redeem(folder, machine, token, role)
+        return machine
+
+    with changing(folder, plan) as manager:
+        bring_up(folder, manager)
+
+
+def bring_up(folder: MachineFolder, manager: Manager) -> None:
+    running.set_up(folder, manager, say)
+    it = folder.read()
+    click.echo(f"{it.name} at {it.address} is part of cluster {it.cluster}: {', '.join(it.roles)}")

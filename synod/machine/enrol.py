@@ -1,0 +1,146 @@
+"""How a machine gets its identities and its node: as the first of a cluster, or by a token."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from journal.client import Journal
+from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied
+from journal.paxos.changes import AddLearner
+from journal.program.options import membership_of
+from journal.rpc.client.identity import join
+from journal.security.authority import LIFE
+from journal.security.identity import Role
+from journal.security.records import Token
+from journal.security.tokens import SECRET_BYTES
+from journal.storage.identity import open_folder
+from journal.types import NodeId
+from synod.admin.enrolment import make_authority
+from synod.admin.identities import create_token, keep_tokens, signing_fingerprint
+from synod.admin.members import LOOK_INTERVAL_S, ensure, settled
+from synod.machine import roster
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.plan import NODE_PORT, SERVER, Machine
+from synod.machine.tokens import ADMITS, MachineToken
+
+NEW_TOKEN = "Get a new token with `synod machine token` on a server."
+
+
+async def create_machine_token(
+    journal: Journal, roles: Sequence[str], machines: int, life_s: float
+) -> MachineToken:
+    """Create a token that gives each of ``roles`` to so many machines."""
+    status = await journal.status()
+    endpoints = tuple(member.endpoint for member in await journal.members())
+    fingerprint, secret = await signing_fingerprint(journal), os.urandom(SECRET_BYTES)
+    token = MachineToken(status.cluster, endpoints, tuple(roles), machines, fingerprint, secret)
+    until = int(time.time() + life_s)
+    kept = {
+        each.digest: Token(each.role, "", (), until) for role in roles for each in token.join_tokens(role)
+    }
+    await keep_tokens(journal, kept, f"a token for {machines} machines: {', '.join(roles)}")
+    return token
+
+
+def found(folder: MachineFolder, machine: Machine) -> Machine:
+    """Make the CA and the node of a new cluster. Nothing has run yet, so a half-made one is discarded."""
+    for path in (folder.identity("node"), folder.identity("operator"), folder.path / "node"):
+        shutil.rmtree(path, ignore_errors=True)
+    home, operator = folder.identity("node"), folder.identity("operator")
+    make_authority(machine.cluster, 1, machine.address, home, machine.name, operator, LIFE)
+    folder.set_endpoints([machine.at(NODE_PORT)])
+    return _make_node(folder, machine._replace(node=1), {1: machine.at(NODE_PORT)}, joins=False)
+
+
+def redeem(folder: MachineFolder, machine: Machine, token: MachineToken, role: str) -> Machine:
+    """Get the identity that a token gives a role, and note the role."""
+    program = "operator" if role == SERVER else str(ADMITS[role])
+    refusal = ""
+    for each in () if folder.has_identity(program) else token.join_tokens(role):
+        try:
+            join(folder.identity(program), each, token.endpoints, name=_name(machine, program))
+            break
+        except (PermissionDenied, InvalidRequest) as error:
+            refusal = str(error).partition(". ")[0].partition("; ")[0]
+            if "was used already" not in refusal:
+                break
+            refusal = f"it has admitted all the {role}s that it is for ({token.machines})"
+    if not folder.has_identity(program):
+        raise MachineError(f"the token was refused: {refusal}", NEW_TOKEN)
+    return folder.write(machine.with_roles(role))
+
+
+def admit(folder: MachineFolder, machine: Machine, program: str) -> None:
+    """Give a program of a server its identity, by the server's operator."""
+    make = partial(create_token, role=Role(program), name=_name(machine, program), hosts=[machine.address])
+    join(folder.identity(program), roster.on_journal(folder, make), folder.endpoints())
+
+
+def add_node(folder: MachineFolder) -> Machine:
+    """Make this server's node a learner, and create its identity and its directory."""
+    machine, others = roster.on_journal(folder, partial(_add_learner, folder))
+    admit(folder, machine, "node")
+    folder.set_endpoints([*others.values(), machine.at(NODE_PORT)])
+    return _make_node(folder, machine, others, joins=True)
+
+
+async def _add_learner(folder: MachineFolder, journal: Journal) -> tuple[Machine, dict[int, str]]:
+    """Return the machine with its node's number, and the other members."""
+    machine, used = folder.read(), 0
+    endpoint, deadline = machine.at(NODE_PORT), trio.current_time() + roster.CALL_S
+    while True:
+        members = await journal.members()
+        here = next((member.node for member in members if member.endpoint == endpoint), None)
+        if here == machine.node:
+            await roster.note(
+                journal,
+                machine.name,
+                roster.Server(here, machine.address, machine.backup_every_s, time.time()),
+            )
+            return machine, {each.node: each.endpoint for each in members if each.node != here}
+        if here is not None:
+            hint = "If this machine replaces it, run `synod machine remove` for it on a server first."
+            raise MachineError(f"node {here} of the cluster has this machine's address, {endpoint}", hint)
+        # Noted first: after an interruption only this tells our learner from a lost node at the same address.
+        machine = folder.write(machine._replace(node=max(used, *(each.node for each in members)) + 1))
+        change = AddLearner(NodeId(machine.node), endpoint)
+        try:
+            await ensure(journal, change)
+            await settled(journal, change)
+        except InvalidRequest as error:
+            if "never given again" not in str(error) and "is a member already" not in str(error):
+                raise
+            used = machine.node
+        except ChangeRefused:  # another server's change is under way
+            if trio.current_time() > deadline:
+                raise
+            await trio.sleep(LOOK_INTERVAL_S)
+
+
+def _make_node(
+    folder: MachineFolder, machine: Machine, members: Mapping[int, str], *, joins: bool
+) -> Machine:
+    """Create the node's directory, so that the node never needs ``--create`` or ``--join``."""
+
+    async def make() -> None:
+        node, first = NodeId(machine.node), membership_of(members)
+        storage = await open_folder(
+            folder.path / "node", cluster=machine.cluster, node=node, create=True, first=first, joins=joins
+        )
+        storage.close()
+
+    with suppress(FileNotFoundError):  # of an interrupted attempt: no node has run on it
+        shutil.rmtree(folder.path / "node")
+    trio.run(make)
+    return folder.write(machine._replace(is_node_made=True))
+
+
+def _name(machine: Machine, program: str) -> str:
+    return {"node": str(machine.node), "agent": machine.instance}.get(program, machine.name)

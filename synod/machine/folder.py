@@ -1,0 +1,100 @@
+"""A machine's directory. Every command looks for it, so this imports little.
+
+=======================  =====================================================================
+``machine.json``         its ``Machine``
+``endpoints``            ``SYNOD_ENDPOINTS=…``, the environment of its programs; kept current
+``identity/PROGRAM/``    each program's identity; on a server also ``operator``
+``node/``, ``agent/``    the programs' own directories, and ``balancer/``
+``backups/``             snapshots, on a server
+``run/``, ``logs/``      without systemd: what runs, and its output
+=======================  =====================================================================
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from synod.machine.plan import SERVER, WORKER, Machine
+
+FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
+FOLDER = "/var/lib/synod-machine"
+_ENDPOINTS = "SYNOD_ENDPOINTS="
+
+
+class MachineError(Exception):
+    """A step cannot be taken. ``hint`` says what to do."""
+
+    def __init__(self, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
+class MachineFolder:
+    """See the module."""
+
+    def __init__(self) -> None:
+        self.path = Path(os.environ.get(FOLDER_VARIABLE) or FOLDER).absolute()
+        self.file = self.path / "machine.json"
+        self.environment = self.path / "endpoints"
+
+    def read(self) -> Machine:
+        try:
+            machine = Machine(**json.loads(self.file.read_bytes()))
+            if any(type(value) is not str for value in machine[:4]):
+                raise TypeError("cluster, name, address and instance must be strings")
+            return machine._replace(roles=tuple(machine.roles), wanted=tuple(machine.wanted))
+        except FileNotFoundError:
+            hint = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
+            raise MachineError("this machine is not part of a cluster", hint) from None
+        except (ValueError, TypeError) as error:
+            raise MachineError(f"{self.file} is damaged: {error}") from None
+
+    def write(self, machine: Machine) -> Machine:
+        replace_file(self.file, json.dumps(machine._asdict(), indent=2) + "\n")
+        return machine
+
+    def endpoints(self) -> tuple[str, ...]:
+        text = self.environment.read_text(errors="replace").strip("\ufeff \r\n")
+        return tuple(text.removeprefix(_ENDPOINTS).split(","))
+
+    def set_endpoints(self, endpoints: Iterable[str]) -> None:
+        replace_file(self.environment, f"{_ENDPOINTS}{','.join(dict.fromkeys(endpoints))}\n")
+
+    def identity(self, program: str) -> Path:
+        return self.path / "identity" / program
+
+    def has_identity(self, program: str) -> bool:
+        return all((self.identity(program) / name).exists() for name in ("identity.pem", "trusted.pem"))
+
+    def speaker(self, machine: Machine) -> Path:
+        """Return the identity that commands use here. Only a server has an operator's."""
+        roles = machine.roles
+        return self.identity("operator" if SERVER in roles else "agent" if WORKER in roles else "balancer")
+
+    @contextlib.contextmanager
+    def locked(self, name: str = "lock") -> Iterator[None]:
+        """Keep out other commands that change the machine."""
+        for each in (self.path, self.path / "identity"):
+            each.mkdir(parents=True, exist_ok=True)
+            each.chmod(0o755)  # programs and tasks run as other users
+        with (self.path / name).open("w") as lock:
+            os.fchmod(lock.fileno(), 0o600)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise MachineError("another command is changing this machine", "Wait for it.") from None
+            yield
+
+
+def replace_file(path: Path, text: str) -> None:
+    """Write a file that all may read, whole or not at all, unless it has that text."""
+    from journal.security.authority import write_whole
+
+    if not path.exists() or path.read_bytes() != text.encode():
+        write_whole(path, text.encode(), 0o644)
+        path.chmod(0o644)

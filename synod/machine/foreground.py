@@ -1,0 +1,129 @@
+"""Keeps a machine's programs running where there is no systemd.
+
+What should run is in ``run/PROGRAM.command``, and what does in ``run/PROGRAM.process``. Only the supervisor,
+the process that holds ``run/lock``, starts programs. Other commands change the first file and end processes.
+A supervisor takes over the programs of one that was killed.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import inf
+
+from synod.local.processes import Children, ProcessRef, last_lines, stop_all
+from synod.machine.folder import MachineFolder, replace_file
+from synod.machine.managers import TEND, TEND_S
+from synod.machine.plan import PROBE_PORTS
+
+LOOK_S = 0.2
+RESTART_S = 2.0
+STOP_S = 30.0
+LOG_BYTES_MAX = 64 << 20
+FINAL = (3, 64)
+"""Exit codes after which a node is not started again: its disk has failed, or its options are wrong."""
+
+
+class Foreground:
+    """A ``Manager``."""
+
+    def __init__(self, folder: MachineFolder) -> None:
+        self._folder = folder
+        self._run, self._logs = folder.path / "run", folder.path / "logs"
+        for each in (self._run, self._logs):
+            each.mkdir(mode=0o700, exist_ok=True)
+        self._children = Children()
+        self._started_at: dict[str, float] = {}
+        self._lock = os.open(self._run / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self.is_supervisor = True
+        except BlockingIOError:
+            self.is_supervisor = False
+
+    def start(self, program: str, options: Sequence[str]) -> None:
+        # -P: a directory named like one of our packages may be the current one.
+        command = [sys.executable, "-P", "-m", "synod", program, *options]
+        replace_file(self._run / f"{program}.command", json.dumps(command))
+        if self.is_supervisor and not self._running(program):
+            self._spawn(program)
+
+    def restart(self, program: str, options: Sequence[str]) -> None:
+        self.remove(program)
+        self.start(program, options)
+
+    def remove(self, program: str) -> None:
+        (self._run / f"{program}.command").unlink(missing_ok=True)
+        self._stop(program)
+
+    def failure(self, program: str) -> str:
+        if not self.is_supervisor or self._running(program):
+            return ""
+        return "\n  ".join(["it has exited:", *last_lines(self._logs / f"{program}.log")])
+
+    def log(self, program: str) -> str:
+        return f"tail {self._logs / program}.log"
+
+    def supervise(self, say: Callable[[str], None]) -> None:
+        """Restart what ends, until the machine has left its cluster."""
+        given_up = set[ProcessRef | None]()
+        while self._folder.file.exists():
+            for program in sorted(file.stem for file in self._run.glob("*.command")):
+                self._shorten_log(program)
+                process = self._process(program)
+                code = self._children.exit_code(process.pid) if process else None
+                pause_s = TEND_S if program == TEND else RESTART_S
+                is_due = time.monotonic() >= self._started_at.get(program, -inf) + pause_s
+                if (process and process.alive) or process in given_up or not is_due:
+                    continue
+                if program == "node" and code in FINAL:
+                    given_up.add(process)
+                    say(f"the node has failed, and is not started again: {self.log(program)}")
+                    continue
+                if code and program != TEND:
+                    say(f"the {program} exited with code {code}, and is started again: {self.log(program)}")
+                with suppress(FileNotFoundError):  # it has just been removed
+                    self._spawn(program)
+            time.sleep(LOOK_S)
+
+    def close(self) -> None:
+        """Stop the programs, if this is their supervisor. Tasks and HAProxy keep running."""
+        if self.is_supervisor:
+            for program in (TEND, *reversed(PROBE_PORTS)):
+                self._stop(program)
+        os.close(self._lock)
+
+    def _spawn(self, program: str) -> None:
+        command = json.loads((self._run / f"{program}.command").read_text())
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
+        environment["SYNOD_ENDPOINTS"] = ",".join(self._folder.endpoints())
+        environment["SYNOD_MACHINE_DIR"] = str(self._folder.path)
+        process = self._children.spawn(command, self._logs / f"{program}.log", environment)
+        self._started_at[program] = time.monotonic()
+        replace_file(self._run / f"{program}.process", json.dumps([process.pid, process.started]))
+
+    def _process(self, program: str) -> ProcessRef | None:
+        try:
+            return ProcessRef(*json.loads((self._run / f"{program}.process").read_text()))
+        except FileNotFoundError:
+            return None
+
+    def _running(self, program: str) -> bool:
+        return (process := self._process(program)) is not None and process.alive
+
+    def _stop(self, program: str) -> None:
+        if process := self._process(program):
+            stop_all([process], self._children, patience_s=STOP_S)
+
+    def _shorten_log(self, program: str) -> None:
+        """Move a long log to ``.1``. The program appends, so it goes on at the start of the file."""
+        log = self._logs / f"{program}.log"
+        with suppress(OSError):
+            if log.stat().st_size > LOG_BYTES_MAX:
+                log.with_suffix(".log.1").write_bytes(log.read_bytes())
+                os.truncate(log, 0)

@@ -1,0 +1,80 @@
+"""What is found on this machine: its address, its name, systemd, Docker and free ports."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import uuid
+from collections.abc import Iterable
+from ipaddress import ip_address
+from pathlib import Path
+
+import psutil
+
+from journal.endpoints import address_of
+from synod.machine.folder import MachineError
+from synod.machine.plan import Machine, ports_of
+
+DOCKER_SOCKET = Path("/var/run/docker.sock")
+NAME_IT = "Name the address at which the other machines reach this one, with --address."
+
+
+def require_root() -> None:
+    if os.geteuid():
+        raise MachineError("this command needs root", "Run it with sudo.")
+
+
+def has_systemd() -> bool:
+    return Path("/run/systemd/system").is_dir()  # as sd_booted(3) does
+
+
+def runtime() -> str:
+    """Return the agent's ``--runtime``."""
+    return "docker" if DOCKER_SOCKET.is_socket() else "process"
+
+
+def describe(cluster: str, address: str, systemd: bool) -> Machine:
+    """Return this machine, without roles. Its name is new: the names of machines that left stay revoked."""
+    host = re.sub(r"[^A-Za-z0-9-]", "", socket.gethostname().partition(".")[0]).strip("-")[:30]
+    instance = uuid.uuid4().hex
+    return Machine(cluster, f"{host or 'machine'}-{instance[:4]}", address, instance, systemd)
+
+
+def address_towards(endpoint: str) -> str:
+    """Return the address from which this machine reaches an endpoint. Nothing is sent."""
+    try:
+        family, kind, _, _, where = socket.getaddrinfo(*address_of(endpoint), type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(where)
+            return str(probe.getsockname()[0])
+    except OSError as error:
+        raise MachineError(f"the cluster at {endpoint} cannot be reached: {error.strerror}") from None
+
+
+def own_address() -> str:
+    """Return the IPv4 address of the default route's interface, or the only one that there is."""
+    routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+    default = {route[0] for route in routes if route[1] == route[7] == "00000000"}
+    found = [
+        each.address
+        for interface, addresses in psutil.net_if_addrs().items()
+        for each in addresses
+        if each.family == socket.AF_INET and not ip_address(each.address).is_loopback
+        if not default or interface in default
+    ]
+    if len(found) != 1:
+        raise MachineError(f"this machine has {' and '.join(found) or 'no address but loopback'}", NAME_IT)
+    return found[0]
+
+
+def require_ports(machine: Machine, programs: Iterable[str]) -> None:
+    """Raise ``MachineError`` if one of the programs could not listen."""
+    family = socket.AF_INET6 if ":" in machine.address else socket.AF_INET
+    for program in programs:
+        for port in ports_of(program):
+            try:
+                socket.create_server((machine.address, port), family=family).close()
+            except OSError as error:
+                why = os.strerror(error.errno or 0)
+                raise MachineError(f"the {program} cannot listen on {machine.at(port)}: {why}") from None

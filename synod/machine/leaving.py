@@ -1,0 +1,139 @@
+"""Which machines a cluster has, and how one is taken out: of the cluster, and on the machine itself."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from balancer.haproxy import Haproxy
+from balancer.main import release
+from cluster.feed import follow
+from cluster.ops import near
+from cluster.state import InstanceView
+from journal.client import Journal
+from journal.offers import Delete, Offer
+from journal.paxos.changes import Remove
+from journal.status import NodeMember
+from synod.admin.identities import identities, revoke
+from synod.admin.members import ensure, settled
+from synod.local.processes import Children
+from synod.local.tasks import stop_tasks
+from synod.machine import roster
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.host import DOCKER_SOCKET
+from synod.machine.managers import TEND, Manager
+from synod.machine.plan import EDGE, MACHINE_ATTRIBUTE, SERVER, WORKER
+
+
+@dataclass(slots=True)
+class Known:
+    """A machine, as the journal knows it."""
+
+    name: str
+    server: roster.Server | None = None
+    member: NodeMember | None = None
+    instance: InstanceView | None = None
+    is_edge: bool = False
+    is_serving: bool = False
+    """Whether its balancer runs."""
+
+    @property
+    def roles(self) -> list[str]:
+        has = {SERVER: self.server, WORKER: self.instance, EDGE: self.is_edge}
+        return [role for role, it in has.items() if it]
+
+    @property
+    def address(self) -> str:
+        return self.server.address if self.server else self.instance.record.address if self.instance else ""
+
+
+async def machines(journal: Journal) -> dict[str, Known]:
+    """Return the machines by name. One is listed until the last of its identities is revoked."""
+    members = {member.node: member for member in await journal.members()}
+    valid = {each.who for each in await identities(journal) if not each.is_revoked}
+    found = {
+        name: Known(name, server, next((it for node, it in members.items() if node == server.node), None))
+        for name, server in (await roster.servers(journal)).items()
+    }
+    async with follow(journal) as feed:
+        state = feed.state
+    for view in (view for cluster in state.clusters for view in state.instances(cluster)):
+        # An agent chooses its attributes. A machine's name ends with the start of its instance's id.
+        name = dict(view.attributes).get(MACHINE_ATTRIBUTE)
+        if name and name.endswith(f"-{view.id[:4]}") and f"agent/{view.id}" in valid:
+            found.setdefault(name, Known(name)).instance = view
+    for role, _, name in (who.partition("/") for who in valid):
+        if role == "balancer":
+            known = found.setdefault(name, Known(name))
+            known.is_edge, known.is_serving = True, name in state.balancer_processes
+    return dict(sorted(found.items()))
+
+
+def find(known: dict[str, Known], name: str) -> Known:
+    """Return the machine with this name, host name or address."""
+    found = [
+        it for it in known.values() if name and name in (it.name, it.name.rpartition("-")[0], it.address)
+    ]
+    if len(found) > 1:
+        raise MachineError(f"{name} is ambiguous: name one of {', '.join(it.name for it in found)}")
+    if not found:
+        raise MachineError(f"there is no machine {name}{near(name, known)}", "See `synod machine list`.")
+    return found[0]
+
+
+async def check_leaves_a_server(journal: Journal, known: Known) -> None:
+    others = [each for each in await journal.members() if each.voter and each != known.member]
+    if known.member and not others and not await roster.ready_learners(journal):
+        hint = "Join another server first. `synod machine leave --force` there ends the cluster."
+        raise MachineError(f"{known.name} is the last server", hint)
+
+
+async def expel(journal: Journal, known: Known) -> None:
+    """Remove a machine's node and its balancer's holds, and revoke its identities. Its instance is gone."""
+    if known.member is not None:
+        spare = await roster.ready_learners(journal)
+        if known.member.voter and spare:
+            await roster.give_vote(journal, spare[min(spare)])
+        await ensure(journal, Remove(known.member.node))
+        await settled(journal, Remove(known.member.node))
+        await roster.settle_voters(journal)
+    names = [f"agent/{known.instance.id}"] if known.instance else []
+    if known.server:
+        names += [f"node/{known.server.node}", f"scheduler/{known.name}", f"api/{known.name}"]
+    for name in names:
+        await revoke(journal, name, is_unlisted=True)
+    if known.is_edge:
+        await revoke(journal, f"balancer/{known.name}")
+        await release(journal, known.name)
+    if known.server:
+        gone = Offer((Delete(roster.SERVERS + known.name.encode()),), label=f"machine {known.name} leaves")
+        # A machine that leaves by itself can do nothing after its revocation; one that is removed is listed
+        # until the end, so that the command can be repeated.
+        operator = f"operator/{known.name}"
+        is_own = journal.credentials is not None and journal.credentials.identity.short == operator
+        if not is_own:
+            await revoke(journal, operator, is_unlisted=True)
+        await journal.offer(gone)
+
+
+def uninstall(folder: MachineFolder, manager: Manager) -> Path:
+    """Stop all that runs here, and delete the keys and the journal. Return where the rest is kept."""
+    machine = folder.read()
+    for program in (TEND, *reversed(machine.programs)):
+        manager.remove(program)
+    if (folder.path / "balancer").exists():
+        Haproxy(folder.path / "balancer").stop()
+    engine = str(DOCKER_SOCKET) if "docker" in machine.runtime else ""
+    stop_tasks([(folder.path / "agent", engine)], Children())
+    kept = folder.path / time.strftime("left-%Y%m%d-%H%M%S")
+    kept.mkdir(mode=0o700, exist_ok=True)
+    for name in ("agent", "backups"):
+        with suppress(FileNotFoundError):
+            (folder.path / name).rename(kept / name)
+    for name in ("node", "balancer", "identity"):
+        shutil.rmtree(folder.path / name, ignore_errors=True)
+    folder.file.unlink()
+    return kept

@@ -1,0 +1,94 @@
+"""What keeps a machine's programs running, and its form with systemd."""
+
+from __future__ import annotations
+
+import pwd
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Protocol
+
+from synod.machine.folder import MachineError, MachineFolder, replace_file
+
+UNITS = Path("/etc/systemd/system")
+USER = "synod"
+TEND = "machine"
+"""Stands for `synod machine tend` among the programs: it runs once in ``TEND_S``."""
+TEND_S = 60
+
+UnitsOf = Callable[[str, Sequence[str], MachineFolder], dict[str, str]]
+"""Returns a program's unit files by name, for its options. The last is the one to start."""
+
+
+class Manager(Protocol):
+    def start(self, program: str, options: Sequence[str]) -> None:
+        """Have a program run, from this installation. One that runs is left alone."""
+
+    def restart(self, program: str, options: Sequence[str]) -> None:
+        """As ``start``, but end its present process first."""
+
+    def remove(self, program: str) -> None:
+        """Stop a program, and never start it again."""
+
+    def failure(self, program: str) -> str:
+        """Say why a program has ended for good; empty if it has not."""
+
+    def log(self, program: str) -> str:
+        """Return the command that shows a program's log."""
+
+
+class Systemd:
+    """A unit for each program."""
+
+    def __init__(self, folder: MachineFolder, units_of: UnitsOf) -> None:
+        self._folder = folder
+        self._units_of = units_of
+
+    def start(self, program: str, options: Sequence[str]) -> None:
+        _run("systemctl", "start", self._install(program, options))
+
+    def restart(self, program: str, options: Sequence[str]) -> None:
+        _run("systemctl", "restart", self._install(program, options))
+
+    def remove(self, program: str) -> None:
+        for file in sorted(UNITS.glob(f"synod-{program}.*"), reverse=True):  # a timer before its service
+            if self._is_ours(file):
+                _run("systemctl", "disable", "--now", file.name)
+                file.unlink()
+        _run("systemctl", "daemon-reload")
+
+    def failure(self, program: str) -> str:
+        asked = subprocess.run(["systemctl", "is-failed", "--quiet", f"synod-{program}.service"], check=False)
+        return "" if asked.returncode else "its unit has failed"
+
+    def log(self, program: str) -> str:
+        return f"journalctl -u synod-{program}"
+
+    def _install(self, program: str, options: Sequence[str]) -> str:
+        try:
+            pwd.getpwnam(USER)
+        except KeyError:
+            _run("useradd", "--system", "--no-create-home", "--shell", "/usr/sbin/nologin", USER)
+        units = self._units_of(program, options, self._folder)
+        for name, text in units.items():
+            if (UNITS / name).exists() and not self._is_ours(UNITS / name):
+                hint = "Disable and remove that unit, or go on by hand: docs/deploy-by-hand.md."
+                raise MachineError(f"{UNITS / name} exists, and was not written by this command", hint)
+            replace_file(UNITS / name, f"{self._mark}\n{text}\n")
+        unit = list(units)[-1]
+        _run("systemctl", "daemon-reload")
+        _run("systemctl", "enable", unit)
+        return unit
+
+    @property
+    def _mark(self) -> str:
+        return "# Written by `synod machine`, which replaces it. For changes use `systemctl edit`."
+
+    def _is_ours(self, file: Path) -> bool:
+        return file.is_file() and file.read_bytes().startswith(self._mark.encode())
+
+
+def _run(*command: str) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise MachineError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")

@@ -1,0 +1,76 @@
+"""What a machine is, and with which options each of its programs runs. PURE."""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+from typing import Final, NamedTuple
+
+from journal.endpoints import endpoint_of
+
+SERVER, WORKER, EDGE = "server", "worker", "edge"
+ROLES: Final = {SERVER: ("node", "scheduler", "api"), WORKER: ("agent",), EDGE: ("balancer",)}
+"""With their programs, in the order in which they are started."""
+
+NODE_PORT, API_PORT, LOGS_PORT, DNS_PORT = 7401, 8400, 7702, 8600
+PROBE_PORTS: Final = {"node": 7501, "scheduler": 7801, "api": 7900, "agent": 7701, "balancer": 8001}
+MACHINE_ATTRIBUTE = "machine"
+"""Of a container instance: the name of its machine."""
+
+
+class Machine(NamedTuple):
+    """The content of ``machine.json``."""
+
+    cluster: str
+    name: str
+    """Also of all its identities but the node's and the agent's."""
+    address: str
+    instance: str
+    """The id of its container instance, if it is or becomes a worker."""
+    has_systemd: bool
+    roles: tuple[str, ...] = ()
+    wanted: tuple[str, ...] = ()
+    """Its roles, and those that an interrupted command was about to give it."""
+    runtime: str = "process"
+    node: int = 0
+    """The number of its node; 0: none is chosen."""
+    is_founder: bool = False
+    is_node_made: bool = False
+    """Once this is set the node may have voted, so its directory is never created again."""
+    backup_dir: str = ""
+    """Empty: ``backups`` in the machine's directory."""
+    backup_every_s: float = 6 * 3600.0
+    backups_kept: int = 4
+
+    @property
+    def programs(self) -> list[str]:
+        return [program for role, programs in ROLES.items() if role in self.roles for program in programs]
+
+    def at(self, port: int) -> str:
+        return endpoint_of(self.address, port)
+
+    def with_roles(self, *roles: str) -> Machine:
+        return self._replace(roles=tuple(role for role in ROLES if role in (*self.roles, *roles)))
+
+
+def ports_of(program: str) -> list[int]:
+    """Return the TCP ports on which a program listens, at its machine's address."""
+    own = {"node": [NODE_PORT], "api": [API_PORT], "agent": [LOGS_PORT]}
+    return [*own.get(program, ()), PROBE_PORTS[program]]
+
+
+def options_of(machine: Machine, program: str, folder: PurePath) -> list[str]:
+    """Return a program's options, but for the endpoints: those change, and come from its environment."""
+    own = ["--dir", str(folder / program)]
+    match program:
+        case "node":
+            own += ["--node", str(machine.node), "--cluster", machine.cluster]
+            own += ["--listen", machine.at(NODE_PORT)]
+        case "scheduler":
+            own = []
+        case "api":
+            own = ["--listen", machine.at(API_PORT)]
+        case "agent":
+            own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
+            own += ["--dns", str(DNS_PORT), "--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
+    identity = folder / "identity" / program
+    return [*own, "--identity", str(identity), "--http-listen", machine.at(PROBE_PORTS[program])]

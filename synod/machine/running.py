@@ -1,0 +1,129 @@
+"""Starting and restarting a machine's programs, and what is looked after while they run."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from journal.client import Journal
+from journal.security.credentials import TRUSTED, Credentials
+from journal.status import READY_LAG_SLOTS_MAX, NodeMember
+from synod.admin.members import statuses_of
+from synod.local.api import health
+from synod.local.processes import poll
+from synod.machine import enrol, roster
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.managers import TEND, Manager
+from synod.machine.plan import PROBE_PORTS, SERVER, Machine, options_of
+from synod.machine.voters import tolerance
+
+READY_S = 600.0
+"""A new node may have much to copy."""
+LOOK_S = 0.5
+
+Say = Callable[[str], None]
+
+
+def is_set_up(folder: MachineFolder, machine: Machine) -> bool:
+    """Whether all programs can start without the cluster's help."""
+    has_node = machine.is_node_made or SERVER not in machine.roles
+    return bool(machine.roles) and has_node and all(map(folder.has_identity, machine.programs))
+
+
+def start(folder: MachineFolder, manager: Manager) -> None:
+    """Start the programs of a machine that is set up. It waits for nothing: the others may be down."""
+    machine = folder.read()
+    for program in machine.programs:
+        manager.start(program, options_of(machine, program, folder.path))
+    manager.start(TEND, ["tend"])
+
+
+def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
+    """Do what is left to do for the machine's roles, and wait until all its programs are ready."""
+    machine = folder.read()
+    if SERVER in machine.roles and not machine.is_node_made:
+        machine = enrol.found(folder, machine) if machine.is_founder else enrol.add_node(folder)
+    for program in machine.programs:
+        if not folder.has_identity(program):
+            enrol.admit(folder, machine, program)
+        manager.start(program, options_of(machine, program, folder.path))
+        if program == "node":  # the others' identities may need it
+            wait_ready(folder, manager, program, say)
+    for program in machine.programs:
+        if program != "node":
+            wait_ready(folder, manager, program, say)
+    members = look_after(folder)
+    if SERVER in machine.roles:
+        voters = sum(member.voter for member in members)
+        say(tolerance(voters, len(members) - voters))
+    manager.start(TEND, ["tend"])
+
+
+def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) -> None:
+    endpoint, hint = folder.read().at(PROBE_PORTS[program]), f"See `{manager.log(program)}`, then try again."
+    told_at = time.monotonic()
+
+    def problem() -> str:
+        nonlocal told_at
+        said = health(endpoint, 5.0, folder.identity(program) / TRUSTED)
+        if said == "ok" or said.startswith("degraded"):  # a listener's fault is not the machine's
+            return ""
+        if why := manager.failure(program):
+            raise MachineError(f"the {program} did not start: {why}", hint)
+        if time.monotonic() > told_at + 15:
+            told_at = time.monotonic()
+            say(f"waiting for the {program}: {said}")
+        return said or "no answer"
+
+    if why := poll(problem, READY_S, LOOK_S):
+        raise MachineError(f"the {program} is not ready after {READY_S:g} s: {why}", hint)
+    say(f"the {program} is ready")
+
+
+def look_after(folder: MachineFolder) -> tuple[NodeMember, ...]:
+    """Note the members for the programs' next start, and return them. A server also sees to the voters."""
+    machine = folder.read()
+
+    async def look(journal: Journal) -> tuple[NodeMember, ...]:
+        members = await journal.members()
+        folder.set_endpoints(member.endpoint for member in members)
+        if SERVER not in machine.roles:
+            return members
+        is_member = any(member.node == machine.node for member in members)
+        known = (await roster.servers(journal)).get(machine.name)
+        if is_member and (known is None or known.node != machine.node):
+            server = roster.Server(machine.node, machine.address, machine.backup_every_s, time.time())
+            await roster.note(journal, machine.name, server)
+        return await roster.settle_voters(journal)
+
+    return roster.on_journal(folder, look)
+
+
+def renew_operator(folder: MachineFolder) -> None:
+    """Keep a server's operator valid, and have it follow a rotation of the CA: no process of its own does."""
+    from journal.rpc.client.identity import refresh
+    from journal.security.life import RENEWED_AT
+
+    own = Credentials(folder.identity("operator"))
+    refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])
+
+
+def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -> None:
+    """Restart the programs from this installation, each when the one before it is ready."""
+    machine = folder.read()
+
+    async def unwell(journal: Journal) -> list[str]:
+        others = [each for each in await journal.members() if each.voter and each.node != machine.node]
+        return [
+            f"node {member.node}: {status if isinstance(status, str) else status.health}"
+            for member, status in await statuses_of(journal, others, 5.0)
+            if isinstance(status, str) or not status.leader or status.lag > READY_LAG_SLOTS_MAX
+        ]
+
+    if SERVER in machine.roles and not force and (problems := roster.on_journal(folder, unwell)):
+        hint = "Nothing was restarted. Bring it back or remove it first; --force goes on without it."
+        raise MachineError(f"another server is not healthy ({'; '.join(problems)})", hint)
+    for program in machine.programs:
+        manager.restart(program, options_of(machine, program, folder.path))
+        wait_ready(folder, manager, program, say)
+    manager.start(TEND, ["tend"])

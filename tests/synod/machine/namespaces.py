@@ -1,0 +1,116 @@
+"""Machines made of namespaces: each has its own network, processes, host name, /etc, /opt and /var/lib."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.waiting import until
+from tests.synod.cli.conftest import Done
+
+PYTHON = Path(sys.executable).resolve()
+ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "PYTHON": str(PYTHON)}
+
+BOOT = """
+set -e
+hostname "$1"; ip link set lo up
+mkdir -p own/var own/opt own/etc was; for each in opt etc; do mount -t tmpfs -o mode=755 own own/$each; done
+cp -a /etc/. own/etc; chmod 755 own/var
+for path in /opt /usr/local/bin; do  # what is there stays visible: Python may be among it
+    mkdir -p "own$path" "was$path"; mount --bind "$path" "was$path"
+    for each in $(ls "$path" | grep -vx synod); do ln -s "$PWD/was$path/$each" "own$path/"; done
+    mount --bind "own$path" "$path"
+done
+mount --bind own/etc /etc; mount --bind own/var /var/lib; mount -t tmpfs -o mode=755 run /run
+echo up
+while :; do sleep 3600; done
+"""
+
+
+class Switch:
+    """A network of its own, with a bridge."""
+
+    def __init__(self) -> None:
+        script = "ip link add lan type bridge && ip link set lan up && echo up && exec sleep 3600"
+        self.process = _booted(["unshare", "--net", "sh", "-c", script])
+
+    def plug(self, number: int, pid: int) -> None:
+        script = f"ip link add m{number} master lan up type veth peer name eth0 netns {pid}"
+        subprocess.run(
+            ["nsenter", "-n", "-t", str(self.process.pid), *script.split()], check=True, env=ENVIRONMENT
+        )
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.communicate()
+
+
+class Host:
+    """The machine ``mN`` at 10.0.0.N."""
+
+    def __init__(self, folder: Path, switch: Switch, number: int, *, systemd: bool = False) -> None:
+        self.name, self.address = f"m{number}", f"10.0.0.{number}"
+        self.folder = folder / self.name
+        self.folder.mkdir()
+        self.data = self.folder / "own/var/synod-machine"
+        self._started: list[subprocess.Popen[bytes]] = []
+        spaces = ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        self._init = _booted(["unshare", *spaces, "sh", "-c", BOOT, "boot", self.name], self.folder)
+        pid = int(Path(f"/proc/{self._init.pid}/task/{self._init.pid}/children").read_text())
+        self._enter = ["nsenter", "-n", "-m", "-u", "-p", "-t", str(pid), "sh", "-c"]
+        switch.plug(number, pid)
+        self.ok(f"ip address add {self.address}/24 dev eth0 && ip link set eth0 up")
+        if systemd:
+            script = self.folder / "own/usr/local/bin/systemctl"
+            script.write_text(f"#!{PYTHON}\n{Path(__file__).with_name('systemctl.py').read_text()}")
+            script.chmod(0o755)
+            self.ok("mkdir -p /run/systemd/system /etc/systemd/system")
+
+    def run(self, line: str, stdin: str = "") -> Done:
+        done = subprocess.run(
+            [*self._enter, line], input=stdin, env=ENVIRONMENT, capture_output=True, text=True, timeout=200
+        )
+        return Done(done.returncode, done.stdout, done.stderr)
+
+    def ok(self, line: str, stdin: str = "") -> Done:
+        done = self.run(line, stdin)
+        assert done.code == 0, (line, done)
+        return done
+
+    def start(self, line: str) -> Path:
+        """Start a command that stays in the foreground; return the file with its output."""
+        log = self.folder / f"command-{len(self._started)}.log"
+        with log.open("wb") as file:
+            command = [*self._enter, f"echo $$ > /run/foreground; exec {line}"]
+            self._started.append(
+                subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+            )
+        return log
+
+    def said(self, log: Path, text: str = "Running in the foreground") -> str:
+        """Wait until the last command has printed ``text``; return all that it has."""
+        until(lambda: text in log.read_text() or self._started[-1].poll() is not None, f"{text} in {log}")
+        assert text in log.read_text(), log.read_text()
+        return log.read_text()
+
+    def interrupt(self) -> int:
+        self.ok("kill $(cat /run/foreground)")
+        return self.ended()
+
+    def ended(self) -> int:
+        return self._started[-1].wait(120)
+
+    def close(self) -> None:
+        """Cut its power."""
+        if self._init.returncode is None:
+            self._init.kill()
+            self._init.communicate()
+        for process in self._started:
+            process.wait(60)
+
+
+def _booted(command: list[str], folder: Path | None = None) -> subprocess.Popen[bytes]:
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, cwd=folder, env=ENVIRONMENT)
+    assert process.stdout is not None and process.stdout.readline() == b"up\n"
+    return process

@@ -1,0 +1,56 @@
+"""Stands in for ``systemctl``: records its calls, and runs a service's commands as its unit says."""
+
+import os
+import select
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+RUN = Path("/run/systemd")
+
+
+def settings(unit: str) -> list[tuple[str, str]]:
+    lines = Path("/etc/systemd/system", unit).read_text().splitlines()
+    return [(name, value) for name, _, value in (line.partition("=") for line in lines)]
+
+
+def stop(unit: str) -> None:
+    with suppress(FileNotFoundError, ProcessLookupError):
+        process = os.pidfd_open(int((RUN / unit).read_text()))
+        signal.pidfd_send_signal(process, signal.SIGTERM)
+        select.select([process], [], [])
+    (RUN / unit).unlink(missing_ok=True)
+
+
+def is_running(unit: str) -> bool:
+    return (RUN / unit).exists() and Path("/proc", (RUN / unit).read_text(), "exe").exists()
+
+
+def start(unit: str) -> None:
+    if unit.endswith(".timer") or is_running(unit):
+        return
+    environment, user = {"PATH": os.environ["PATH"]}, dict(settings(unit))["User"]
+    for name, value in settings(unit):
+        if name == "EnvironmentFile" and not value.startswith("-"):
+            environment.update(line.split("=") for line in Path(value).read_text().split())
+        elif name == "ExecStartPre":
+            subprocess.run(shlex.split(value.removeprefix("+")), check=True)
+        elif name == "ExecStart":
+            with (RUN / f"{unit}.log").open("ab") as log:
+                words, who = shlex.split(value.removesuffix("$START")), {"user": user, "group": user}
+                process = subprocess.Popen(words, env=environment, stdout=log, stderr=log, cwd="/", **who)
+            (RUN / unit).write_text(str(process.pid))
+
+
+if __name__ == "__main__":
+    verb, unit = sys.argv[1], sys.argv[-1]
+    with (RUN / "calls").open("a") as calls:
+        print(*sys.argv[1:], file=calls)
+    if verb in ("restart", "disable"):
+        stop(unit)
+    if verb in ("start", "restart"):
+        start(unit)
+    sys.exit(verb == "is-failed" and is_running(unit))

@@ -1,0 +1,203 @@
+"""The life of a cluster of machines, from `make dist` on, by the commands of docs/deploy.md.
+
+The tests are the chapters of one story, and run in this order. Machine 3 has the stand-in for systemd.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.waiting import until
+from tests.synod.machine.namespaces import PYTHON, Host, Switch
+
+ROOT = Path(__file__).parents[3]
+DATA = "/var/lib/synod-machine"
+SERVE = "import os, http.server as h; h.test(h.SimpleHTTPRequestHandler, port=int(os.environ['SYNOD_PORT_80']))"
+WEB = {
+    "taskDefinition": {
+        "family": "web",
+        "containerDefinitions": [
+            {
+                "name": "web",
+                "image": "none",
+                "memory": 64,
+                "command": [str(PYTHON), "-c", SERVE],
+                "portMappings": [{"containerPort": 80}],
+            }
+        ],
+    },
+    "service": {"serviceName": "web", "taskDefinition": "web", "desiredCount": 2},
+}
+
+
+class Site(NamedTuple):
+    m1: Host
+    m2: Host
+    m3: Host
+    m4: Host
+    installer: Path
+    token: str
+
+
+def manual(start: str, **words: object) -> str:
+    """Return the manual's command that begins so, without sudo, and with ``words`` for its placeholders."""
+    line = re.search(rf"^\$ sudo ({re.escape(start)}[^#\n]*)", (ROOT / "docs/deploy.md").read_text(), re.M)
+    assert line, start
+    return re.sub(r"synod-\S*…\S*", lambda _: str(words["it"]), line[1].strip())
+
+
+def machines(host: Host) -> dict[str, dict[str, object]]:
+    return {it["name"][:2]: it for it in host.ok("synod machine list --json").json["machines"]}
+
+
+def serves(client: Host, edge: Host) -> bool:
+    get = f"import urllib.request as r; r.urlopen('http://{edge.address}:8080', timeout=5)"
+    return client.run(f'{PYTHON} -c "{get}"').code == 0
+
+
+def tasks(host: Host) -> set[str]:
+    listed = host.ok("synod ps --json").json["tasks"]
+    return {task["task"] for task in listed if task["last_status"] == "RUNNING"}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    folder = tmp_path_factory.mktemp("machines")
+    built = subprocess.run([sys.executable, ROOT / "scripts/dist.py", folder], capture_output=True, text=True)
+    assert built.returncode == 0, built.stderr
+    installer = Path(built.stdout.strip())
+    with ExitStack() as stack:
+        switch = stack.enter_context(closing(Switch()))
+        hosts = [stack.enter_context(closing(Host(folder, switch, n, systemd=n == 3))) for n in (1, 2, 3, 4)]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda host: host.ok(manual("sh ", it=installer)), hosts))
+        m1, m2, m3, m4 = hosts
+        created = m1.said(m1.start(manual("synod machine create")))
+        [token] = re.findall(r"sudo synod join (\S+)", created)
+        yield Site(m1, m2, m3, m4, installer, token)
+    installer.unlink()
+
+
+def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
+    m1, m2, m3, *_ = site
+    join = manual("synod join", it=site.token)
+    m2.said(m2.start(join), "the node is ready")
+    m2.interrupt()
+    assert "does not survive the loss" in m2.said(m2.start(join))
+    assert machines(m1)["m2"]["node"] == "2 (learner)"
+    assert "survives the loss of 1" in m3.ok(join).err
+    assert [(it["node"], it["roles"], it["health"]) for it in machines(m2).values()] == [
+        (f"{node} (voter)", ["server", "worker", "edge"], "ok") for node in (1, 2, 3)
+    ]
+    status = m3.ok("synod status --wait")
+    assert "TLS: require" in status.err and "alarm" not in status.err and status.out.count("voter") == 3
+    assert "is part of cluster main" in m3.ok(join).out
+
+
+def test_the_units_are_valid_and_enabled(site: Site) -> None:
+    units = [f"synod-{it}.service" for it in ("node", "scheduler", "api", "agent", "balancer")]
+    calls = site.m3.ok("cat /run/systemd/calls").out.splitlines()
+    for unit in (*units, "synod-machine.timer"):
+        assert calls.index("daemon-reload") < calls.index(f"enable {unit}") < calls.index(f"start {unit}")
+    verified = site.m3.ok("systemd-analyze verify /etc/systemd/system/synod-*")
+    assert not [line for line in verified.err.splitlines() if "synod" in line and "Subgroup" not in line]
+    assert site.m3.ok(f"stat -c %U {DATA}/node/CURRENT {DATA}/identity/operator").out.split() == [
+        "synod",
+        "root",
+    ]
+
+
+def test_a_token_admits_no_more_than_it_says(site: Site) -> None:
+    done = site.m4.run(f"synod join {site.token}")
+    assert done.code == 1 and "it has admitted all the servers that it is for (2)" in done.err, done
+    token = site.m1.ok("synod machine token --json").json["token"]
+    done = site.m4.run(f"synod join {token} --roles server")
+    assert done.code == 64 and "this token gives only worker" in done.err, done
+    done = site.m3.run("synod machine create --cluster other")
+    assert done.code == 1 and "is part of cluster main" in done.err, done
+
+
+def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) -> None:
+    m1, m2, m3, m4, *_ = site
+    for kind, record in WEB.items():
+        m1.ok(f"cat > /run/{kind}.json && synod apply /run/{kind}.json", json.dumps(record))
+    m1.ok("synod expose web --port 8080 --drain 0 --wait")
+    until(lambda: all(serves(m4, edge) for edge in (m1, m2, m3)))
+    m1.close()
+    until(lambda: m2.run("synod put after loss").code == 0)
+    worker = m2.ok(manual("synod machine token")).out.removeprefix("sudo ").strip()
+    assert "is part of cluster main: worker" in m4.said(m4.start(worker))
+    assert m4.ok("synod status").out.count("voter") == 3
+    assert m4.run("synod machine token").code != 0
+    m2.ok(f"synod ca renew --identity {DATA}/identity/scheduler")
+    m2.ok("synod machine remove m1 --force")
+    assert list(machines(m3)) == ["m2", "m3", "m4"]
+    until(lambda: len(tasks(m2)) == 2 and serves(m4, m2) and serves(m4, m3))
+    for host in (m2, m3, m4):
+        host.ok("synod machine tend")
+        assert (host.data / "endpoints").read_text() == "SYNOD_ENDPOINTS=10.0.0.2:7401,10.0.0.3:7401\n"
+
+
+def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
+    before, agent = tasks(site.m2), (site.m4.data / "run/agent.process").read_text()
+    for host in (site.m3, site.m4):
+        assert "runs version" in host.ok(manual("synod machine upgrade")).out
+    assert "restart synod-node.service" in site.m3.ok("cat /run/systemd/calls").out
+    assert (site.m4.data / "run/agent.process").read_text() != agent
+    assert tasks(site.m2) == before
+
+
+def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
+    _, m2, m3, m4, *_ = site
+    backup = m2.ok("synod machine backup").out.split()[-1]
+    m2.ok("synod put after backup")
+    assert "has a leader" in m2.run(f"synod machine restore {backup}").err
+    before = tasks(m2)
+    keys = {file: file.read_bytes() for file in m4.data.glob("identity/*/identity.pem")}
+    m3.ok(f"kill -9 $(cat /run/systemd/synod-node.service); rm -r {DATA}/node")
+    assert "node 3" in m2.run("synod machine upgrade").err
+    assert "node 2 still runs" in until(
+        lambda: (said := m3.run("synod machine restore none").err) and "has a leader" not in said and said
+    )
+    assert m2.interrupt() == 0
+    m2.ok(f"rm -r {DATA}/node")
+    assert backup in m2.run("synod machine restore").err
+    m2.said(m2.start(f"synod machine restore {backup}"))
+    m3.ok("synod machine restore")
+    assert m3.ok("synod get after").out.strip() == "loss"
+    until(lambda: [it["health"] for it in machines(m3).values()] == ["ok"] * 3)
+    assert [it["node"] for it in machines(m3).values()] == ["101 (voter)", "102 (learner)", None]
+    assert tasks(m2) == before and serves(m4, m3)
+    assert keys and all(file.read_bytes() == key for file, key in keys.items())
+
+
+def test_machines_leave_down_to_the_last_server(site: Site) -> None:
+    _, m2, m3, m4, *_ = site
+    m2.ok("synod service scale web 0")
+    assert "synod machine remove m4-" in m4.run("synod machine leave").err
+    m2.ok("synod machine remove m4")
+    m4.ok("synod machine leave")
+    m2.ok(manual("synod machine leave"))
+    assert (m2.ended(), m4.ended()) == (0, 0)
+    assert not (m2.data / "identity").exists() and not serves(m4, m2)
+    assert [(name, it["node"]) for name, it in machines(m3).items()] == [("m3", "102 (voter)")]
+    listed = m3.ok("synod ca list").out
+    assert {line.split()[-1] for line in listed.splitlines() if re.search("/m[124]-", line)} == {"revoked"}
+    assert "is the last server" in m3.run("synod machine leave").err
+    m3.ok("synod machine leave --force")
+    assert m3.run("ls /etc/systemd/system | grep synod").out == ""
+
+
+def test_a_damaged_installer_installs_nothing(site: Site) -> None:
+    done = site.m4.run(f"head -c 100000 {site.installer} > /run/cut.run; sh /run/cut.run")
+    assert done.code == 1 and "incomplete or damaged" in done.err, done

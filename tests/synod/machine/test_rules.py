@@ -1,0 +1,102 @@
+"""Machines' tokens, voters, alarms and files: what needs no cluster."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from journal.security.tokens import TokenInvalid
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.leaving import Known, find
+from synod.machine.plan import ROLES, Machine
+from synod.machine.roster import Server, backup_alarms
+from synod.machine.tokens import PREFIX, MachineToken, parse_machine_token
+from synod.machine.voters import next_voter
+from tests.synod.cli.conftest import synod_alone
+
+TOKEN = MachineToken("prod", ("10.0.0.1:7401", "[fd00::2]:7401"), ("worker", "edge"), 3, "ab" * 32, b"s" * 16)
+
+
+def test_a_token_is_read_back_and_never_shown() -> None:
+    assert parse_machine_token(f" {TOKEN}\r\n") == TOKEN
+    assert repr(TOKEN) == "MachineToken(prod)"
+
+
+def test_each_role_and_machine_has_a_secret_of_its_own() -> None:
+    assert len({each.secret for role in ROLES for each in TOKEN.join_tokens(role)}) == 9
+
+
+def test_a_damaged_token_is_refused_and_never_misread() -> None:
+    rng, text = random.Random(31), str(TOKEN)
+    for _ in range(3000):
+        at = rng.randrange(len(PREFIX), len(text))
+        damaged = text[:at] + rng.choice(["", "A", "é", " ", "=", "zz"]) + rng.choice([text[at + 1 :], ""])
+        with suppress(TokenInvalid):
+            assert parse_machine_token(damaged) == TOKEN
+
+
+@pytest.mark.parametrize("odd", [{"roles": ("root",)}, {"machines": 10**9}, {"endpoints": ("nowhere",)}])
+def test_a_token_with_impossible_content_is_refused(odd: dict[str, object]) -> None:
+    with pytest.raises(TokenInvalid):
+        parse_machine_token(str(TOKEN._replace(**odd)))
+
+
+def test_voters_grow_from_one_to_three_to_five() -> None:
+    voters, learners, seen = 1, set[int](), []
+    for node in range(2, 9):
+        learners.add(node)
+        while (promoted := next_voter(voters, learners)) is not None:
+            voters, learners = voters + 1, learners - {promoted}
+        seen.append(voters)
+    assert seen == [1, 3, 3, 5, 5, 5, 5]
+    assert next_voter(4, learners) == 6
+
+
+def test_a_backup_is_alarmed_once_one_was_missed() -> None:
+    known = [("db1", Server(1, "10.0.0.1", 3600, backup_due_since=0))]
+    assert not list(backup_alarms(known, 7200))
+    assert "db1 has taken no backup for 3.0 hours" in next(backup_alarms(known, 3 * 3600))
+
+
+def test_a_host_name_that_two_machines_have_names_neither() -> None:
+    known = {name: Known(name) for name in ("db-1a2b", "db-3c4d", "web-5e6f")}
+    assert find(known, "web").name == "web-5e6f"
+    for name, said in (("db", "ambiguous"), ("", "there is no machine")):
+        with pytest.raises(MachineError, match=said):
+            find(known, name)
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (f"{str(TOKEN)[:-9]}", "incomplete or damaged"),
+        (f"{TOKEN} --roles server", "gives only worker, edge"),
+        (f"{TOKEN} --roles wroker", "'wroker' is not one of"),
+        (f"{TOKEN} --dir x", "takes neither"),
+        ("synod-reader-x --roles edge", "need a token of `synod machine token`"),
+        ("synod-reader-x --endpoints 127.0.0.1:1", "Missing option '--dir'"),
+    ],
+)
+def test_join_refuses_what_does_not_fit(
+    words: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path / "machine"))
+    done = synod_alone("join", *words.split())
+    assert done.code == 64 and said in done.err, done
+    assert not (tmp_path / "machine").exists()
+
+
+def test_a_machines_files_may_be_edited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    folder = MachineFolder()
+    machine = folder.write(Machine("prod", "db-1a2b", "10.0.0.1", "1a2b", True).with_roles("edge", "server"))
+    assert folder.read() == machine and machine.programs == ["node", "scheduler", "api", "balancer"]
+    folder.environment.write_text("\ufeffSYNOD_ENDPOINTS=10.0.0.1:7401,10.0.0.2:7401\r\n")
+    assert folder.endpoints() == ("10.0.0.1:7401", "10.0.0.2:7401")
+    for damaged in ("", "[]", '{"cluster": 1}'):
+        folder.file.write_text(damaged)
+        with pytest.raises(MachineError, match="is damaged"):
+            folder.read()
