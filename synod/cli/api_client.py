@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from synod.cli.common import Target, load_local, machine_here, target_options
+from synod.cli.common import LOCAL_FOLDER, Target, load_local, machine_here, target_options
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
 
@@ -75,6 +75,14 @@ def local_url(folder: Path) -> str | None:
         return f"https://{machine.at(API_PORT)}" if SERVER in machine.roles else None
     local = load_local(folder)
     return local.api_endpoint and f"{'http' if local.tls == 'off' else 'https'}://{local.api_endpoint}"
+
+
+def url_of(target: Target) -> str | None:
+    """Return the URL of a target's API, if it is a local cluster or this machine's."""
+    if target.folder is not None:
+        return local_url(target.folder)
+    here = machine_here(LOCAL_FOLDER) if target.identity is not None else None
+    return local_url(LOCAL_FOLDER) if here and target.identity == here.identity("operator") else None
 
 
 def check_url(url: str) -> str:

@@ -41,6 +41,8 @@ DEFAULT_TIMEOUT_S = 10.0
 GRACE_S = 5.0
 """How much longer than one call's timeout a whole command may wait."""
 TICK_S = 0.1
+LOCAL_FOLDER = Path(".synod")
+"""The default of ``--dir``."""
 
 
 class Target(NamedTuple):
@@ -64,7 +66,7 @@ class Target(NamedTuple):
 
 def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
-    if folder != Path(".synod") or folder.exists():
+    if folder != LOCAL_FOLDER or folder.exists():
         return None
     from synod.machine.folder import MachineError, MachineFolder
 

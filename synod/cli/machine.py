@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -170,7 +171,7 @@ def _remove(target: Target, known: leaving.Known, force: bool) -> None:
             [["drain", "--wait"], ["remove"]] if is_drained else [["remove", "--force"]]
         )
         say(f"{'moving' if is_drained else 'giving up'} the tasks of {known.name}")
-        with contextlib.redirect_stdout(None):
+        with contextlib.redirect_stdout(io.StringIO()):
             for step in steps:
                 instance.main([*step, *words], standalone_mode=False)
     with_journal(target, partial(leaving.expel, known=known), forever=True)
@@ -231,7 +232,6 @@ def upgrade(force: bool) -> None:
     folder.read()
     with changing(folder, folder.read, stays=False) as manager:
         if isinstance(manager, Foreground) and manager.is_supervisor:
-            manager.is_supervisor = False  # it must not stop what a killed one has left running
             raise MachineError("this machine is not running", "`synod machine start` starts the new version.")
         running.upgrade(folder, manager, say, force=force)
     click.echo(f"{folder.read().name} runs version {__version__}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
@@ -16,7 +17,7 @@ from synod.cli.output import warn
 from synod.cli.systemd import machine_units
 from synod.machine import enrol, host, running
 from synod.machine.folder import MachineError, MachineFolder
-from synod.machine.foreground import Foreground
+from synod.machine.foreground import SYNOD, Foreground
 from synod.machine.managers import Manager, Systemd
 from synod.machine.plan import EDGE, ROLES, WORKER, Machine
 from synod.machine.tokens import parse_machine_token
@@ -118,6 +119,9 @@ def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool
 
     with changing(folder, plan) as manager:
         bring_up(folder, manager)
+        if isinstance(manager, Foreground) and manager.is_supervisor:
+            # Tasks can read this process's arguments, and the token may admit further machines.
+            os.execv(SYNOD[0], [*SYNOD, "machine", "start"])
 
 
 def bring_up(folder: MachineFolder, manager: Manager) -> None:

@@ -16,7 +16,7 @@ from journal.security.tokens import JoinToken
 from synod.admin.enrolment import program_command
 from synod.admin.identities import Revoked, create_token, instance_of
 from synod.admin.identities import revoke as revoke_identity
-from synod.cli.common import Target, target_options, with_journal
+from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import CONFINE_HINT, ROLES, host_option
 from synod.cli.joining import join
@@ -24,6 +24,7 @@ from synod.cli.options import DIRECTORY, Number, endpoints_option, examples, mac
 from synod.cli.output import clock, emit, emit_json, warn
 from synod.machine.tokens import PREFIX as MACHINE_PREFIX
 
+TOKEN_BYTES_MAX = 8_192
 PROGRAMS = ("agent", "scheduler", "api", "balancer")
 """Whose commands need nothing but a token, and where the cluster is."""
 
@@ -135,8 +136,10 @@ def join_cluster(
 
     With a token of `synod machine token` it installs and starts the programs of the machine's roles, as
     systemd units or else in the foreground. With one of `synod token create` it writes an identity for a
-    person or your own program, and needs --endpoints and --dir.
+    person or your own program, and needs --endpoints and --dir. TOKEN - reads it from standard input.
     """
+    if join_token == "-":
+        join_token = read_input("-", TOKEN_BYTES_MAX)[0].decode("utf-8-sig", "replace")
     if join_token.strip().startswith(MACHINE_PREFIX):
         from synod.cli.machine_setup import join_machine
 

@@ -25,6 +25,8 @@ LOOK_S = 0.2
 RESTART_S = 2.0
 STOP_S = 30.0
 LOG_BYTES_MAX = 64 << 20
+SYNOD = (sys.executable, "-P", "-m", "synod")
+"""-P: the current directory may hold one that is named like a package of ours."""
 FINAL = (3, 64)
 """Exit codes after which a node is not started again: its disk has failed, or its options are wrong."""
 
@@ -38,6 +40,7 @@ class Foreground:
         for each in (self._run, self._logs):
             each.mkdir(mode=0o700, exist_ok=True)
         self._children = Children()
+        self._is_in_charge = False
         self._started_at: dict[str, float] = {}
         self._lock = os.open(self._run / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -47,9 +50,8 @@ class Foreground:
             self.is_supervisor = False
 
     def start(self, program: str, options: Sequence[str]) -> None:
-        # -P: a directory named like one of our packages may be the current one.
-        command = [sys.executable, "-P", "-m", "synod", program, *options]
-        replace_file(self._run / f"{program}.command", json.dumps(command))
+        replace_file(self._run / f"{program}.command", json.dumps([*SYNOD, program, *options]))
+        self._is_in_charge = self.is_supervisor
         if self.is_supervisor and not self._running(program):
             self._spawn(program)
 
@@ -76,7 +78,7 @@ class Foreground:
             for program in sorted(file.stem for file in self._run.glob("*.command")):
                 self._shorten_log(program)
                 process = self._process(program)
-                code = self._children.exit_code(process.pid) if process else None
+                code = self._exit_code(process.pid) if process else None
                 pause_s = TEND_S if program == TEND else RESTART_S
                 is_due = time.monotonic() >= self._started_at.get(program, -inf) + pause_s
                 if (process and process.alive) or process in given_up or not is_due:
@@ -92,8 +94,8 @@ class Foreground:
             time.sleep(LOOK_S)
 
     def close(self) -> None:
-        """Stop the programs, if this is their supervisor. Tasks and HAProxy keep running."""
-        if self.is_supervisor:
+        """Stop the programs, if this process has taken charge of them. Tasks and HAProxy keep running."""
+        if self._is_in_charge:
             for program in (TEND, *reversed(PROBE_PORTS)):
                 self._stop(program)
         os.close(self._lock)
@@ -106,6 +108,15 @@ class Foreground:
         process = self._children.spawn(command, self._logs / f"{program}.log", environment)
         self._started_at[program] = time.monotonic()
         replace_file(self._run / f"{program}.process", json.dumps([process.pid, process.started]))
+
+    def _exit_code(self, pid: int) -> int | None:
+        """Collect a child that has ended, also one from before this process became `synod machine start`."""
+        if (code := self._children.exit_code(pid)) is not None:
+            return code
+        with suppress(ChildProcessError):
+            ended, status = os.waitpid(pid, os.WNOHANG)
+            return os.waitstatus_to_exitcode(status) if ended else None
+        return None
 
     def _process(self, program: str) -> ProcessRef | None:
         try:

@@ -31,7 +31,7 @@ def has_systemd() -> bool:
 
 def runtime() -> str:
     """Return the agent's ``--runtime``."""
-    return "docker" if DOCKER_SOCKET.is_socket() else "process"
+    return "docker,process" if DOCKER_SOCKET.is_socket() else "process"
 
 
 def describe(cluster: str, address: str, systemd: bool) -> Machine:

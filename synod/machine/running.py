@@ -11,7 +11,7 @@ from journal.status import READY_LAG_SLOTS_MAX, NodeMember
 from synod.admin.members import statuses_of
 from synod.local.api import health
 from synod.local.processes import poll
-from synod.machine import enrol, roster
+from synod.machine import enrol, host, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import TEND, Manager
 from synod.machine.plan import PROBE_PORTS, SERVER, Machine, options_of
@@ -123,6 +123,8 @@ def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -
     if SERVER in machine.roles and not force and (problems := roster.on_journal(folder, unwell)):
         hint = "Nothing was restarted. Bring it back or remove it first; --force goes on without it."
         raise MachineError(f"another server is not healthy ({'; '.join(problems)})", hint)
+    if "docker" not in machine.runtime:  # it may have been installed since
+        machine = folder.write(machine._replace(runtime=host.runtime()))
     for program in machine.programs:
         manager.restart(program, options_of(machine, program, folder.path))
         wait_ready(folder, manager, program, say)

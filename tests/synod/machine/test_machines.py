@@ -94,6 +94,7 @@ def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     m2.said(m2.start(join), "the node is ready")
     m2.interrupt()
     assert "does not survive the loss" in m2.said(m2.start(join))
+    assert site.token not in m2.ok("cat /proc/[0-9]*/cmdline; true").out
     assert machines(m1)["m2"]["node"] == "2 (learner)"
     assert "survives the loss of 1" in m3.ok(join).err
     assert [(it["node"], it["roles"], it["health"]) for it in machines(m2).values()] == [
@@ -101,7 +102,7 @@ def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     ]
     status = m3.ok("synod status --wait")
     assert "TLS: require" in status.err and "alarm" not in status.err and status.out.count("voter") == 3
-    assert "is part of cluster main" in m3.ok(join).out
+    assert "is part of cluster main" in m3.ok("synod join -", site.token).out
 
 
 def test_the_units_are_valid_and_enabled(site: Site) -> None:
@@ -159,8 +160,14 @@ def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
 
 def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
     _, m2, m3, m4, *_ = site
-    backup = m2.ok("synod machine backup").out.split()[-1]
+    [_scheduled] = until(lambda: list(m2.data.glob("backups/*.synod")))
+    backup = m2.ok("synod machine backup --keep 1").out.split()[-1]
+    assert [file.name for file in m2.data.glob("backups/*")] == [Path(backup).name]
     m2.ok("synod put after backup")
+    [name] = (it["name"] for it in machines(m2).values() if it["address"] == m2.address)
+    late = {**json.loads(m2.ok(f"synod get synod/machine/{name}").out), "backup_due_since": 0}
+    m2.ok(f"synod put synod/machine/{name} '{json.dumps(late)}'")
+    assert f"alarm: machine {name} has taken no backup" in m3.ok("synod status").err
     assert "has a leader" in m2.run(f"synod machine restore {backup}").err
     before = tasks(m2)
     keys = {file: file.read_bytes() for file in m4.data.glob("identity/*/identity.pem")}
