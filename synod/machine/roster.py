@@ -43,7 +43,8 @@ def on_journal(folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) ->
         async with connect(
             folder.endpoints(), cluster=machine.cluster, config=config, identity=identity, tls="require"
         ) as journal:
-            return await use(journal)
+            result = await use(journal)
+        return result
 
     return trio.run(main)
 

@@ -22,7 +22,9 @@ from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
-SERVE = "import os, http.server as h; h.test(h.SimpleHTTPRequestHandler, port=int(os.environ['SYNOD_PORT_80']))"
+SERVE = (
+    "import os, http.server as h; h.test(h.SimpleHTTPRequestHandler, port=int(os.environ['SYNOD_PORT_80']))"
+)
 WEB = {
     "taskDefinition": {
         "family": "web",
@@ -31,6 +33,7 @@ WEB = {
                 "name": "web",
                 "image": "none",
                 "memory": 64,
+                "healthCheck": {"command": ["CMD", "/bin/true"], "interval": 5},
                 "command": [str(PYTHON), "-c", SERVE],
                 "portMappings": [{"containerPort": 80}],
             }
