@@ -21,15 +21,15 @@ WORKERS ?= 3
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-set.PHONY: dist
-dist: $(STAMP) ## Build dist/synod-….run, which installs Synod on a machine without a network
-	@$(BIN)/python scripts/dist.py dist
-
-up: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
+setup: $(STAMP) ## Make .venv and install what is needed, pinned and checked by hash (runs by itself)
 
 $(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup setup.py journal/space/plain.py journal/space/plain.pxd
 	@sh scripts/setup $(VENV)
 	@touch $@
+
+.PHONY: dist
+dist: $(STAMP) ## Build dist/synod-….run, which installs Synod on a machine without a network
+	@$(BIN)/python scripts/dist.py dist
 
 up: $(STAMP) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod
 	@$(BIN)/synod up --nodes $(NODES) --agents $(AGENTS) --dir $(DIR) $(ARGS)

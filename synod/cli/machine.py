@@ -102,7 +102,10 @@ def token(target: Target, roles: tuple[str, ...], machines: int, minutes: float)
 
 @machine.command(epilog=examples("sudo synod machine start"))
 def start() -> None:
-    """Start this machine's programs. With systemd they start at boot anyway."""
+    """Start this machine's programs.
+
+    Without systemd, run it after a reboot: it stays in the foreground.
+    """
     folder = MachineFolder()
     if not folder.read().roles:
         raise MachineError("this machine has not joined yet", "Run `synod join TOKEN` again.")
@@ -250,7 +253,10 @@ def _server() -> MachineFolder:
 @option("--hours", "every_s", type=Hours(0.1, 8760), help="Time between backups.  [at first: 6]")
 @option("--keep", type=click.IntRange(1), help="Number of backups to keep.  [at first: 4]")
 def backup(place: Path | None, every_s: float | None, keep: int | None) -> None:
-    """Take a backup on this server now. The options also apply to its scheduled ones."""
+    """Take a backup on this server now.
+
+    The options also apply to its scheduled backups.
+    """
     folder = _server()
     with folder.locked():
         it = folder.read()
@@ -294,7 +300,7 @@ def restore(file: Path | None, force: bool) -> None:
             raise MachineError(f"node {nodes[0].node} still runs, at revision {nodes[0].revision}", hint)
         else:
             backups.restore_node(folder, manager, file, say)
-            manager.start("node", options_of(folder.read(), "node", folder.path))
+            manager.start("node", options_of(folder.read(), "node", str(folder.path)))
             running.wait_ready(folder, manager, "node", say)
         roster.on_journal(folder, backups.adopt_agents)
         bring_up(folder, manager)

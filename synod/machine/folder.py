@@ -19,6 +19,7 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from journal.endpoints import is_endpoint
 from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
@@ -45,9 +46,11 @@ class MachineFolder:
     def read(self) -> Machine:
         try:
             machine = Machine(**json.loads(self.file.read_bytes()))
-            if any(type(value) is not str for value in machine[:4]):
-                raise TypeError("cluster, name, address and instance must be strings")
-            return machine._replace(roles=tuple(machine.roles), wanted=tuple(machine.wanted))
+            machine = machine._replace(roles=tuple(machine.roles), wanted=tuple(machine.wanted))
+            for name, value, like in zip(Machine._fields, machine, Machine("", "", "", "", False), strict=True):
+                if type(value) is not type(like) and (type(value), type(like)) != (int, float):
+                    raise TypeError(f"{name} cannot be {value!r}")
+            return machine
         except FileNotFoundError:
             hint = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
             raise MachineError("this machine is not part of a cluster", hint) from None
@@ -60,7 +63,10 @@ class MachineFolder:
 
     def endpoints(self) -> tuple[str, ...]:
         text = self.environment.read_text(errors="replace").strip("\ufeff \r\n")
-        return tuple(text.removeprefix(_ENDPOINTS).split(","))
+        endpoints = tuple(each.strip() for each in text.removeprefix(_ENDPOINTS).split(","))
+        if not text.startswith(_ENDPOINTS) or not all(map(is_endpoint, endpoints)):
+            raise MachineError(f"{self.environment} is damaged: expected {_ENDPOINTS}HOST:7401,…")
+        return endpoints
 
     def set_endpoints(self, endpoints: Iterable[str]) -> None:
         replace_file(self.environment, f"{_ENDPOINTS}{','.join(dict.fromkeys(endpoints))}\n")

@@ -133,7 +133,8 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     for name in ("agent", "backups"):
         with suppress(FileNotFoundError):
             (folder.path / name).rename(kept / name)
-    for name in ("node", "balancer", "identity"):
-        shutil.rmtree(folder.path / name, ignore_errors=True)
+    for pattern in ("node", "restored", "lost-*", "balancer", "identity"):
+        for path in folder.path.glob(pattern):
+            shutil.rmtree(path, ignore_errors=True)
     folder.file.unlink()
     return kept

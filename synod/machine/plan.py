@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import PurePath
 from typing import Final, NamedTuple
 
 from journal.endpoints import endpoint_of
@@ -58,9 +57,9 @@ def ports_of(program: str) -> list[int]:
     return [*own.get(program, ()), PROBE_PORTS[program]]
 
 
-def options_of(machine: Machine, program: str, folder: PurePath) -> list[str]:
+def options_of(machine: Machine, program: str, folder: str) -> list[str]:
     """Return a program's options, but for the endpoints: those change, and come from its environment."""
-    own = ["--dir", str(folder / program)]
+    own = ["--dir", f"{folder}/{program}"]
     match program:
         case "node":
             own += ["--node", str(machine.node), "--cluster", machine.cluster]
@@ -72,5 +71,5 @@ def options_of(machine: Machine, program: str, folder: PurePath) -> list[str]:
         case "agent":
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--dns", str(DNS_PORT), "--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
-    identity = folder / "identity" / program
-    return [*own, "--identity", str(identity), "--http-listen", machine.at(PROBE_PORTS[program])]
+    identity = f"{folder}/identity/{program}"
+    return [*own, "--identity", identity, "--http-listen", machine.at(PROBE_PORTS[program])]

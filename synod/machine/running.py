@@ -34,7 +34,7 @@ def start(folder: MachineFolder, manager: Manager) -> None:
     """Start the programs of a machine that is set up. It waits for nothing: the others may be down."""
     machine = folder.read()
     for program in machine.programs:
-        manager.start(program, options_of(machine, program, folder.path))
+        manager.start(program, options_of(machine, program, str(folder.path)))
     manager.start(TEND, ["tend"])
 
 
@@ -46,7 +46,7 @@ def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
     for program in machine.programs:
         if not folder.has_identity(program):
             enrol.admit(folder, machine, program)
-        manager.start(program, options_of(machine, program, folder.path))
+        manager.start(program, options_of(machine, program, str(folder.path)))
         if program == "node":  # the others' identities may need it
             wait_ready(folder, manager, program, say)
     for program in machine.programs:
@@ -126,6 +126,6 @@ def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -
     if "docker" not in machine.runtime:  # it may have been installed since
         machine = folder.write(machine._replace(runtime=host.runtime()))
     for program in machine.programs:
-        manager.restart(program, options_of(machine, program, folder.path))
+        manager.restart(program, options_of(machine, program, str(folder.path)))
         wait_ready(folder, manager, program, say)
     manager.start(TEND, ["tend"])

@@ -96,7 +96,10 @@ def test_a_machines_files_may_be_edited(tmp_path: Path, monkeypatch: pytest.Monk
     assert folder.read() == machine and machine.programs == ["node", "scheduler", "api", "balancer"]
     folder.environment.write_text("\ufeffSYNOD_ENDPOINTS=10.0.0.1:7401,10.0.0.2:7401\r\n")
     assert folder.endpoints() == ("10.0.0.1:7401", "10.0.0.2:7401")
-    for damaged in ("", "[]", '{"cluster": 1}'):
+    folder.environment.write_text("10.0.0.1")
+    with pytest.raises(MachineError, match="expected SYNOD_ENDPOINTS="):
+        folder.endpoints()
+    for damaged in ("", "[]", '{"cluster": 1}', folder.file.read_text().replace("4\n", '"4"')):
         folder.file.write_text(damaged)
         with pytest.raises(MachineError, match="is damaged"):
             folder.read()
