@@ -47,7 +47,9 @@ class MachineFolder:
         try:
             machine = Machine(**json.loads(self.file.read_bytes()))
             machine = machine._replace(roles=tuple(machine.roles), wanted=tuple(machine.wanted))
-            for name, value, like in zip(Machine._fields, machine, Machine("", "", "", "", False), strict=True):
+            for name, value, like in zip(
+                Machine._fields, machine, Machine("", "", "", "", False), strict=True
+            ):
                 if type(value) is not type(like) and (type(value), type(like)) != (int, float):
                     raise TypeError(f"{name} cannot be {value!r}")
             return machine

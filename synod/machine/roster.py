@@ -44,7 +44,7 @@ def on_journal(folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) ->
             folder.endpoints(), cluster=machine.cluster, config=config, identity=identity, tls="require"
         ) as journal:
             result = await use(journal)
-        return result
+        return result  # noqa: RET504  (mypy takes the block for one that may swallow errors)
 
     return trio.run(main)
 
