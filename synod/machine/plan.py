@@ -70,6 +70,7 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own = ["--listen", machine.at(API_PORT)]
         case "agent":
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
-            own += ["--dns", str(DNS_PORT), "--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
+            own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
+            own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
     identity = f"{folder}/identity/{program}"
     return [*own, "--identity", identity, "--http-listen", machine.at(PROBE_PORTS[program])]

@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable
 
 from journal.client import Journal
+from journal.once import statuses
+from journal.security.access import find_access
 from journal.security.credentials import TRUSTED, Credentials
 from journal.status import READY_LAG_SLOTS_MAX, NodeMember
-from synod.admin.members import statuses_of
 from synod.local.api import health
 from synod.local.processes import poll
 from synod.machine import enrol, host, roster
@@ -20,6 +21,7 @@ from synod.machine.voters import tolerance
 READY_S = 600.0
 """A new node may have much to copy."""
 LOOK_S = 0.5
+ASK_S = 5.0
 
 Say = Callable[[str], None]
 
@@ -108,19 +110,27 @@ def renew_operator(folder: MachineFolder) -> None:
     refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])
 
 
+def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:
+    """Return what is wrong with the other voters. It needs no leader: that may be what is wrong."""
+    access = find_access(folder.identity("operator"), "require")
+    known = statuses(folder.endpoints(), machine.cluster, ASK_S, access).values()
+    said = [status for status in known if not isinstance(status, str)]
+    if not said:
+        return ["no node answers"]
+    members = max(said, key=lambda status: status.applied).members
+    others = {each.endpoint: each.node for each in members if each.voter and each.node != machine.node}
+    answers = statuses(list(others), machine.cluster, ASK_S, access) if others else {}
+    return [
+        f"node {others[endpoint]}: {status if isinstance(status, str) else status.health}"
+        for endpoint, status in answers.items()
+        if isinstance(status, str) or not status.leader or status.lag > READY_LAG_SLOTS_MAX
+    ]
+
+
 def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -> None:
     """Restart the programs from this installation, each when the one before it is ready."""
     machine = folder.read()
-
-    async def unwell(journal: Journal) -> list[str]:
-        others = [each for each in await journal.members() if each.voter and each.node != machine.node]
-        return [
-            f"node {member.node}: {status if isinstance(status, str) else status.health}"
-            for member, status in await statuses_of(journal, others, 5.0)
-            if isinstance(status, str) or not status.leader or status.lag > READY_LAG_SLOTS_MAX
-        ]
-
-    if SERVER in machine.roles and not force and (problems := roster.on_journal(folder, unwell)):
+    if SERVER in machine.roles and not force and (problems := _unwell_voters(folder, machine)):
         hint = "Nothing was restarted. Bring it back or remove it first; --force goes on without it."
         raise MachineError(f"another server is not healthy ({'; '.join(problems)})", hint)
     if "docker" not in machine.runtime:  # it may have been installed since
