@@ -70,7 +70,11 @@ def serves(client: Host, edge: Host) -> bool:
 
 def tasks(host: Host) -> set[str]:
     listed = host.ok("synod ps --json").json["tasks"]
-    return {task["task"] for task in listed if task["last_status"] == "RUNNING"}
+    return {task["task"] for task in listed if task["last_status"] == task["desired_status"] == "RUNNING"}
+
+
+def is_steady(host: Host) -> bool:
+    return len(tasks(host)) == 2 and "steady" in host.ok("synod service list").out
 
 
 @pytest.fixture(scope="module")
@@ -137,6 +141,7 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
         m1.ok(f"cat > /run/{kind}.json && synod apply /run/{kind}.json", json.dumps(record))
     m1.ok("synod expose web --port 8080 --drain 0 --wait")
     until(lambda: all(serves(m4, edge) for edge in (m1, m2, m3)))
+    until(lambda: is_steady(m1))
     m1.close()
     until(lambda: m2.run("synod put after loss").code == 0)
     worker = m2.ok(manual("synod machine token")).out.removeprefix("sudo ").strip()
@@ -146,7 +151,7 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
     m2.ok(f"synod ca renew --identity {DATA}/identity/scheduler")
     m2.ok("synod machine remove m1 --force")
     assert list(machines(m3)) == ["m2", "m3", "m4"]
-    until(lambda: len(tasks(m2)) == 2 and serves(m4, m2) and serves(m4, m3))
+    until(lambda: is_steady(m2) and serves(m4, m2) and serves(m4, m3))
     for host in (m2, m3, m4):
         host.ok("synod machine tend")
         assert (host.data / "endpoints").read_text() == "SYNOD_ENDPOINTS=10.0.0.2:7401,10.0.0.3:7401\n"
