@@ -61,7 +61,7 @@ class Report:
             elif self.has_changed and not self._dry_run:
                 error.hint = "The changes above were made. Apply the same files again to continue."
             elif error.code == UNAVAILABLE:
-                error.hint = "Apply the same files again to continue."
+                error.hint = error.hint or "Apply the same files again to continue."
             else:
                 error.hint = error.hint or UNCHANGED
             raise

@@ -123,6 +123,10 @@ async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, a
 async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         async with trio.open_nursery() as nursery:
+            for own in "uvw":
+                nursery.start_soon(it.apply, member(own))
+        assert len(it.running()) == 1
+        async with trio.open_nursery() as nursery:
             for own in "xyz":
                 nursery.start_soon(it.apply, member("both", command=[own]), member(own))
         [winner] = (each["name"] for each in (await it.row())["members"] if each["name"] != "both")
