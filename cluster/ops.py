@@ -63,6 +63,10 @@ class ServiceNotFound(ClusterError):
     """No service has that name."""
 
 
+class ProjectNotFound(ClusterError):
+    """No Compose project has that name."""
+
+
 class DefinitionNotFound(ClusterError):
     """There is no such task definition."""
 

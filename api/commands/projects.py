@@ -15,7 +15,7 @@ from cluster import offers
 from cluster.health import service_health
 from cluster.keys import Kind, check_name
 from cluster.offers.common import delete_if
-from cluster.ops import ServiceNotFound, near
+from cluster.ops import ProjectNotFound, near
 from cluster.processes import may_have_older_scheduler
 from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, services_of
 from cluster.records import ServiceStatus
@@ -185,7 +185,7 @@ def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Pro
     for project in _visible(session, state, cluster, name) if name else ():
         return project
     known = [each.name for each in _visible(session, state, cluster)]
-    raise ServiceNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
+    raise ProjectNotFound(f"cluster {cluster} has no project {name[:100]}{near(name, known)}")
 
 
 def _row(state: ClusterState, cluster: str, project: Project) -> Json:

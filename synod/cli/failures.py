@@ -171,6 +171,7 @@ _HINTS = {
     "IdentityNotFound": "Nothing was revoked. See `synod ca list`; --unlisted revokes an unknown one.",
     "JobNotFound": "`synod job list` lists the jobs.",
     "ServiceNotFound": "`synod service list` lists the services.",
+    "ProjectNotFound": "`synod project list` lists the projects.",
     "LeaseNotFound": "Grant a new one with `synod lease grant TTL`.",
 }
 
