@@ -27,8 +27,8 @@ from journal.status import NodeStatus
 from schedulers.service.placing import desired_count
 
 UNCHANGED = "Nothing was changed."
-PASTED_BYTES_MAX = 64 * 1024
-"""It is parsed between other requests."""
+PASTED_BYTES_MAX, PASTED_VALUES_MAX = 64 * 1024, 3000
+"""It is parsed between other requests. With YAML's aliases, few bytes stand for many values."""
 UP, STARTING, FAILED = "up", "starting", "failed"
 
 
@@ -59,7 +59,7 @@ async def apply_compose(
     if len(files[0].data) > PASTED_BYTES_MAX:
         raise Misused(f"the file has more than {PASTED_BYTES_MAX >> 10} KiB", "Use `synod apply`.")
     with validating():
-        made = project_of(files, load(files, Source(name=name)))
+        made = project_of(files, load(files, Source(name=name, values_max=PASTED_VALUES_MAX)))
     result = await _apply(session, cluster, made.spec, team, dry_run)
     return result | {"notes": [*made.notes, *result["notes"]]}
 

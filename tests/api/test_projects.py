@@ -307,6 +307,7 @@ async def test_a_pasted_file(tmp_path, autojump_clock):
             ({"text": "services: {a: {image: a, env_file: /a}}", "name": "shop"}, "pasted file"),
             ({"text": "services: [", "name": "shop"}, "the file:"),
             ({"text": "#" * 70_000}, "more than 64 KiB"),
+            ({"text": "services: {a: {image: a, ports: [1-1000]}}", "name": "shop"}, "more than 3000 values"),
         ):
             with pytest.raises(Refused, match=words):
                 await it.command("admin", "ApplyCompose", **params)

@@ -50,6 +50,7 @@ class Source:
     """``--env-file``, as absolute paths: read in place of ``.env``."""
     profiles: Sequence[str] = ()
     """``--compose-profile``: in place of COMPOSE_PROFILES."""
+    values_max: int = VALUES_MAX
 
 
 @contextmanager
@@ -88,8 +89,8 @@ class Reading:
                 pending += value
             elif isinstance(value, str):
                 self._characters += len(value)
-        if self._values > VALUES_MAX:
-            raise Unfit(f"{where}: the project expands to more than {VALUES_MAX} values")
+        if self._values > self.source.values_max:
+            raise Unfit(f"{where}: the project expands to more than {self.source.values_max} values")
         if self._characters > 2 * CHARACTERS_MAX:
             raise Unfit(f"{where}: the project expands to more than {2 * CHARACTERS_MAX >> 20} MiB")
 

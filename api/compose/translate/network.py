@@ -7,7 +7,7 @@ import re
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.section import Section
 from api.files.shape import said
-from cluster.networks import NETWORKS_LABEL, networks_label
+from cluster.networks import NAMES_MAX, NETWORKS_LABEL, NETWORKS_MAX, networks_label
 from cluster.records.container_options import port_key
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
@@ -90,7 +90,10 @@ def name_all(drafts: Drafts, model: Section, project: str) -> None:
                 if owners - {name} or aliased.setdefault((network, alias), name) != name:
                     why = f"{said(alias)} already names another service, and holds for the whole network"
                     raise draft.given.refuse("links", why)
-                names[name][network].append(_checked(alias, draft.given, "links"))
+                if not owners:
+                    names[name][network].append(_checked(alias, draft.given, "links"))
+                if len({*names[name][network]}) > NAMES_MAX:
+                    raise draft.given.refuse("links", f"{name} would have more than {NAMES_MAX} names")
     for draft in drafts.values():
         if names[draft.name] and not draft.is_process:
             label = networks_label({net: [*dict.fromkeys(it)] for net, it in names[draft.name].items()})
@@ -106,6 +109,8 @@ def _names(draft: Draft, model: Section, project: str) -> dict[str, list[str]]:
         if joined:
             raise given.refuse("networks", "cannot be combined with network_mode")
         return {}
+    if len(joined) > NETWORKS_MAX:
+        raise given.refuse("networks", f"more than {NETWORKS_MAX} networks")
     found = {}
     for key, options in (joined or {"default": given.part("networks")}).items():
         name = f"{project}_{key}"

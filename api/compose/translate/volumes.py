@@ -167,21 +167,29 @@ class Volumes:
 
         Nothing mounts it, but all that have it run at its home.
         """
-        paths = [
-            (draft, mount.host_path, mount.read_only)
-            for draft in self._drafts.values()
-            for mount in self._mounts[draft.name].values()
-            if mount.host_path and not draft.is_global
-        ]
+        users: dict[str, set[str]] = {}
+        written: set[str] = set()
+        for draft in self._drafts.values():
+            for mount in () if draft.is_global else self._mounts[draft.name].values():
+                if path := mount.host_path:
+                    users.setdefault(_as_folder(path), set()).add(draft.name)
+                    if not mount.read_only:
+                        written.add(_as_folder(path))
+        sharers = {path: set(names) for path, names in users.items()}
+        around: list[str] = []
+        for path in sorted(users):  # what is in a folder comes right after it
+            around = [outer for outer in around if path.startswith(outer)]
+            for outer in around:
+                sharers[outer] |= users[path]
+                sharers[path] |= users[outer]
+            around.append(path)
         anchor = self._pinned("host-paths", "", {PINNED: YES})
-        for writer, written, read_only in paths:
-            for other, path, _ in () if read_only else paths:
-                if other is not writer and _overlap(written, path):
-                    for draft in (writer, other):
-                        draft.volumes[anchor["name"]] = anchor
-                        draft.given.note(
-                            "volumes", f"it shares {written}, so it runs where the volume {anchor['name']} is"
-                        )
+        for path in sorted(it for it in written if len(sharers[it]) > 1):
+            for draft in (self._drafts[name] for name in sorted(sharers[path])):
+                if anchor["name"] not in draft.volumes:
+                    draft.volumes[anchor["name"]] = anchor
+                    where = f"so it runs where the volume {anchor['name']} is"
+                    draft.given.note("volumes", f"it shares {path[:-1] or '/'}, {where}")
 
     def _keep_together(self) -> None:
         """Have services that are linked by pinned volumes each list all of those, mounted or not.
@@ -300,8 +308,12 @@ def _tmpfs(draft: Draft) -> None:
     )
 
 
+def _as_folder(path: str) -> str:
+    return path.rstrip("/") + "/"
+
+
 def _overlap(one: str, other: str) -> bool:
-    one, other = one.rstrip("/") + "/", other.rstrip("/") + "/"
+    one, other = _as_folder(one), _as_folder(other)
     return one.startswith(other) or other.startswith(one)
 
 

@@ -366,3 +366,24 @@ def test_any_value_anywhere_is_translated_or_refused():
         inside[key] = rng.choice(odd)
         with suppress(Unfit):
             translate(given)
+
+
+def test_networks_and_links_are_counted_before_they_are_multiplied():
+    networks = ", ".join(f"n{number}" for number in range(17))
+    with pytest.raises(Unfit, match=r"web\.networks: more than 16 networks"):
+        made(f"networks: {{{networks}}}", web=f"networks: [{networks}]")
+    links = ", ".join(f"db:n{number}" for number in range(32))
+    with pytest.raises(Unfit, match=r"web\.links: db would have more than 32 names"):
+        made(web=f"links: [{links}]", db="")
+
+
+def test_those_that_share_a_written_host_path_are_kept_together():
+    found = made(
+        web="volumes: [/a/b:/m]",
+        outer="volumes: ['/a:/m:ro']",
+        inner="volumes: ['/a/b/c:/m:ro']",
+        reader="volumes: ['/a/c:/m:ro']",
+        alone="volumes: [/a-b:/m]",
+    )
+    kept = {each.name for each in found.spec.members if pinned_volumes(definition(found, each.name))}
+    assert kept == {"web", "outer", "inner"}
