@@ -70,6 +70,8 @@ def check_spec(spec: ProjectSpec) -> None:
         given = member.service.get("serviceName"), member.service.get("taskDefinition")
         if (*given, member.definition.get("family")) != (name, name, name):
             raise ValueError(f"{member.name}: serviceName, taskDefinition and family must be {name}")
+        if nulls := [key for key, value in member.service.items() if value is None]:
+            raise ValueError(f"{member.name}: {nulls[0][:100]} is null; leave it out")
         if name in seen:
             raise ValueError(f"{seen[name]} and {member.name} would both be service {name}")
         for each in member.starts_after:

@@ -203,6 +203,8 @@ async def test_a_project_needs_the_rights_of_its_changes_and_is_charged(tmp_path
 async def test_a_spec_that_is_wrong_is_refused_with_its_place(tmp_path, autojump_clock):
     other = json.loads(spec("shop", member("a")))
     other["members"][0]["service"]["serviceName"] = "bank"
+    null = json.loads(spec("shop", member("a")))
+    null["members"][0]["service"]["deploymentConfiguration"] = None
     async with site(tmp_path) as it:
         for text, words in {
             "[]": "expected a JSON object",
@@ -216,6 +218,7 @@ async def test_a_spec_that_is_wrong_is_refused_with_its_place(tmp_path, autojump
             spec("shop", member("a", image=7)): r"shop-a: containerDefinitions\[0\].image",
             spec("shop", member("a", colour=1)): "colour",
             json.dumps(other): "must be shop-a",
+            json.dumps(null): "a: deploymentConfiguration is null",
         }.items():
             with pytest.raises(Refused, match=words):
                 await it.command("admin", "ApplyProject", spec=text)
