@@ -17,6 +17,8 @@ async def confined(config: Mapping[str, Any], api: DockerApi) -> dict[str, Any]:
     host = config["HostConfig"]
     for bind in host["Binds"]:
         name = bind.partition(":")[0]
+        if name.startswith("/"):  # the agent's own directory: a definition's host paths were refused
+            continue
         volume = await api.volume(name)
         if volume is not None and (volume.get("Driver") != "local" or volume.get("Options")):
             raise Unfit(

@@ -13,6 +13,7 @@ import trio
 from agent.decide.model import Phase
 from agent.decide.statuses import task_health
 from agent.docker import spec
+from agent.docker.confined import confined
 from cluster.codec import RecordInvalid
 from cluster.records import ContainerDefinition, HealthStatus, PortMapping
 from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, ContainerOptions, File
@@ -97,6 +98,13 @@ async def test_a_container_has_the_network_of_another(engine: Dockerd, tmp_path:
         await runtime.start(local, "side")
         await machine.api.wait(spec.container_name(local.id, "side"), 30)
         assert await text_of(machine.api, spec.container_name(local.id, "side")) == "shared\n"
+
+
+async def test_a_confined_container_may_mount_a_volume_that_is_a_directory(engine: Dockerd, tmp_path: Path):
+    async with host(engine, tmp_path) as machine:
+        binds = [f"{tmp_path}/volumes/data/data:/data"]
+        config = await confined({"HostConfig": {"Binds": binds}}, machine.api)
+        assert config["HostConfig"]["Binds"] == binds
 
 
 def test_options_are_never_lost_on_a_process():
