@@ -24,7 +24,7 @@ COPIES = 3
 
 _NAME = re.compile(rf"{re.escape(BUILT)}[a-z0-9]+(?:-[a-z0-9]+)*:[0-9a-f]{{64}}")
 _NAME_CHARACTERS_MAX = 100
-_HOW_IT_RUNS = (
+HOW_IT_RUNS = (
     *("Cmd", "Entrypoint", "Env", "ExposedPorts", "Healthcheck", "Labels"),
     *("Shell", "StopSignal", "User", "Volumes", "WorkingDir"),
 )
@@ -36,7 +36,7 @@ def is_built(image: str) -> bool:
 
 def content_digest(platform: str, layers: Sequence[str], config: Mapping[str, Any]) -> str:
     """``platform``: as ``linux/amd64``. ``layers``: the digests of the uncompressed layers."""
-    how = {key: config[key] for key in _HOW_IT_RUNS if config.get(key)}
+    how = {key: config[key] for key in HOW_IT_RUNS if config.get(key)}
     if "Healthcheck" in how:
         how["Healthcheck"] = {key: value for key, value in how["Healthcheck"].items() if value}
     return hashlib.sha256(json.dumps([platform, layers, how], sort_keys=True).encode()).hexdigest()

@@ -10,9 +10,9 @@ from __future__ import annotations
 import json
 import tarfile
 from collections.abc import Iterator
-from typing import IO
+from typing import IO, Any
 
-from cluster.images import content_digest
+from cluster.images import HOW_IT_RUNS, content_digest
 
 JSON_BYTES_MAX = 4 << 20
 ENTRIES_MAX = 10_000
@@ -31,7 +31,7 @@ def checked(file: IO[bytes], image: str) -> Iterator[bytes]:
                 raise ImageError(f"its archive has more than {ENTRIES_MAX} entries")
             [manifest] = json.loads(_open(tar, "manifest.json").read(JSON_BYTES_MAX))
             written = _open(tar, manifest["Config"]).read(JSON_BYTES_MAX)
-            config = json.loads(written)
+            config = _unambiguous(written)
             platform, digests = f"{config['os']}/{config['architecture']}", config["rootfs"]["diff_ids"]
             digest = content_digest(platform, digests or [], config.get("config") or {})
             if digest != image.rpartition(":")[2] or len(manifest["Layers"] or ()) != len(digests or ()):
@@ -46,6 +46,26 @@ def checked(file: IO[bytes], image: str) -> Iterator[bytes]:
             yield bytes(2 * tarfile.BLOCKSIZE)
     except (tarfile.TarError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise ImageError(f"its archive is invalid: {str(error)[:200]}") from None
+
+
+def _unambiguous(written: bytes) -> Any:
+    """Read a configuration. The engine merges repeated keys and ignores their case: we would miss those."""
+    config = json.loads(written, object_pairs_hook=_without_repeats)
+    for fields, names in (
+        (config, ("os", "architecture", "rootfs", "config")),
+        (config["rootfs"], ("diff_ids",)),
+        (config.get("config") or {}, HOW_IT_RUNS),
+    ):
+        folded = {name.casefold() for name in names}
+        if other := next((key for key in fields if key not in names and key.casefold() in folded), None):
+            raise ImageError(f"its archive is invalid: the key {other!r} is in the wrong case")
+    return config
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(found := dict(pairs)) != len(pairs):
+        raise ImageError("its archive is invalid: a key is repeated")
+    return found
 
 
 def _open(tar: tarfile.TarFile, name: str) -> IO[bytes]:

@@ -29,7 +29,8 @@ ENTRY = {"Config": "c", "RepoTags": ["postgres:17"], "Layers": ["l"]}
 
 
 def archive(config=CONFIG, manifest=(ENTRY,)):
-    files = {"manifest.json": json.dumps(manifest), "c": json.dumps(config), "l": "layer", "index.json": "{}"}
+    written = config if isinstance(config, str) else json.dumps(config)
+    files = {"manifest.json": json.dumps(manifest), "c": written, "l": "layer", "index.json": "{}"}
     file = io.BytesIO()
     with tarfile.open(fileobj=file, mode="w") as tar:
         for name, text in files.items():
@@ -58,6 +59,9 @@ def test_the_engine_gets_one_image_under_one_name():
         ({"manifest": [ENTRY | {"Layers": ["absent"]}]}, "invalid"),
         ({"manifest": [ENTRY, ENTRY]}, "invalid"),
         ({"config": []}, "invalid"),
+        ({"config": CONFIG | {"config": {"Cmd": ["a"], "entrypoint": ["b"]}}}, "wrong case"),
+        ({"config": CONFIG | {"RootFS": {"diff_ids": ["sha256:2"]}}}, "wrong case"),
+        ({"config": '{"config": {"Entrypoint": ["b"]}, ' + json.dumps(CONFIG)[1:]}, "repeated"),
     ],
 )
 def test_another_content_is_refused_before_the_first_piece(changed, error):
