@@ -51,7 +51,7 @@ from cluster.records import (
     TaskStatus,
 )
 from cluster.records.pins import shared_volumes, with_replaced_volumes
-from cluster.runtimes import runtime_for
+from cluster.runtimes import needs_container, runtime_for
 from cluster.secrets.references import needs
 from cluster.state import At
 from journal.types import Revision
@@ -522,7 +522,9 @@ def _is_due(view: View, task_id: str, since: float | None) -> bool:
 
 
 def _refusal(view: View, local: LocalTask) -> str | None:
-    """Return why confinement keeps a task from starting, whoever placed it."""
+    """Return why its runtime or confinement keeps a task from starting, whoever placed it."""
+    if local.is_process and needs_container(local.definition):
+        return "has no Docker, and the task must run in a container"
     if not local.task.confined:
         rules = view.confinement and view.confinement.under(local.runtime)
         return rules.refusal(hazards_of(local.definition)) if rules else None

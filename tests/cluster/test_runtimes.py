@@ -155,3 +155,13 @@ def test_the_agent_too_confines_by_the_runtime_of_the_task(runtime: str, rules: 
     actions = reconcile(view).actions
     assert any(isinstance(each, Start) for each in actions) == (not refused)
     assert refused in repr(actions)
+
+
+def test_an_agent_without_docker_never_runs_a_container_as_a_process() -> None:
+    task = Task(task_definition="f:1", cpu=0, memory=1)
+    local = LocalTask(
+        id="t", task=task, revision=Revision(1), definition=as_containers(defined()), runtime="process"
+    )
+    actions = reconcile(View(desired={"t": At(task, Revision(1))}, local={"t": local})).actions
+    assert not any(isinstance(each, Start) for each in actions)
+    assert "must run in a container" in repr(actions)
