@@ -336,8 +336,11 @@ def binds(local: LocalTask, container: ContainerDefinition) -> list[str]:
         volume = volume_of(local, mount)
         if volume.file_system is not None:
             continue
+        source = _source(local, volume)
         how = ["ro"] * mount.read_only + [*container.options.mount_options.get(mount.container_path, ())]
-        found.append(f"{_source(local, volume)}:{mount.container_path}{':' if how else ''}{','.join(how)}")
+        if source.startswith("/"):  # nothing is copied into a directory, and the engine refuses the option
+            how = [each for each in how if each != "nocopy"]
+        found.append(f"{source}:{mount.container_path}{':' if how else ''}{','.join(how)}")
     return found
 
 

@@ -15,7 +15,7 @@ from agent.decide.statuses import task_health
 from agent.docker import spec
 from agent.docker.confined import confined
 from cluster.codec import RecordInvalid
-from cluster.records import ContainerDefinition, HealthStatus, PortMapping
+from cluster.records import ContainerDefinition, HealthStatus, HostVolume, MountPoint, PortMapping, Volume
 from cluster.records.container_options import OPTIONS_LABEL, CheckTimes, ContainerOptions, File
 from cluster.runtimes import runtime_for
 from tests.dockerd import Dockerd, dockerd
@@ -105,6 +105,14 @@ async def test_a_confined_container_may_mount_a_volume_that_is_a_directory(engin
         binds = [f"{tmp_path}/volumes/data/data:/data"]
         config = await confined({"HostConfig": {"Binds": binds}}, machine.api)
         assert config["HostConfig"]["Binds"] == binds
+
+
+def test_nocopy_is_dropped_for_a_volume_that_is_a_directory():
+    mounts = (MountPoint(source_volume="data", container_path="/data"),)
+    local = local_task("true", mount_points=mounts, **with_(mount_options={"/data": ("nocopy", "z")}))
+    volumes = (Volume(name="data", host=HostVolume(source_path="/agent/data")),)
+    local = replace(local, definition=replace(local.definition, volumes=volumes))
+    assert spec.binds(local, local.containers[0]) == ["/agent/data:/data:z"]
 
 
 def test_options_are_never_lost_on_a_process():
