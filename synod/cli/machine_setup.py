@@ -55,6 +55,11 @@ def planned(
 ) -> Machine:
     """Return this machine as it is written down, or a new one. One that has no role yet may still change."""
     before = folder.read() if folder.file.exists() else None
+    if before is None:  # setting up replaces these, and leaving deletes them
+        for name in ("node", "identity"):
+            if any(folder.path.glob(f"{name}/*")):
+                hint = "Put that file back, or move the directory away: it may hold a journal or its keys."
+                raise MachineError(f"{folder.path / name} is not empty, and {folder.file} is missing", hint)
     if before is not None and before.roles:
         if before.cluster != cluster:
             hint = "Run `synod machine leave` first."

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from journal.security.tokens import TokenInvalid
+from synod.cli.machine_setup import planned
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.leaving import Known, find
 from synod.machine.plan import ROLES, Machine
@@ -103,3 +104,15 @@ def test_a_machines_files_may_be_edited(tmp_path: Path, monkeypatch: pytest.Monk
         folder.file.write_text(damaged)
         with pytest.raises(MachineError, match="is damaged"):
             folder.read()
+
+
+@pytest.mark.parametrize("name", ["node", "identity"])
+def test_a_new_machine_does_not_take_a_directory_with_a_journal_or_keys(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    (tmp_path / name).mkdir()
+    assert planned(MachineFolder(), "prod", "10.0.0.1", str, True).address == "10.0.0.1"
+    (tmp_path / name / "precious").touch()
+    with pytest.raises(MachineError, match=f"{name} is not empty"):
+        planned(MachineFolder(), "prod", "10.0.0.1", str, True)
