@@ -61,7 +61,10 @@ class Foreground:
 
     def remove(self, program: str) -> None:
         (self._run / f"{program}.command").unlink(missing_ok=True)
-        self._stop(program)
+        if self._running(program):
+            self._stop(program)
+        else:  # a supervisor that gave up on this process must start the next one
+            (self._run / f"{program}.process").unlink(missing_ok=True)
 
     def failure(self, program: str) -> str:
         if not self.is_supervisor or self._running(program):

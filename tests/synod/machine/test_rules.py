@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
-from contextlib import suppress
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -11,11 +13,13 @@ import pytest
 from journal.security.tokens import TokenInvalid
 from synod.cli.machine_setup import planned
 from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.foreground import Foreground
 from synod.machine.leaving import Known, find
 from synod.machine.plan import ROLES, Machine
 from synod.machine.roster import Server, backup_alarms
 from synod.machine.tokens import PREFIX, MachineToken, parse_machine_token
 from synod.machine.voters import next_voter
+from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
 TOKEN = MachineToken("prod", ("10.0.0.1:7401", "[fd00::2]:7401"), ("worker", "edge"), 3, "ab" * 32, b"s" * 16)
@@ -116,3 +120,25 @@ def test_a_new_machine_does_not_take_a_directory_with_a_journal_or_keys(
     (tmp_path / name / "precious").touch()
     with pytest.raises(MachineError, match=f"{name} is not empty"):
         planned(MachineFolder(), "prod", "10.0.0.1", str, True)
+
+
+def test_a_supervisor_that_gave_up_on_a_node_starts_its_successor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    monkeypatch.setattr("synod.machine.foreground.SYNOD", (sys.executable, "-c", "raise SystemExit(3)"))
+    monkeypatch.setattr("synod.machine.foreground.RESTART_S", 0.0)
+    folder, said = MachineFolder(), list[str]()
+    folder.write(Machine("prod", "db-1a2b", "127.0.0.1", "1a2b", False))
+    folder.set_endpoints(["127.0.0.1:7401"])
+    with closing(Foreground(folder)) as supervisor, closing(Foreground(folder)) as other:
+        supervisor.start("node", [])
+        with ThreadPoolExecutor() as pool:
+            pool.submit(supervisor.supervise, said.append)
+            try:
+                until(lambda: said)
+                other.restart("node", [])
+                until(lambda: len(said) == 2)
+            finally:
+                folder.file.unlink()
+    assert all("the node has failed" in each for each in said)
