@@ -114,6 +114,8 @@ def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool
         machine = planned(
             folder, token.cluster, address, lambda: host.address_towards(token.endpoints[0]), foreground
         )
+        if machine.roles:
+            enrol.require_same_cluster(folder, machine, token)
         machine, new = prepared(machine, roles, token.roles)
         if not machine.roles:
             folder.set_endpoints(token.endpoints)

@@ -10,6 +10,8 @@ from contextlib import suppress
 from functools import partial
 
 import trio
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 
 from journal.client import Journal
 from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied
@@ -17,6 +19,7 @@ from journal.paxos.changes import AddLearner
 from journal.program.options import membership_of
 from journal.rpc.client.identity import join
 from journal.security.authority import LIFE
+from journal.security.credentials import TRUSTED, CredentialsUnusable
 from journal.security.identity import Role
 from journal.security.records import Token
 from journal.security.tokens import SECRET_BYTES
@@ -57,6 +60,20 @@ def found(folder: MachineFolder, machine: Machine) -> Machine:
     make_authority(machine.cluster, 1, machine.address, home, machine.name, operator, LIFE)
     folder.set_endpoints([machine.at(NODE_PORT)])
     return _make_node(folder, machine._replace(node=1), {1: machine.at(NODE_PORT)}, joins=False)
+
+
+def require_same_cluster(folder: MachineFolder, machine: Machine, token: MachineToken) -> None:
+    """Refuse the token of another cluster with the same id: most are called ``main``."""
+    file = folder.speaker(machine) / TRUSTED
+    try:
+        trusted = x509.load_pem_x509_certificates(file.read_bytes())
+    except ValueError:
+        raise CredentialsUnusable(f"{file} is damaged") from None
+    if token.fingerprint not in {each.fingerprint(hashes.SHA256()).hex() for each in trusted}:
+        raise MachineError(
+            f"this machine is part of cluster {machine.cluster}, but the token is of another with that id",
+            "Run `synod machine leave` first. If the CA was rotated since, get a new token instead.",
+        )
 
 
 def redeem(folder: MachineFolder, machine: Machine, token: MachineToken, role: str) -> Machine:

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from journal.security.authority import Authority
 from journal.security.tokens import TokenInvalid
 from synod.cli.machine_setup import planned
+from synod.machine.enrol import require_same_cluster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.leaving import Known, find
@@ -142,3 +144,16 @@ def test_a_supervisor_that_gave_up_on_a_node_starts_its_successor(
             finally:
                 folder.file.unlink()
     assert all("the node has failed" in each for each in said)
+
+
+def test_a_token_of_another_cluster_with_the_same_id_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    folder, old, new = MachineFolder(), Authority.new("prod"), Authority.new("prod")
+    machine = Machine("prod", "db-1a2b", "10.0.0.1", "1a2b", True).with_roles("worker")
+    folder.identity("agent").mkdir(parents=True)
+    (folder.identity("agent") / "trusted.pem").write_bytes(old.pem + new.pem)
+    require_same_cluster(folder, machine, TOKEN._replace(fingerprint=new.fingerprint))
+    with pytest.raises(MachineError, match="another with that id"):
+        require_same_cluster(folder, machine, TOKEN)
