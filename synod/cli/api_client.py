@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from synod.cli.common import LOCAL_FOLDER, Target, load_local, machine_here, target_options
+from synod.cli.common import LOCAL_FOLDER, Target, load_local, machine_here, machine_identity, target_options
 from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.options import cluster_name_option, option, options
 
@@ -107,7 +107,7 @@ def api_target(
 
     settings = settings_of(profile)
     if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
-        identity = here.speaker(here.read())
+        identity = machine_identity(here)
     url = url or settings.get("endpoint_url") or local_url(folder)
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."

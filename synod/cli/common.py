@@ -68,15 +68,21 @@ def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
     if folder != LOCAL_FOLDER or folder.exists():
         return None
-    from synod.machine.folder import MachineError, MachineFolder
+    from synod.machine.folder import MachineFolder
 
     here = MachineFolder()
-    if not here.file.exists() or not (machine := here.read()).roles:
-        return None
+    return here if here.file.exists() and here.read().roles else None
+
+
+def machine_identity(here: MachineFolder) -> Path:
+    """Return the identity of a command that was given none. Raises if this user cannot read it."""
+    from synod.machine.folder import MachineError
+
+    machine = here.read()
     if os.geteuid() and not os.access(here.speaker(machine), os.R_OK):
         hint = "Run it with sudo, or get an identity or an access key of your own: docs/deploy.md."
         raise MachineError(f"only root may use this machine's identity in cluster {machine.cluster}", hint)
-    return here
+    return here.speaker(machine)
 
 
 def or_machine(
@@ -84,7 +90,7 @@ def or_machine(
 ) -> tuple[tuple[str, ...] | None, Path | None]:
     """Return the endpoints and the identity to use: those of this machine, where no cluster is named."""
     if endpoints is None and (here := machine_here(folder)):
-        return here.endpoints(), identity or here.speaker(here.read())
+        return here.endpoints(), identity or machine_identity(here)
     return endpoints, identity
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from journal.security.authority import Authority
 from journal.security.tokens import TokenInvalid
+from synod.cli.common import LOCAL_FOLDER, or_machine
 from synod.cli.machine_setup import planned
 from synod.machine.enrol import require_same_cluster
 from synod.machine.folder import MachineError, MachineFolder
@@ -157,3 +158,18 @@ def test_a_token_of_another_cluster_with_the_same_id_is_refused(
     require_same_cluster(folder, machine, TOKEN._replace(fingerprint=new.fingerprint))
     with pytest.raises(MachineError, match="another with that id"):
         require_same_cluster(folder, machine, TOKEN)
+
+
+def test_a_user_with_an_identity_of_their_own_need_not_be_root(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    folder, own = MachineFolder(), tmp_path / "own"
+    folder.write(Machine("prod", "db-1a2b", "10.0.0.1", "1a2b", True).with_roles("server"))
+    folder.set_endpoints(["10.0.0.1:7401"])
+    with monkeypatch.context() as user:
+        user.setattr("os.geteuid", lambda: 1000)
+        assert or_machine(None, LOCAL_FOLDER, own) == (("10.0.0.1:7401",), own)
+        with pytest.raises(MachineError, match="only root may use"):
+            or_machine(None, LOCAL_FOLDER, None)
