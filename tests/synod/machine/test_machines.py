@@ -216,3 +216,7 @@ def test_machines_leave_down_to_the_last_server(site: Site) -> None:
 def test_a_damaged_installer_installs_nothing(site: Site) -> None:
     done = site.m4.run(f"head -c 100000 {site.installer} > /run/cut.run; sh /run/cut.run")
     assert done.code == 1 and "incomplete or damaged" in done.err, done
+
+
+def test_the_installer_runs_no_code_of_the_current_directory(site: Site) -> None:
+    site.m4.ok(f"cd /run && echo 'raise SystemExit(7)' > venv.py && sh {site.installer}")
