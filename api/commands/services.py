@@ -10,7 +10,7 @@ from api.auth.policy.charging import shown_families
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
 from cluster.health import State, service_health, tasks_health
-from cluster.lifecycle import left_to_run, progress_of
+from cluster.lifecycle import awaited, left_to_run, progress_of
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.progress import keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
@@ -170,7 +170,7 @@ async def _settled(session: Session, cluster: str, name: str, deployment: str, q
     await session.send({"resume": ("WaitDeployment", params)})
 
     def failure(state: ClusterState, view: ServiceView) -> str:
-        return _failure(view, deployment) or _crashes(state, view, before)
+        return _failure(view, deployment) or _crashes(state, view, before) or _held_for_good(state, view)
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)
@@ -199,6 +199,12 @@ def _crashes(state: ClusterState, view: ServiceView, before: DeploymentRollout) 
         return ""
     desired = desired_count(state, view)
     return keeps_failing(state, view, breaker_threshold(desired)) if desired else ""
+
+
+def _held_for_good(state: ClusterState, view: ServiceView) -> str:
+    """Return why a deployment will not start: a service that it starts after has failed, or is gone."""
+    wait = awaited(state, view) if desired_count(state, view) else None
+    return f"service {view.name} {wait.reason}" if wait and wait.is_hopeless else ""
 
 
 def _failure(view: ServiceView, deployment: str) -> str:

@@ -152,6 +152,15 @@ async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_
         assert (await it.row())["failure"] == "web: it was deleted"
 
 
+async def test_a_restart_does_not_wait_for_a_service_that_has_failed(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("seed", restart=ONCE), member("web", after={"seed": "SUCCEEDED"}))
+        await it.end("seed", 3)
+        restart = {"forceNewDeployment": True}
+        said = await it.command("admin", "UpdateService", name="shop-web", changes=restart, wait=True)
+        assert said["failure"].endswith("service shop-seed to succeed, but it exited with code 3")
+
+
 async def test_a_service_that_is_not_the_projects_is_left_alone(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         await it.apply(member("db"), name="shop-admin")
