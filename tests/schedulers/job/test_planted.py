@@ -154,7 +154,7 @@ BUGS = {
         "True", offered.test_a_filter_holds_for_its_time_unless_there_is_more_room_or_it_revives),
     "a busy framework is paced": (appetite.Appetite.is_eager.fget, "return self", "return False; self",
         offered.test_a_framework_that_uses_its_offers_does_not_wait_for_the_pace),
-    "a hoarder keeps its offers": (resource_offers.is_stale, ">= SAFE_FOR_S", ">= LIFETIME_S",
+    "a hoarder keeps its offers": (resource_offers.is_stale, ">= safe_for_s", ">= LIFETIME_S",
         rivals.test_a_hoarder_does_not_starve_another_framework),
     "any job rescinds at once": (rescinding.Rescinding._is_outranked, "> hold.priority", ">= hold.priority",
         partial(rivals.test_a_prompt_framework_keeps_its_offers_beside_a_full_queue, ("", ""))),
