@@ -33,7 +33,7 @@ from cluster.records.frameworks import (
 )
 from cluster.records.shares import charge_of
 from cluster.records.tasks import FrameworkTask
-from cluster.runtimes import DOCKER, RUNTIME, runtimes_of
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of
 from cluster.state import At, ClusterState, InstanceView, TaskView
 from journal.offers import Offer
 
@@ -219,7 +219,7 @@ class _Launcher:
         if task.executor_id and EXECUTORS not in view.attributes:
             raise _Refused(f"Agent {view.id} does not serve the executor API")
         has_image = not definition.revision and definition.container_definitions[0].image
-        if has_image and DOCKER not in runtimes_of(view.attributes):
+        if has_image and runtimes_of(view.attributes) == (PROCESS,):
             raise _Refused(
                 f"The task has an image, so it needs an agent with the attribute {RUNTIME}={DOCKER}"
             )

@@ -17,7 +17,6 @@ from cluster.demands import MESOS_SANDBOXES
 from cluster.offers import frameworks
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import Hold
-from cluster.runtimes import RUNTIMES
 from tests.agent.world import CLUSTER
 from tests.support.api.callers import signed_by
 from tests.support.api.mesos import PATH, accept, statuses, value
@@ -105,7 +104,7 @@ async def master(path, schedulers=0):
     ):
         api = shared.app.api
         for instance in shared.state.instance_ids(CLUSTER):
-            given = {MESOS_SANDBOXES.attribute: "1", RUNTIMES: "process,docker"}
+            given = {MESOS_SANDBOXES.attribute: "1", "runtime": "any"}
             listed = [{"name": name, "value": text, "targetId": instance} for name, text in given.items()]
             await shared.aws("admin", "PutAttributes", cluster=CLUSTER, attributes=listed)
         served = streams.Streams(api, api.live._feed, CLUSTER, trio.Event(), nursery)
