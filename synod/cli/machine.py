@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import io
 import time
-from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +17,7 @@ from journal.security.tokens import LIFE_S
 from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
-from synod.cli.common import GRACE_S, Target, target_options, with_journal
+from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, FILE, Hours, Number, examples, machine_options, option, roles_option
@@ -164,19 +163,19 @@ def remove(target: Target, name: str, force: bool) -> None:
 def _remove(target: Target, known: leaving.Known, force: bool) -> None:
     from synod.cli.instance import instance
 
-    with_journal(target, partial(leaving.check_leaves_a_server, known=known))
+    check = partial(leaving.check_removable, known=known)
+    with_journal(target, check, forever=True)
     if known.instance is not None and known.instance.status != "INACTIVE":
         words = [known.instance.id, "--cluster-name", known.instance.cluster]
         words += ["--endpoints", ",".join(target.endpoints), "--timeout", str(target.timeout_s)]
         words += ["--identity", str(target.identity)] if target.identity else []
         is_drained = known.instance.connected and not force
-        steps: Sequence[list[str]] = (
-            [["drain", "--wait"], ["remove"]] if is_drained else [["remove", "--force"]]
-        )
         say(f"{'moving' if is_drained else 'giving up'} the tasks of {known.name}")
         with contextlib.redirect_stdout(io.StringIO()):
-            for step in steps:
-                instance.main([*step, *words], standalone_mode=False)
+            if is_drained:
+                instance.main(["drain", "--wait", *words], standalone_mode=False)
+                with_journal(target, check, forever=True)  # that may have taken long, and can still be undone
+            instance.main(["remove", *([] if is_drained else ["--force"]), *words], standalone_mode=False)
     with_journal(target, partial(leaving.expel, known=known), forever=True)
 
 
@@ -192,22 +191,17 @@ def leave(force: bool) -> None:
     folder.read()
     with changing(folder, folder.read, stays=False) as manager:
         it = folder.read()
-        if it.roles and not force and not _is_refused(folder, it):
-            if SERVER not in it.roles:
+        if it.roles and not force:
+            if refusing := leaving.refusing(folder, it):
+                if SERVER in it.roles:
+                    leaving.check_no_member(folder, it, refusing)
+            elif SERVER in it.roles:
+                _remove_self(folder, it)
+            else:
                 hint = f"Run `synod machine remove {it.name}` on a server first; --force leaves without that."
                 raise MachineError(f"{it.name} is still part of cluster {it.cluster}", hint)
-            _remove_self(folder, it)
         kept = leaving.uninstall(folder, manager)
     click.echo(f"{it.name} has left cluster {it.cluster}. Its volumes, logs and backups are in {kept}")
-
-
-def _is_refused(folder: MachineFolder, it: Machine) -> bool:
-    """Whether the cluster has revoked this machine."""
-    from journal.once import statuses
-    from journal.security.access import find_access
-
-    answers = statuses(folder.endpoints(), it.cluster, GRACE_S, find_access(folder.speaker(it), "require"))
-    return any(isinstance(answer, str) and "revoked" in answer for answer in answers.values())
 
 
 def _remove_self(folder: MachineFolder, it: Machine) -> None:
@@ -219,7 +213,7 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
     try:
         with_journal(target, partial(revoke, name=f"operator/{it.name}"))
     except (JournalError, CommandFailed):  # the revocation may close the connection before the answer
-        if not _is_refused(folder, it):
+        if not leaving.refusing(folder, it):
             raise
 
 

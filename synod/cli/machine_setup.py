@@ -15,7 +15,7 @@ from journal.security.tokens import TokenInvalid
 from synod.cli.failures import misuse
 from synod.cli.output import warn
 from synod.cli.systemd import machine_units
-from synod.machine import enrol, host, running
+from synod.machine import disk, enrol, host, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import SYNOD, Foreground
 from synod.machine.managers import Manager, Systemd
@@ -57,7 +57,7 @@ def planned(
     before = folder.read() if folder.file.exists() else None
     if before is None:  # setting up replaces these, and leaving deletes them
         for name in ("node", "identity"):
-            if any(folder.path.glob(f"{name}/*")):
+            if disk.entries(folder.path / name):
                 hint = "Put that file back, or move the directory away: it may hold a journal or its keys."
                 raise MachineError(f"{folder.path / name} is not empty, and {folder.file} is missing", hint)
     if before is not None and before.roles:

@@ -17,7 +17,7 @@ from synod.cli.options import examples
 from synod.cli.programs import check_start
 from synod.local.kinds import DIALECTS
 from synod.machine.folder import FOLDER_VARIABLE, MachineFolder
-from synod.machine.managers import TEND, TEND_S
+from synod.machine.managers import TEND, TEND_S, USERS
 
 DISK_FAILED = 3
 """The exit code of a node that must not be started over and over."""
@@ -62,8 +62,10 @@ def machine_units(program: str, options: Sequence[str], folder: MachineFolder) -
             "AccuracySec=10\n\n[Install]\nWantedBy=timers.target",
         }
     endpoints = [] if program == "node" else ["--endpoints", ",".join(folder.endpoints())]
-    given, user = _checked(program, [*options, *endpoints], None)
+    given, user = _checked(program, [*options, *endpoints], USERS.get(program))
     given.pop("--endpoints", None)
+    if "--dir" in given and Path(given["--dir"]).is_symlink():
+        given["--dir"] += "/"  # else chown changes only the link
     lines = list(_unit(program, given, user))
     lines.insert(
         lines.index("[Service]") + 1, f"EnvironmentFile={str(folder.environment).replace('%', '%%')}"

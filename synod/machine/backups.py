@@ -25,7 +25,7 @@ from journal.status import NodeStatus
 from synod.admin.members import ensure, settled, statuses_of
 from synod.admin.restored_keys import mismatch
 from synod.admin.snapshots import is_agent_alive, save
-from synod.machine import roster
+from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import Manager
 from synod.machine.plan import NODE_PORT, Machine
@@ -95,7 +95,9 @@ def restore_node(folder: MachineFolder, manager: Manager, file: Path, say: Calla
         if why := mismatch(space, machine.cluster, keys):
             raise MachineError(why, "Nothing was restored.")
 
-    node, fresh = (machine.node // NUMBERS_APART + 1) * NUMBERS_APART + 1, folder.path / "restored"
+    node, home = (machine.node // NUMBERS_APART + 1) * NUMBERS_APART + 1, folder.path / "node"
+    disk.require_there(home)
+    fresh = home / disk.RESTORED
     shutil.rmtree(fresh, ignore_errors=True)
     header = trio.run(
         partial(
@@ -113,7 +115,7 @@ def restore_node(folder: MachineFolder, manager: Manager, file: Path, say: Calla
     set_node_aside(folder, manager)
     Registrar(keys).write(identity(machine.cluster, Role.NODE, str(node)), [machine.address], keys)
     folder.write(machine._replace(node=node, is_node_made=True))
-    fresh.rename(folder.path / "node")
+    disk.take_restored(home)
     folder.set_endpoints([machine.at(NODE_PORT)])
     say(f"restored revision {header.revision} from {file}")
 
@@ -121,6 +123,7 @@ def restore_node(folder: MachineFolder, manager: Manager, file: Path, say: Calla
 def rejoin(folder: MachineFolder, manager: Manager, leading: NodeStatus) -> None:
     """Prepare this server to join its cluster as a new member, unless its node works."""
     machine = folder.read()
+    disk.require_there(folder.path / "node")
     folder.set_endpoints(member.endpoint for member in leading.members)  # others may have the old history
 
     async def remove_old(journal: Journal) -> bool:
@@ -141,9 +144,7 @@ def set_node_aside(folder: MachineFolder, manager: Manager) -> None:
     """Stop a server's programs. What is left of its journal is kept, but never used again."""
     for program in ("api", "scheduler", "node"):
         manager.remove(program)
-    old = folder.path / "node"
-    if old.exists():
-        old.rename(folder.path / time.strftime("lost-%Y%m%d-%H%M%S"))
+    disk.set_aside(folder.path / "node")
 
 
 async def adopt_agents(journal: Journal) -> None:

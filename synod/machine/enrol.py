@@ -6,7 +6,6 @@ import os
 import shutil
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 
 import trio
@@ -28,7 +27,7 @@ from journal.types import NodeId
 from synod.admin.enrolment import make_authority
 from synod.admin.identities import create_token, keep_tokens, signing_fingerprint
 from synod.admin.members import LOOK_INTERVAL_S, ensure, settled
-from synod.machine import roster
+from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import NODE_PORT, SERVER, Machine
 from synod.machine.tokens import ADMITS, MachineToken
@@ -54,7 +53,7 @@ async def create_machine_token(
 
 def found(folder: MachineFolder, machine: Machine) -> Machine:
     """Make the CA and the node of a new cluster. Nothing has run yet, so a half-made one is discarded."""
-    for path in (folder.identity("node"), folder.identity("operator"), folder.path / "node"):
+    for path in (folder.identity("node"), folder.identity("operator")):
         shutil.rmtree(path, ignore_errors=True)
     home, operator = folder.identity("node"), folder.identity("operator")
     make_authority(machine.cluster, 1, machine.address, home, machine.name, operator, LIFE)
@@ -102,6 +101,10 @@ def admit(folder: MachineFolder, machine: Machine, program: str) -> None:
 
 def add_node(folder: MachineFolder) -> Machine:
     """Make this server's node a learner, and create its identity and its directory."""
+    node = folder.path / "node"
+    disk.require_there(node)
+    if not folder.read().node and disk.journal_files(node):
+        raise MachineError(f"{node} is not empty", "Move its files away: they may be a journal.")
     machine, others = roster.on_journal(folder, partial(_add_learner, folder))
     admit(folder, machine, "node")
     folder.set_endpoints([*others.values(), machine.at(NODE_PORT)])
@@ -153,8 +156,8 @@ def _make_node(
         )
         storage.close()
 
-    with suppress(FileNotFoundError):  # of an interrupted attempt: no node has run on it
-        shutil.rmtree(folder.path / "node")
+    disk.require_there(folder.path / "node")
+    disk.delete(disk.journal_files(folder.path / "node"))  # of an interrupted attempt: no node has run on it
     trio.run(make)
     return folder.write(machine._replace(is_node_made=True))
 

@@ -4,7 +4,7 @@
 ``machine.json``         its ``Machine``
 ``endpoints``            ``SYNOD_ENDPOINTS=…``, the environment of its programs; kept current
 ``identity/PROGRAM/``    each program's identity; on a server also ``operator``
-``node/``, ``agent/``    the programs' own directories, and ``balancer/``
+``node/``, ``agent/``    the programs' own directories, and ``balancer/``; see ``disk``
 ``backups/``             snapshots, on a server
 ``run/``, ``logs/``      without systemd: what runs, and its output
 =======================  =====================================================================

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,17 +15,22 @@ from cluster.ops import near
 from cluster.state import InstanceView
 from journal.client import Journal
 from journal.offers import Delete, Offer
+from journal.once import statuses
 from journal.paxos.changes import Remove
-from journal.status import NodeMember
+from journal.paxos.quorum import is_quorum
+from journal.security.access import find_access
+from journal.status import NodeMember, NodeStatus
 from synod.admin.identities import identities, revoke
-from synod.admin.members import ensure, settled
+from synod.admin.members import ensure, settled, statuses_of
 from synod.local.processes import Children
 from synod.local.tasks import stop_tasks
-from synod.machine import roster
+from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.host import DOCKER_SOCKET
 from synod.machine.managers import TEND, Manager
-from synod.machine.plan import EDGE, MACHINE_ATTRIBUTE, SERVER, WORKER
+from synod.machine.plan import EDGE, MACHINE_ATTRIBUTE, SERVER, WORKER, Machine
+
+ASK_S = 5.0
 
 
 @dataclass(slots=True)
@@ -84,11 +89,55 @@ def find(known: dict[str, Known], name: str) -> Known:
     return found[0]
 
 
-async def check_leaves_a_server(journal: Journal, known: Known) -> None:
-    others = [each for each in await journal.members() if each.voter and each != known.member]
-    if known.member and not others and not await roster.ready_learners(journal):
+async def check_removable(journal: Journal, known: Known) -> None:
+    """Raise ``MachineError`` if the journal would refuse to remove a machine's node, as ``expel`` does it."""
+    voters = {each.node: each for each in await journal.members() if each.voter}
+    if known.member is None or voters.pop(known.member.node, None) is None:
+        return
+    if spare := await roster.ready_learners(journal):
+        voters |= {spare[min(spare)].node: spare[min(spare)]}
+    if not voters:
         hint = "Join another server first. `synod machine leave --force` there ends the cluster."
         raise MachineError(f"{known.name} is the last server", hint)
+    answers = await statuses_of(journal, voters.values(), ASK_S)
+    alive = {member.node for member, status in answers if not isinstance(status, str) and status.leader}
+    if not is_quorum(alive, frozenset(voters)):
+        down = ", ".join(f"node {node}" for node in sorted(voters.keys() - alive))
+        hint = "Bring back or remove the servers that are down first, or join another."
+        raise MachineError(f"without {known.name} the majority would be lost (down: {down})", hint)
+
+
+def refusing(folder: MachineFolder, machine: Machine) -> list[str]:
+    """Return the nodes that say that the identity of this machine's commands is revoked."""
+    access = find_access(folder.speaker(machine), "require")
+    answers = statuses(folder.endpoints(), machine.cluster, ASK_S, access)
+    return [endpoint for endpoint, answer in answers.items() if _says_revoked(answer)]
+
+
+def check_no_member(folder: MachineFolder, machine: Machine, endpoints: Sequence[str]) -> None:
+    """Raise ``MachineError`` unless the node of a server whose operator is revoked was removed as well.
+
+    ``endpoints`` are those of ``refusing``: a node that missed its own removal would call itself a member.
+    """
+    is_member = False
+    for program in filter(folder.has_identity, machine.programs):
+        access = find_access(folder.identity(program), "require")
+        answers = statuses(endpoints, machine.cluster, ASK_S, access).values()
+        if said := [each for each in answers if not isinstance(each, str)]:
+            newest = max(said, key=lambda status: status.applied)
+            is_member = any(each.node == machine.node for each in newest.members)
+            break
+        if program == "node":  # a removal revokes it
+            is_member = not any(map(_says_revoked, answers))
+    if is_member:
+        raise MachineError(
+            f"the operator of {machine.name} is revoked, so it cannot remove its node {machine.node}",
+            f"Run `synod machine remove {machine.name}` on another server; --force leaves without that.",
+        )
+
+
+def _says_revoked(answer: NodeStatus | str) -> bool:
+    return isinstance(answer, str) and "revoked" in answer
 
 
 async def expel(journal: Journal, known: Known) -> None:
@@ -133,8 +182,10 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
     for name in ("agent", "backups"):
         with suppress(FileNotFoundError):
             (folder.path / name).rename(kept / name)
-    for pattern in ("node", "restored", "lost-*", "balancer", "identity"):
-        for path in folder.path.glob(pattern):
-            shutil.rmtree(path, ignore_errors=True)
+    node = folder.path / "node"
+    if machine.node or machine.is_founder or not disk.journal_files(node):  # else the files are not ours
+        disk.wipe(node)
+    for name in ("balancer", "identity"):
+        disk.wipe(folder.path / name)
     folder.file.unlink()
     return kept

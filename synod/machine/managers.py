@@ -8,10 +8,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from balancer.haproxy import Haproxy
 from synod.machine.folder import MachineError, MachineFolder, replace_file
 
 UNITS = Path("/etc/systemd/system")
 USER = "synod"
+USERS = {"agent": "root", "balancer": "synod-balancer"}
+"""Of the programs that do not run as ``USER``. That one owns the CA's key, and HAProxy faces the public."""
 TEND = "machine"
 """Stands for `synod machine tend` among the programs: it runs once in ``TEND_S``."""
 TEND_S = 60
@@ -65,10 +68,22 @@ class Systemd:
         return f"journalctl -u synod-{program}"
 
     def _install(self, program: str, options: Sequence[str]) -> str:
+        user, own = USERS.get(program, USER), self._folder.path / program
         try:
-            pwd.getpwnam(USER)
+            pwd.getpwnam(user)
         except KeyError:
-            _run("useradd", "--system", "--no-create-home", "--shell", "/usr/sbin/nologin", USER)
+            _run(
+                "useradd",
+                "--system",
+                "--user-group",
+                "--no-create-home",
+                "--shell",
+                "/usr/sbin/nologin",
+                user,
+            )
+        if program == "balancer" and own.exists() and own.stat().st_uid != pwd.getpwnam(user).pw_uid:
+            self.remove(program)
+            Haproxy(own).stop()  # it would go on as the former user, and could not reload
         units = self._units_of(program, options, self._folder)
         for name, text in units.items():
             if (UNITS / name).exists() and not self._is_ours(UNITS / name):

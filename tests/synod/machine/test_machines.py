@@ -1,6 +1,7 @@
 """The life of a cluster of machines, from `make dist` on, by the commands of docs/deploy.md.
 
 The tests are the chapters of one story, and run in this order. Machine 3 has the stand-in for systemd.
+The journal's directory is a mount point on machine 2, and a link on machine 3.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from tests.synod.machine.namespaces import PYTHON, Host, Switch
 
 ROOT = Path(__file__).parents[3]
 DATA = "/var/lib/synod-machine"
+DISK = "/var/lib/disk"
+HAPROXY_USER = f"stat -c %U /proc/$(cat {DATA}/balancer/haproxy.pid)"
 SERVE = (
     "import os, http.server as h; h.test(h.SimpleHTTPRequestHandler, port=int(os.environ['SYNOD_PORT_80']))"
 )
@@ -89,6 +92,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda host: host.ok(manual("sh ", it=installer)), hosts))
         m1, m2, m3, m4 = hosts
+        m2.ok(f"mkdir -p {DATA}/node {DISK}/lost+found && mount --bind {DISK} {DATA}/node")
+        m3.ok(f"mkdir -p {DATA} {DISK} && ln -s {DISK} {DATA}/node")
         created = m1.said(m1.start(manual("synod machine create")))
         [token] = re.findall(r"sudo synod join (\S+)", created)
         yield Site(m1, m2, m3, m4, installer, token)
@@ -125,6 +130,14 @@ def test_the_units_are_valid_and_enabled(site: Site) -> None:
     ]
 
 
+def test_the_balancer_cannot_read_the_nodes_keys(site: Site) -> None:
+    user = site.m3.ok("stat -c %U /proc/$(cat /run/systemd/synod-balancer.service)").out.strip()
+    assert user == "synod-balancer"
+    readable = f"find {DATA}/identity {DISK} -type f -readable -exec grep -l -e PRIVATE -e MANIFEST {{}} +"
+    files = site.m3.run(f"cd / && setpriv --reuid {user} --regid {user} --init-groups {readable}").out.split()
+    assert {str(Path(file).parent) for file in files} == {f"{DATA}/identity/balancer"}
+
+
 def test_a_token_admits_no_more_than_it_says(site: Site) -> None:
     done = site.m4.run(f"synod join {site.token}")
     assert done.code == 1 and "it has admitted all the servers that it is for (2)" in done.err, done
@@ -144,6 +157,8 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
     until(lambda: is_steady(m1))
     m1.close()
     until(lambda: m2.run("synod put after loss").code == 0)
+    for done in (m2.run("synod machine remove m3 --force"), m3.run("synod machine leave")):
+        assert "the majority would be lost (down: node 1)" in done.err and "the tasks" not in done.err, done
     worker = m2.ok(manual("synod machine token")).out.removeprefix("sudo ").strip()
     assert "is part of cluster main: worker" in m4.said(m4.start(worker))
     assert m4.ok("synod status").out.count("voter") == 3
@@ -159,11 +174,18 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
 
 def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     before, agent = tasks(site.m2), (site.m4.data / "run/agent.process").read_text()
+    unit = "synod-balancer.service"  # as an earlier version wrote it
+    site.m3.ok(f"systemctl disable {unit} && kill $(cat {DATA}/balancer/haproxy.pid)")
+    site.m3.ok(f"flock {DATA}/balancer/haproxy.lock true")
+    site.m3.ok(f"sed -i -E 's/synod-balancer(:|$)/synod\\1/' /etc/systemd/system/{unit}")
+    site.m3.ok(f"systemctl start {unit}")
+    until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod\n")
     for host in (site.m3, site.m4):
         assert "runs version" in host.ok(manual("synod machine upgrade")).out
     assert "restart synod-node.service" in site.m3.ok("cat /run/systemd/calls").out
     assert (site.m4.data / "run/agent.process").read_text() != agent
     assert tasks(site.m2) == before
+    until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod-balancer\n")
 
 
 def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: Site) -> None:
@@ -179,13 +201,13 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     assert "has a leader" in m2.run(f"synod machine restore {backup}").err
     before = tasks(m2)
     keys = {file: file.read_bytes() for file in m4.data.glob("identity/*/identity.pem")}
-    m3.ok(f"kill -9 $(cat /run/systemd/synod-node.service); rm -r {DATA}/node")
+    m3.ok(f"kill -9 $(cat /run/systemd/synod-node.service); rm {DATA}/node/CURRENT")
     assert "node 3" in m2.run("synod machine upgrade").err
     assert "node 2 still runs" in until(
         lambda: (said := m3.run("synod machine restore none").err) and "has a leader" not in said and said
     )
     assert m2.interrupt() == 0
-    m2.ok(f"rm -r {DATA}/node")
+    m2.ok(f"rm {DATA}/node/CURRENT")
     assert backup in m2.run("synod machine restore").err
     m2.said(m2.start(f"synod machine restore {backup}"))
     m3.ok("synod machine restore")
@@ -193,6 +215,8 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     until(lambda: [it["health"] for it in machines(m3).values()] == ["ok"] * 3)
     assert [it["node"] for it in machines(m3).values()] == ["101 (voter)", "102 (learner)", None]
     assert tasks(m2) == before and serves(m4, m3)
+    for host in (m2, m3):
+        host.ok(f"ls {DISK}/CURRENT {DISK}/lost-*/MANIFEST-*")
     assert keys and all(file.read_bytes() == key for file, key in keys.items())
 
 
@@ -209,7 +233,11 @@ def test_machines_leave_down_to_the_last_server(site: Site) -> None:
     listed = m3.ok("synod ca list").out
     assert {line.split()[-1] for line in listed.splitlines() if re.search("/m[124]-", line)} == {"revoked"}
     assert "is the last server" in m3.run("synod machine leave").err
-    m3.ok("synod machine leave --force")
+    m3.run(f"synod revoke operator/{machines(m3)['m3']['name']}")
+    until(lambda: "revoked" in m3.run("synod get after").err)
+    assert "cannot remove its node 102" in m3.run("synod machine leave").err
+    m3.ok(f"ls {DISK}/CURRENT && synod machine leave --force")
+    assert [host.ok(f"ls -A {DISK}").out for host in (m2, m3)] == ["lost+found\n", ""]
     assert m3.run("ls /etc/systemd/system | grep synod").out == ""
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,11 +15,13 @@ from journal.security.authority import Authority
 from journal.security.tokens import TokenInvalid
 from synod.cli.common import LOCAL_FOLDER, or_machine
 from synod.cli.machine_setup import planned
-from synod.machine.enrol import require_same_cluster
+from synod.cli.systemd import machine_units
+from synod.machine import disk
+from synod.machine.enrol import add_node, require_same_cluster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
-from synod.machine.leaving import Known, find
-from synod.machine.plan import ROLES, Machine
+from synod.machine.leaving import Known, check_no_member, find
+from synod.machine.plan import ROLES, Machine, options_of
 from synod.machine.roster import Server, backup_alarms
 from synod.machine.tokens import PREFIX, MachineToken, parse_machine_token
 from synod.machine.voters import next_voter
@@ -118,7 +121,7 @@ def test_a_new_machine_does_not_take_a_directory_with_a_journal_or_keys(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
-    (tmp_path / name).mkdir()
+    (tmp_path / name / "lost+found").mkdir(parents=True)
     assert planned(MachineFolder(), "prod", "10.0.0.1", str, True).address == "10.0.0.1"
     (tmp_path / name / "precious").touch()
     with pytest.raises(MachineError, match=f"{name} is not empty"):
@@ -173,3 +176,85 @@ def test_a_user_with_an_identity_of_their_own_need_not_be_root(
         assert or_machine(None, LOCAL_FOLDER, own) == (("10.0.0.1:7401",), own)
         with pytest.raises(MachineError, match="only root may use"):
             or_machine(None, LOCAL_FOLDER, None)
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MachineFolder:
+    """A server whose ``node`` is a link to ``disk``."""
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    folder = MachineFolder()
+    folder.write(Machine("prod", "db-1a2b", "127.0.0.1", "1a2b", True).with_roles("server", "edge"))
+    folder.set_endpoints(["127.0.0.1:7401"])
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "node").symlink_to("disk")
+    return folder
+
+
+def test_only_a_machines_balancer_has_a_user_of_its_own(server: MachineFolder) -> None:
+    options = options_of(server.read(), "balancer", str(server.path))
+    [unit] = machine_units("balancer", options, server).values()
+    assert "\nUser=synod-balancer\n" in unit
+    by_hand = synod_alone("systemd", "balancer", *options, "--endpoints", "127.0.0.1:7401")
+    assert "\nUser=synod\n" in by_hand.out
+
+
+def test_a_unit_gives_its_user_the_directory_behind_a_link(server: MachineFolder) -> None:
+    options = options_of(server.read()._replace(node=1), "node", str(server.path))
+    [unit] = machine_units("node", options, server).values()
+    assert f"chown -R synod: {server.path}/node/\n" in unit
+
+
+def test_a_new_node_takes_neither_a_full_directory_nor_a_dead_link(server: MachineFolder) -> None:
+    (server.path / "disk/precious").touch()
+    with pytest.raises(MachineError, match="node is not empty"):
+        add_node(server)
+    (server.path / "disk").rename(server.path / "unmounted")
+    with pytest.raises(MachineError, match="links to disk, which is no directory"):
+        add_node(server)
+
+
+def test_a_journal_is_replaced_and_deleted_behind_a_link(server: MachineFolder) -> None:
+    node, behind = server.path / "node", server.path / "disk"
+    for name in ("lost+found/1", "lost-partial/CURRENT", "1.log", "restored/CURRENT", "restored/2.log"):
+        (behind / name).parent.mkdir(exist_ok=True)
+        (behind / name).touch()
+    disk.set_aside(node)
+    disk.take_restored(node)
+    assert [each.name for each in disk.journal_files(behind)] == ["CURRENT", "2.log"]
+    [lost] = behind.glob("lost-*")
+    assert [each.name for each in disk.entries(lost)] == ["CURRENT", "1.log"]
+    disk.wipe(node)
+    assert [each.name for each in node.iterdir()] == ["lost+found"]
+    node.unlink()
+    disk.set_aside(node)
+    disk.wipe(node)
+    assert not node.exists()
+
+
+@pytest.mark.parametrize(
+    ("node", "others", "may_leave"),
+    [
+        ((1, 2), (1, 2), False),
+        ("was revoked", (1, 2), False),
+        ("timed out", "timed out", False),
+        ("was revoked", (1,), True),
+        ("was revoked", "was revoked", True),
+    ],
+)
+def test_a_server_with_a_revoked_operator_leaves_only_if_its_node_is_removed(
+    node: str | tuple[int, ...],
+    others: str | tuple[int, ...],
+    may_leave: bool,
+    server: MachineFolder,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def statuses(endpoints: list[str], _cluster: str, _timeout_s: float, program: str) -> dict[str, object]:
+        said = node if program == "node" else others
+        status = SimpleNamespace(applied=1, members=[SimpleNamespace(node=each) for each in said])
+        return dict.fromkeys(endpoints, said if isinstance(said, str) else status)
+
+    monkeypatch.setattr("synod.machine.leaving.statuses", statuses)
+    monkeypatch.setattr("synod.machine.leaving.find_access", lambda path, _tls: path.name)
+    monkeypatch.setattr(server, "has_identity", lambda _program: True)
+    with nullcontext() if may_leave else pytest.raises(MachineError, match="cannot remove its node 2"):
+        check_no_member(server, server.read()._replace(node=2), server.endpoints())
