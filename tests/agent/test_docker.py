@@ -482,7 +482,7 @@ async def test_who_waits_for_the_pull_of_another_is_stopped_as_soon(
             await eventually(slow.asked.is_set)
             for local in tasks[1:]:
                 nursery.start_soon(runtime.start, local, "main")
-            await eventually(lambda: runtime._pulls._queues[image].lock.statistics().tasks_waiting == 4)
+            await eventually(lambda: runtime.pulls._queues[image].lock.statistics().tasks_waiting == 4)
             for local in tasks[1:3]:
                 assert await runtime.signal(local.id, "main", kill=False)
             assert slow.held is not None
