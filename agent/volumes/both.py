@@ -2,6 +2,9 @@
 
 A volume is created by the runtime of the first task that mounts it, and stays there: the other runtime mounts
 that directory. If a name is in both places, the agent's own directory counts.
+
+A process takes no Docker volume that the cluster has not claimed. Such a one is ignored, also after the
+directory of its name is removed, until a container asks for it.
 """
 
 from __future__ import annotations
@@ -17,10 +20,14 @@ from agent.docker.api import DockerApi
 from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
-from agent.volumes.store import Export, Found, Receive, Send, Store, VolumeError
+from agent.volumes.store import Export, Found, Receive, Send, Store, VolumeError, flush
 from cluster.records import DockerVolume, HostVolume, Volume
+from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import pinned_volumes
 from cluster.runtimes import PROCESS
+
+IGNORED = "ignored-volumes"
+"""In the agent's directory: a file for each Docker volume that is ignored."""
 
 
 class BothStores:
@@ -37,16 +44,32 @@ class BothStores:
     async def survey(self) -> tuple[str, dict[str, Found]]:
         own, directories = await self._directories.survey()
         engine, volumes = await self._engine.survey()
+        volumes = {name: each for name, each in volumes.items() if not self._is_ignored(name)}
         return engine, volumes | {name: replace(each, store=own) for name, each in directories.items()}
 
     async def create(self, name: str, configuration: DockerVolume, runtime: str = "") -> None:
         # One that is moved here stays what it was: only Docker's have labels.
         is_directory = runtime == PROCESS if runtime else not configuration.labels
+        is_directory = is_directory or self._is_ignored(name)
         await (self._directories if is_directory else self._engine).create(name, configuration)
 
     async def claim(self, names: Set[str]) -> None:
         if at_engine := {name for name in names if not self._is_directory(name)}:
             await self._engine.claim(at_engine)
+
+    async def ignore(self, name: str, is_ignored: bool) -> None:
+        if not VOLUME_NAME.fullmatch(name) or is_ignored == self._is_ignored(name):
+            return
+        mark = self._folder / IGNORED / name
+        try:
+            mark.parent.mkdir(exist_ok=True)
+            if is_ignored:
+                mark.touch()
+            else:
+                mark.unlink()
+        except OSError as error:
+            raise VolumeError(str(error)) from None
+        await flush(str(mark.parent))
 
     async def refusal(self, name: str, local: LocalTask) -> str:
         if not local.is_process or self._is_directory(name):
@@ -94,10 +117,16 @@ class BothStores:
         await self._of(name).fill(name, receive)
 
     async def remove(self, name: str) -> None:
+        if self._is_directory(name):
+            hidden = (await self._engine.survey())[1].get(name)
+            await self.ignore(name, hidden is not None and not hidden.is_claimed)
         await self._of(name).remove(name)
 
     def _of(self, name: str) -> Store:
-        return self._directories if self._is_directory(name) else self._engine
+        return self._directories if self._is_directory(name) or self._is_ignored(name) else self._engine
+
+    def _is_ignored(self, name: str) -> bool:
+        return (self._folder / IGNORED / name).is_file()
 
     def _is_directory(self, name: str) -> bool:
         return volume_directory(self._folder, name).is_dir()

@@ -55,6 +55,9 @@ class DirectoryStore:
     async def claim(self, names: Set[str]) -> None:
         await trio.lowlevel.checkpoint()  # an agent's directory is one cluster's
 
+    async def ignore(self, name: str, is_ignored: bool) -> None:
+        await trio.lowlevel.checkpoint()  # only an agent with both runtimes has another place for the name
+
     async def refusal(self, name: str, local: LocalTask) -> str:
         await trio.lowlevel.checkpoint()
         return ""

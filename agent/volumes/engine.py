@@ -57,14 +57,15 @@ class EngineStore:
             labels = _labels(volume)
             if UNNAMED_VOLUME.fullmatch(name) or CLAIMS in labels:
                 continue
-            owner = {**_labels(by_name.get(_claim(name), {})), **labels}.get(CLUSTER, self._cluster)
+            owner = {**_labels(by_name.get(_claim(name), {})), **labels}.get(CLUSTER)
             portable = volume.get("Driver") == "local" and not volume.get("Options")
             own_id = labels.get(ID, "")[:ID_CHARACTERS]
             found[name] = Found(
                 # A driver mounts and unmounts the data by itself.
                 id=id_at(own_id, Path(volume["Mountpoint"]), points) if portable else own_id,
                 labels=labels,
-                foreign=spec.TASK in labels or owner != self._cluster,
+                foreign=spec.TASK in labels or owner not in (None, self._cluster),
+                is_claimed=owner == self._cluster,
                 portable=portable,
             )
         return found
@@ -89,6 +90,9 @@ class EngineStore:
                 if all(_labels(each).get(spec.INSTANCE, self._instance) == self._instance for each in users):
                     labels = {CLUSTER: self._cluster, CLAIMS: name}
                     await self._api.create_volume({"Name": _claim(name), "Labels": labels})
+
+    async def ignore(self, name: str, is_ignored: bool) -> None:
+        await trio.lowlevel.checkpoint()  # only an agent with both runtimes has another place for the name
 
     async def refusal(self, name: str, local: LocalTask) -> str:
         await trio.lowlevel.checkpoint()

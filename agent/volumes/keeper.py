@@ -25,7 +25,7 @@ from agent.volumes.store import Export, Found, Store, StoreUnavailable, VolumeEr
 from cluster import keys
 from cluster.codec import Record, RecordInvalid
 from cluster.keys import Kind
-from cluster.records import DockerVolume, VolumeHome, VolumeInventory
+from cluster.records import DockerVolume, VolumeCopy, VolumeHome, VolumeInventory
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, replacement, shared_volumes
 from cluster.state import At
@@ -140,10 +140,32 @@ class VolumeKeeper:
 
     async def _claim_used(self) -> None:
         """Claim the volumes of tasks that an agent of an earlier release started."""
-        used = (each for local in self.tasks.values() for each in pinned_volumes(local.definition))
-        names = {each.name for each in used if each.autoprovision}
-        if names:
+        if names := {each.name for each in self._of_containers() if each.autoprovision}:
             await self.store.claim(names)
+
+    def _of_containers(self) -> list[Pinned]:
+        containers = (local for local in self.tasks.values() if not local.is_process)
+        return [each for local in containers for each in pinned_volumes(local.definition)]
+
+    async def _pass_over(self, name: str) -> None:
+        """Keep a process's new volume apart from an unrelated Docker volume of the same name."""
+
+        async def forget(transaction: Transaction) -> None:
+            """Listed, it would count as vanished."""
+            key = keys.inventory(self.cluster, self.instance)
+            at = await _read(VolumeInventory, key, transaction.record)
+            if at and found and at.record.volumes.get(name) == VolumeCopy(id=found.id):
+                others = {other: copy for other, copy in at.record.volumes.items() if other != name}
+                transaction.put(key, replace(at.record, volumes=others).pack())
+
+        async with self._reporting:
+            found = (await self.store.survey())[1].get(name)
+            if found is None or found.is_claimed:
+                return
+            if found.foreign or all(each.name != name for each in self._of_containers()):
+                with suppress(PermissionDenied):  # nodes of an earlier release have no inventories
+                    await transact(self.journal, forget, f"volumes of {self.instance}")
+                await self.store.ignore(name, True)
 
     async def find(self, name: str) -> Found | None:
         """Return a volume of this cluster. Raises ``VolumeError`` where the name is somebody else's."""
@@ -203,8 +225,13 @@ class VolumeKeeper:
             assert volume.docker_volume_configuration is not None
             while True:
                 try:
-                    if volume.name in pinned and pinned[volume.name].autoprovision:
-                        await self.store.claim({volume.name})
+                    may_be_new = volume.name in pinned and pinned[volume.name].autoprovision
+                    if not local.is_process:
+                        await self.store.ignore(volume.name, False)
+                        if may_be_new:
+                            await self.store.claim({volume.name})
+                    elif may_be_new:
+                        await self._pass_over(volume.name)
                     await self.find(volume.name)
                     if volume.name in pinned:
                         async with self.lock(volume.name):

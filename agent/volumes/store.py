@@ -36,6 +36,8 @@ class Found:
     labels: Mapping[str, str] = field(default_factory=dict)
     foreign: bool = False
     """It belongs to another cluster, or to one task."""
+    is_claimed: bool = True
+    """It is known to be this cluster's: an agent of the cluster created or claimed it."""
     portable: bool = True
     """Its data is the store's own, not that of a driver or a device."""
     store: str = ""
@@ -59,6 +61,10 @@ class Store(Protocol):
 
     async def claim(self, names: Set[str]) -> None:
         """Make these volumes the cluster's own, if they are no cluster's and no other instance uses them."""
+        ...
+
+    async def ignore(self, name: str, is_ignored: bool) -> None:
+        """Have a Docker volume that is not the cluster's count as absent, durably; or count again."""
         ...
 
     async def users(self, name: str) -> list[str]:

@@ -106,7 +106,7 @@ async def create_service(
     await _set_healthy_after(session, cluster, name, healthy_after_s)
     url = new.url((await session.feed()).state) if new else ""
     await session.send({"url": url})  # a wait that is resumed does not know it
-    return {**await outcome(session, cluster, name, wait, quiet=True), "url": url}
+    return {**await outcome(session, cluster, name, wait, quiet=True, fail_fast=True), "url": url}
 
 
 async def edit_service(
@@ -139,7 +139,7 @@ async def edit_service(
         await _set_healthy_after(session, cluster, name, healthy_after_s)
     if "taskDefinition" in request and view.service.project:
         session.note(f"synod: applying project {view.service.project} again will undo this change")
-    return await outcome(session, cluster, name, wait, quiet=True)
+    return await outcome(session, cluster, name, wait, quiet=True, fail_fast=True)
 
 
 async def _revised(session: Session, view: ServiceView, edits: Edits, container: str | None) -> str:

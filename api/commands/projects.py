@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+from api.apply.adoption import earlier_services
 from api.apply.project import Plan, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.commands.services import progress_lines
@@ -73,6 +74,7 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
 
     async def decide(_state: ClusterState) -> tuple[Offer | None, Plan]:
         rehearsal = Rehearsal(call, cluster, session.permissions.require_all, dry_run=dry_run)
+        _refuse_renaming(session, rehearsal.state, cluster, spec)
         try:
             plan = await plan_project(rehearsal, spec, team)
         except ValueError as error:
@@ -96,6 +98,24 @@ async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, d
         for it in plan.steps
     ]
     return {"cluster": cluster, "project": spec.name, "dry_run": dry_run, "steps": steps, "notes": plan.notes}
+
+
+def _refuse_renaming(session: Session, state: ClusterState, cluster: str, spec: ProjectSpec) -> None:
+    """Raise ``Rejected`` where a new project would start, with empty volumes, beside its former self."""
+    if not spec.former_names or spec.name in projects_of(state, cluster):
+        return
+    sees = session.permissions.visible("services", cluster)
+    names = [view.name for view in state.services(cluster)]
+    prefixes = {name[:at] for name in names for at, letter in enumerate(name) if letter == "-"}
+    for former in sorted(prefixes.intersection(spec.former_names)):
+        for view in (*earlier_services(state, cluster, former), *services_of(state, cluster, former)):
+            if is_active(view) and sees(view.name):
+                raise Rejected(
+                    f"project {spec.name} would start with empty volumes beside service {view.name}:"
+                    f" release 0.2.0 named this project {former}",
+                    f"{UNCHANGED} To keep its data, apply its file with `-p {former}`."
+                    f" To start a new project, give `-p {spec.name}`.",
+                )
 
 
 async def _require_new_schedulers(session: Session) -> None:

@@ -8,12 +8,13 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from api.commands.session import Json, Misused
-from cluster.codec import Record, empty_map
+from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import uuid_of
 from cluster.ops import near
+from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
 from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
 
@@ -84,6 +85,8 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
     for name, words in (("command", edits.command), ("entryPoint", edits.entry_point)):
         if words is not None:
             container[name] = list(words)
+    if edits.entry_point is not None:
+        _set_no_entrypoint(container, not edits.entry_point)
     for port in edits.ports:
         if all(each.get("containerPort") != port for each in container.setdefault("portMappings", [])):
             container["portMappings"].append({"containerPort": port})
@@ -101,6 +104,17 @@ def _container(definition: Json, name: str | None) -> Json:
     if name not in containers:
         raise Misused(f"choose a container with --container: {', '.join(containers)}")
     return containers[name]
+
+
+def _set_no_entrypoint(container: Json, is_cleared: bool) -> None:
+    """To ECS, an empty ``entryPoint`` means the image's."""
+    labels = container.get("dockerLabels", {})
+    try:
+        options = options_in(labels.pop(OPTIONS_LABEL, None) or "{}")
+    except RecordInvalid as error:
+        raise Misused(str(error)) from None
+    if label := replace(options, no_entrypoint=is_cleared).label():
+        container["dockerLabels"] = labels | {OPTIONS_LABEL: label}
 
 
 def _resize(definition: Json, container: Json, edits: Edits) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from api.auth.policy.charging import shown_families
@@ -15,7 +15,7 @@ from cluster.ops import find_cluster, find_definition, find_service
 from cluster.progress import keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
-from cluster.state import ClusterState, Phase, ServiceView, TaskView
+from cluster.state import ClusterState, Phase, ServiceView
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
 
@@ -145,32 +145,46 @@ def _is_inactive(view: ServiceView) -> bool:
     return view.service.status is ServiceStatus.INACTIVE
 
 
-async def outcome(session: Session, cluster: str, name: str, wait: bool, quiet: bool) -> Json:
-    """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``."""
+async def outcome(
+    session: Session, cluster: str, name: str, wait: bool, quiet: bool, *, fail_fast: bool = False
+) -> Json:
+    """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``.
+
+    A failure is what only somebody's change can mend: scripts of release 0.2.0 rely on that. With
+    ``fail_fast``, tasks that keep failing are one too, and added tasks must pass their health checks.
+    """
     await session.warn_no_scheduler()
     state = (await session.feed()).state
     view = find_service(state, cluster, name)
     if not wait:
         return {"service": _described(state, view), "failure": ""}
     primary = view.service.primary
-    return await _settled(session, cluster, name, primary.id if primary else "", quiet)
+    return await _settled(session, cluster, name, primary.id if primary else "", quiet, fail_fast)
 
 
-async def wait_deployment(session: Session, *, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
+async def wait_deployment(
+    session: Session, *, cluster: str, name: str, deployment: str, quiet: bool, fail_fast: bool = False
+) -> Json:
     """Go on waiting for a deployment. Returns as ``outcome``."""
     await permitted_service(session, cluster, name, "UpdateService")
-    return await _settled(session, cluster, name, deployment, quiet)
+    return await _settled(session, cluster, name, deployment, quiet, fail_fast)
 
 
-async def _settled(session: Session, cluster: str, name: str, deployment: str, quiet: bool) -> Json:
+async def _settled(
+    session: Session, cluster: str, name: str, deployment: str, quiet: bool, fail_fast: bool
+) -> Json:
     feed = await session.feed()
     seen = {event.id for event in find_service(feed.state, cluster, name).rollout.events}
     before = progress_of(find_service(feed.state, cluster, name))
     params = {"cluster": cluster, "name": name, "deployment": deployment, "quiet": quiet}
-    await session.send({"resume": ("WaitDeployment", params)})
+    await session.send({"resume": ("WaitDeployment", params | ({"fail_fast": True} if fail_fast else {}))})
 
     def failure(state: ClusterState, view: ServiceView) -> str:
-        return _failure(view, deployment) or _crashes(state, view, before) or _held_for_good(state, view)
+        crashes = _crashes(state, view, before) if fail_fast else ""
+        return _failure(view, deployment) or crashes or _held_for_good(state, view)
+
+    def is_done(state: ClusterState, view: ServiceView) -> bool:
+        return _is_rolled_out(state, view, deployment) and not (fail_fast and _is_being_checked(state, view))
 
     def is_settled(state: ClusterState) -> bool:
         now = state.service(cluster, name)
@@ -178,7 +192,7 @@ async def _settled(session: Session, cluster: str, name: str, deployment: str, q
             if event.id not in seen and not quiet:
                 session.note(f"synod: {event.message}")
             seen.add(event.id)
-        return now is None or bool(failure(state, now)) or _is_rolled_out(state, now, deployment)
+        return now is None or bool(failure(state, now)) or is_done(state, now)
 
     state = await wait_showing(session, is_settled, lambda state: progress_lines(state, cluster, [name]))
     view = find_service(state, cluster, name)
@@ -226,12 +240,12 @@ def _is_rolled_out(state: ClusterState, view: ServiceView, deployment: str) -> b
         and progress.rollout_state is RolloutState.COMPLETED
         and len(tasks) == left_to_run(desired_count(state, view), progress)
         and all(task.phase is Phase.RUNNING and task.task.started_by == deployment for task in tasks)
-        and not _is_being_checked(state, view, tasks)
     )
 
 
-def _is_being_checked(state: ClusterState, view: ServiceView, tasks: Sequence[TaskView]) -> bool:
+def _is_being_checked(state: ClusterState, view: ServiceView) -> bool:
     """Tasks that are added to a complete deployment run before they are healthy."""
+    tasks = state.service_tasks(view.cluster, view.name)
     can_pass = bool(state.balancer_processes) or not view.service.load_balancers
     return can_pass and any(health.state is State.STARTING for health in tasks_health(state, tasks))
 

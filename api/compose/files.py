@@ -14,4 +14,5 @@ def project_of(files: Sequence[File], loaded: Loaded, *, processes: bool = False
     """Return what the cluster is to run for loaded files, with all notes. Raises ``InputInvalid``."""
     with naming(", ".join(file.name for file in files)):
         made = translate(loaded.model, processes)
-    return Translated(replace(made.spec, inactive=loaded.inactive), (*loaded.notes, *made.notes))
+    spec = replace(made.spec, inactive=loaded.inactive, former_names=loaded.former_names)
+    return Translated(spec, (*loaded.notes, *made.notes))

@@ -35,3 +35,5 @@ class ProjectSpec(Record):
     """Each after those that it depends on."""
     inactive: tuple[str, ...] = ()
     """Services that the file has in profiles that are not active. As in Compose, they are left alone."""
+    former_names: tuple[str, ...] = ()
+    """Other names that release 0.2.0 gave to these files' projects. None if the user named the project."""

@@ -1,17 +1,16 @@
 """Which of a command's Compose files make one project.
 
 Files are merged, as by ``docker compose -f A -f B``. Earlier releases applied each as a project of its own,
-so one that plainly is still does: it has another ``name``, or is the default file of another folder.
+so one that plainly is still does: it has another ``name``, or is in another folder and can stand alone.
 """
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from api.compose.load import File
-from api.compose.load.source import DEFAULT_NAMES
 
 
 class ComposeFile(NamedTuple):
@@ -26,19 +25,23 @@ class ComposeFile(NamedTuple):
         return posixpath.dirname(self.path)
 
 
-def by_project(files: Sequence[ComposeFile], *, is_one: bool = False) -> list[list[ComposeFile]]:
+def by_project(
+    files: Sequence[ComposeFile], stands_alone: Callable[[ComposeFile], bool], *, is_one: bool = False
+) -> list[list[ComposeFile]]:
     """Return the files of each project, in order. ``is_one``: the command names the project."""
     projects: list[list[ComposeFile]] = []
     for file in files:
-        if projects and (is_one or not _is_another(projects[-1], file)):
+        if projects and (is_one or not _is_another(projects[-1], file, stands_alone)):
             projects[-1].append(file)
         else:
             projects.append([file])
     return projects
 
 
-def _is_another(project: Sequence[ComposeFile], file: ComposeFile) -> bool:
+def _is_another(
+    project: Sequence[ComposeFile], file: ComposeFile, stands_alone: Callable[[ComposeFile], bool]
+) -> bool:
     names = {each.name for each in project if each.name}
     if names and file.name:
         return file.name not in names
-    return file.folder != project[0].folder and posixpath.basename(file.path) in DEFAULT_NAMES
+    return file.folder != project[0].folder and stands_alone(file)

@@ -148,6 +148,8 @@ def apply(
         report.add(step, step.name)
     if not as_json and not report.has_changed:
         click.echo("nothing to change")
+    if wait and described.apps:
+        report.warn("--wait does not wait for Marathon's apps: `synod service list` shows how far they are")
     with report.failing("The files were applied."):
         failure = next(_failures(target, described, projects, cluster), "") if wait and not dry_run else ""
     emit(as_json, report.document | ({"failure": failure} if wait else {}))
@@ -271,6 +273,6 @@ def _failures(
     for service in described.services:
         params: dict[str, Any] = {"cluster": service.cluster, "name": service.name}
         for primary in call(target, SERVICE, "DescribeService", params)["deployments"][:1]:
-            params |= {"deployment": primary["deployment"], "quiet": True}
+            params |= {"deployment": primary["deployment"], "quiet": True, "fail_fast": True}
             if failure := call(target, SERVICE, "WaitDeployment", params, waits=True)["failure"]:
                 yield f"service {service.name} is not up: {failure}"

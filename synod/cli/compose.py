@@ -17,6 +17,7 @@ from api.compose.files import project_of
 from api.compose.load import Source, default_files, load
 from api.compose.load.source import naming
 from api.compose.project import ProjectSpec
+from api.files.json_text import InputInvalid
 from api.files.read import FILE_BYTES_MAX
 from journal.text import printable
 from synod.apply.projects import ComposeFile, by_project
@@ -57,8 +58,16 @@ def projects_in(
     files: Sequence[ComposeFile], source: Source, *, processes: bool, build: Builder | None = None
 ) -> list[Project]:
     """Raises ``InputInvalid``."""
+
+    def stands_alone(file: ComposeFile) -> bool:
+        try:
+            load([file.file], replace(source, folder=file.folder))
+        except InputInvalid:
+            return False
+        return True
+
     found = []
-    for own in by_project(files, is_one=bool(source.name)):
+    for own in by_project(files, stands_alone, is_one=bool(source.name)):
         written = [each.file for each in own]
         loaded = load(written, replace(source, folder=own[0].folder))
         names = ", ".join(each.name for each in written)

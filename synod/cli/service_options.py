@@ -104,7 +104,9 @@ common = options(
         metavar="SIZE",
         help="Memory to reserve per task, and its limit: MiB, or 2G. A new service has no limit.",
     ),
-    option("--entrypoint", type=words, metavar="COMMAND", help="Replace the image's entry point."),
+    option(
+        "--entrypoint", type=words, metavar="COMMAND", help="Replace the image's entry point; '' clears it."
+    ),
     option("--workdir", "-w", metavar="PATH", help="Working directory in the container."),
     option("--user", "-u", metavar="USER[:GROUP]", help="User in the container."),
     option("--health-cmd", metavar="COMMAND", help="Shell command that succeeds in a healthy container."),

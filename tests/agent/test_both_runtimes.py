@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from agent.volumes.engine import CLUSTER
 from cluster.runtimes import CONTAINER, RUNTIME_LABEL
 from synod.local import LocalCluster
 from synod.local.aws import client
@@ -174,3 +175,19 @@ def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker
     assert rows(data) == ["container", "process"]
     site.must("volume", "rm", "late")
     assert not data.exists()
+
+
+@pytest.mark.parametrize(("name", "labels"), [("mine", {}), ("theirs", {CLUSTER: "another"})])
+def test_a_process_leaves_an_unrelated_docker_volume_alone(
+    site: Site, docker: Dockerd, name: str, labels: dict[str, str]
+) -> None:
+    docker.call(lambda api: api.create_volume({"Name": name, "Labels": labels}))
+    data = Path(docker.call(lambda api: api.volume(name))["Mountpoint"])
+    (data / "rows").write_text("unrelated\n")
+    for volume in (f"before{name}", name, name):  # the first has the agent list what the engine has
+        task = start(site.ecs, site.instances[1], WRITE, is_container=False, volume=volume)
+        assert reached(site.ecs, task, "STOPPED")["containers"][0].get("exitCode") == 0
+    assert rows(site.cluster.agent_folder(2) / "volumes" / name / "data") == ["process", "process"]
+    site.must("volume", "rm", name)
+    assert not (site.cluster.agent_folder(2) / "volumes" / name).exists()
+    assert rows(data) == ["unrelated"]

@@ -76,3 +76,13 @@ def test_a_protection_that_is_not_enforced_is_a_warning(
     apply.main(["--endpoint-url", f"http://{served.endpoints[0]}", str(file)], standalone_mode=False)
     parameter = "volumes[0].efsVolumeConfiguration.transitEncryption"
     assert f"warning: task definition encrypted: {parameter} is not enforced" in capsys.readouterr().err
+
+
+def test_wait_says_that_it_does_not_wait_for_apps(
+    served: Served, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "app.json"
+    file.write_text(json.dumps({"id": "/unawaited", "cmd": "true", "instances": 0}))
+    options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--wait", "--dry-run"]
+    apply.main([*options, str(file)], standalone_mode=False)
+    assert "--wait does not wait for Marathon's apps" in capsys.readouterr().err

@@ -8,9 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from api.commands.services import progress_lines
 from cluster.confinement import CONFINES
 from cluster.lifecycle import awaited
-from cluster.records import ServiceStatus
+from cluster.records import HealthStatus, ServiceStatus
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.tenants import Refused, allowing, shared_cluster
@@ -335,3 +336,52 @@ async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autoj
         await it.aws("admin", "CreateService", serviceName="shop-web", taskDefinition="shop-web", **params)
         said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
         assert any("no task of shop-web runs" in note for note in said["notes"])
+
+
+async def test_a_project_does_not_start_beside_its_former_self(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+
+        async def apply(former):
+            await it.command("admin", "ApplyProject", spec=spec("new", member("db"), formerNames=[former]))
+
+        await it.merged("shop-db", ("db", ["/data"], {}))
+        for _ in ("as that release left it", "moved over"):
+            with pytest.raises(Refused, match="empty volumes beside service shop-db"):
+                await apply("shop")
+            await it.apply(member("db", writes=["/data"]))
+        await apply("other")
+        await apply("shop")  # the new one is there now
+
+
+async def test_the_second_releases_waits_outlast_failures(tmp_path, autojump_clock, monkeypatch):
+    """They show the trouble, and succeed once the tasks are healthy. Only ``fail_fast`` gives up."""
+    monkeypatch.setattr("tests.support.api.tenants.STREAM_S", 100)
+    async with site(tmp_path) as it:
+        await it.apply(member("web", healthCheck={"command": ["CMD", "true"]}))
+        deployment = {"deployment": it.service("shop-web").primary.id, "quiet": True}
+        failures = []
+
+        async def wait(operation, **params):
+            said = await it.command("admin", operation, name="shop-web", **params)
+            failures.append(said["failure"])
+
+        async def judge(health):
+            [task] = it.running()
+            it.runtimes[task.instance].set_health(task.id, "web", health)
+            await trio.sleep(SETTLED_S)
+
+        await judge(HealthStatus.UNHEALTHY)
+        await wait("WaitDeployment", **deployment, fail_fast=True)
+        assert "health checks" in failures.pop()
+        assert "health checks" in progress_lines(it.shared.state, CLUSTER, ["shop-web"])[0]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: wait("WaitDeployment", **deployment))
+            nursery.start_soon(lambda: wait("UpdateService", changes={"desiredCount": 1}, wait=True))
+            nursery.start_soon(lambda: wait("RollBackService", to="shop-web:1", wait=True))
+            await trio.sleep(1)
+            await judge(HealthStatus.UNHEALTHY)
+            await judge(HealthStatus.HEALTHY)
+        assert failures == [""] * 3
+
+        await wait("UpdateService", changes={"desiredCount": 2}, wait=True)  # the added task need only run
+        assert failures == [""] * 4

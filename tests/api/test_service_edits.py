@@ -11,6 +11,7 @@ import pytest
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
 from cluster.records import TaskDefinition
+from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.pins import pinned_volumes
 from cluster.runtimes import needs_container
 from synod.cli import service_options
@@ -111,3 +112,9 @@ def test_any_text_is_taken_or_refused():
             after(WEB, rng.choice(["--image", "--volume", "--memory", "--stop-timeout", "--args"]), text)
         with suppress(click.BadParameter):
             service_options.port_pair(text)
+
+
+def test_an_empty_entry_point_clears_the_images():
+    cleared = after(WEB, "--entrypoint", "")
+    assert options_in(container(cleared)["dockerLabels"][OPTIONS_LABEL]).no_entrypoint
+    assert after(cleared, "--entrypoint", "sh") == after(WEB, "--entrypoint", "sh")

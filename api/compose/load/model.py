@@ -26,6 +26,8 @@ class Loaded:
     inactive: tuple[str, ...] = ()
     """Services whose profiles are not active. The model lacks them, but for a ``depends_on`` that is not
     required."""
+    former_names: tuple[str, ...] = ()
+    """See ``ProjectSpec``."""
 
 
 def load(files: Sequence[File], source: Source) -> Loaded:
@@ -36,7 +38,9 @@ def load(files: Sequence[File], source: Source) -> Loaded:
     reading = Reading(source)
     variables = reading.variables()
     written = documents(files)
-    name = variables["COMPOSE_PROJECT_NAME"] = _project_name(written, variables, reading)
+    name = _project_name(written, variables, reading)
+    former = () if source.name else tuple(sorted({*_former_names(written, variables, reading)} - {name, ""}))
+    variables["COMPOSE_PROJECT_NAME"] = name
     whole = Files(reading, source.folder, variables).merged(written)
     with naming(", ".join(file for file, _ in files)):
         whole["services"] = {key: service or {} for key, service in whole.get("services", {}).items()}
@@ -53,7 +57,7 @@ def load(files: Sequence[File], source: Source) -> Loaded:
         check(whole | model | {"networks": {"default": None, **whole.get("networks", {})}}, inactive)
     notes = [f"the variable {each} is not set: it is empty" for each in sorted(reading.interpolation.unset)]
     notes += [f"{join('services', key)} is skipped: its profiles are not active" for key in inactive]
-    return Loaded(model, tuple(dict.fromkeys([*notes, *reading.notes])), tuple(inactive))
+    return Loaded(model, tuple(dict.fromkeys([*notes, *reading.notes])), tuple(inactive), former)
 
 
 def _project_name(written: Sequence[Document], variables: Mapping[str, str], reading: Reading) -> str:
@@ -66,16 +70,35 @@ def _project_name(written: Sequence[Document], variables: Mapping[str, str], rea
             )
         return given
     name = ""
-    for file, value in written:
-        if isinstance(value, dict) and (own := untagged(value.get("name"))) is not None:
-            with naming(file):
-                name = text(reading.interpolation.fill(own, variables, "name"), "name") or name
-    name = name or posixpath.basename(reading.source.folder.rstrip("/"))
+    for document in written:
+        name = _name_in(document, variables, reading) or name
+    name = name or _folder_name(reading)
     if not _usable(name):  # under one default name, such projects would replace each other's services
         with naming(written[0].file):
             which = f" {said(name)}" if name else ""
             raise Unfit(f"name: the project{which} needs a `name:` with letters a to z or digits")
     return _usable(name)
+
+
+def _former_names(
+    written: Sequence[Document], variables: Mapping[str, str], reading: Reading
+) -> Iterator[str]:
+    """Release 0.2.0 named each file by itself, and put ``name:`` before COMPOSE_PROJECT_NAME."""
+    for document in written:
+        if isinstance(document.value, dict) and "services" in document.value:
+            own = _name_in(document, variables, reading)
+            yield _usable(own or variables.get("COMPOSE_PROJECT_NAME") or _folder_name(reading))
+
+
+def _name_in(document: Document, variables: Mapping[str, str], reading: Reading) -> str:
+    if not isinstance(document.value, dict) or (own := untagged(document.value.get("name"))) is None:
+        return ""
+    with naming(document.file):
+        return text(reading.interpolation.fill(own, variables, "name"), "name")
+
+
+def _folder_name(reading: Reading) -> str:
+    return posixpath.basename(reading.source.folder.rstrip("/"))
 
 
 def _usable(name: str) -> str:

@@ -42,5 +42,6 @@ def member(name, *, writes=(), count=None, after=None, restart=None, restarts_wi
     return of
 
 
-def spec(name, *members, inactive=()):
-    return json.dumps({"name": name, "members": [each(name) for each in members], "inactive": inactive})
+def spec(name, *members, inactive=(), **more):
+    made = [each(name) for each in members]
+    return json.dumps({"name": name, "members": made, "inactive": inactive, **more})

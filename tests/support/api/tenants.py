@@ -44,11 +44,15 @@ def allowing(*actions):
     return Attached(name="own", document={"Version": "2012-10-17", "Statement": [allow(actions)]})
 
 
+STREAM_S = 3
+"""How long an answer is read."""
+
+
 async def read(reply):
     said = reply.body
     if reply.stream is not None:
         async with aclosing(reply.stream):
-            with trio.move_on_after(3):
+            with trio.move_on_after(STREAM_S):
                 async for piece in reply.stream:
                     said += piece
     return said.decode()

@@ -300,7 +300,10 @@ A, B = "services: {a: {image: i}}", "services: {b: {image: i}}"
     ("files", "name", "projects"),
     [
         ({"x/compose.yaml": A, "x/prod.yaml": B}, "", {"x": "ab"}),
-        ({"x/compose.yaml": A, "x/deploy/prod.yaml": B}, "", {"x": "ab"}),
+        ({"x/compose.yaml": A, "x/deploy/prod.yaml": "services: {a: {user: me}}"}, "", {"x": "a"}),
+        ({"x/a.yml": A, "y/b.yml": "services: {b: {image: i, depends_on: [a]}}"}, "", {"x": "ab"}),
+        ({"x/stack.yml": A, "y/stack.yml": B}, "", {"x": "a", "y": "b"}),
+        ({"x/stack.yml": f"name: p\n{A}", "y/stack.yml": B}, "", {"p": "a", "y": "b"}),
         ({"x/compose.yaml": A, "x/prod.yaml": "name: z\nvolumes: !reset {}"}, "", {"z": "a"}),
         ({"x/compose.yaml": A, "y/compose.yaml": B}, "", {"x": "a", "y": "b"}),
         ({"x/compose.yaml": A, "y/compose.yaml": B}, "z", {"z": "ab"}),
@@ -311,3 +314,18 @@ A, B = "services: {a: {image: i}}", "services: {b: {image: i}}"
 def test_compose_files_are_merged_unless_each_is_a_project(files, name, projects):
     found = _projects(*(_of(text, f"/{path}") for path, text in files.items()), name=name)
     assert {each.name: "".join(member.name for member in each.members) for each in found} == projects
+
+
+@pytest.mark.parametrize(
+    ("files", "given", "former"),
+    [
+        ([f"name: Old\n{A}"], {"dotenv": "COMPOSE_PROJECT_NAME=new"}, ("old",)),
+        ([f"name: old\n{A}"], {"dotenv": "COMPOSE_PROJECT_NAME=new", "name": "new"}, ()),
+        ([A], {"dotenv": "COMPOSE_PROJECT_NAME=new"}, ()),
+        ([f"name: new\n{A}"], {}, ()),
+        ([A, f"name: new\n{B}"], {}, ("shop",)),
+    ],
+)
+def test_a_project_knows_what_the_second_release_called_it(files, given, former):
+    [project] = _projects(*map(_of, files), **given)
+    assert (project.name, project.former_names) == ("new", former)
