@@ -3,8 +3,8 @@
 A volume is created by the runtime of the first task that mounts it, and stays there: the other runtime mounts
 that directory. If a name is in both places, the agent's own directory counts.
 
-A process takes no Docker volume that the cluster has not claimed. Such a one is ignored, also after the
-directory of its name is removed, until a container asks for it.
+A Docker volume that the cluster has not claimed is neither taken for a process's new one nor deleted. It is
+ignored instead, until a container asks for it.
 """
 
 from __future__ import annotations
@@ -117,9 +117,8 @@ class BothStores:
         await self._of(name).fill(name, receive)
 
     async def remove(self, name: str) -> None:
-        if self._is_directory(name):
-            hidden = (await self._engine.survey())[1].get(name)
-            await self.ignore(name, hidden is not None and not hidden.is_claimed)
+        at_engine = (await self._engine.survey())[1].get(name)
+        await self.ignore(name, at_engine is not None and not at_engine.is_claimed)
         await self._of(name).remove(name)
 
     def _of(self, name: str) -> Store:

@@ -41,7 +41,10 @@ def start(
     pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
     volumes = [{"name": volume, "dockerVolumeConfiguration": pinned}] if volume else []
     ecs.register_task_definition(family="either", containerDefinitions=[main], volumes=volumes)
-    started = ecs.start_task(taskDefinition="either", containerInstances=[instance])
+    if instance:
+        started = ecs.start_task(taskDefinition="either", containerInstances=[instance])
+    else:
+        started = ecs.run_task(taskDefinition="either")
     assert not started["failures"]
     return str(started["tasks"][0]["taskArn"].rpartition("/")[2])
 
@@ -177,17 +180,27 @@ def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker
     assert not data.exists()
 
 
-@pytest.mark.parametrize(("name", "labels"), [("mine", {}), ("theirs", {CLUSTER: "another"})])
-def test_a_process_leaves_an_unrelated_docker_volume_alone(
-    site: Site, docker: Dockerd, name: str, labels: dict[str, str]
-) -> None:
-    docker.call(lambda api: api.create_volume({"Name": name, "Labels": labels}))
-    data = Path(docker.call(lambda api: api.volume(name))["Mountpoint"])
-    (data / "rows").write_text("unrelated\n")
-    for volume in (f"before{name}", name, name):  # the first has the agent list what the engine has
-        task = start(site.ecs, site.instances[1], WRITE, is_container=False, volume=volume)
+def test_a_process_leaves_unrelated_docker_volumes_alone(site: Site, docker: Dockerd) -> None:
+    def write(instance: str, volume: str) -> None:
+        task = start(site.ecs, instance, WRITE, is_container=False, volume=volume)
         assert reached(site.ecs, task, "STOPPED")["containers"][0].get("exitCode") == 0
-    assert rows(site.cluster.agent_folder(2) / "volumes" / name / "data") == ["process", "process"]
-    site.must("volume", "rm", name)
-    assert not (site.cluster.agent_folder(2) / "volumes" / name).exists()
-    assert rows(data) == ["unrelated"]
+
+    def check(name: str, labels: dict[str, str]) -> None:
+        docker.call(lambda api: api.create_volume({"Name": name, "Labels": labels}))
+        data = Path(docker.call(lambda api: api.volume(name))["Mountpoint"])
+        (data / "rows").write_text("unrelated\n")
+        for number, instance in enumerate(site.instances):  # has both agents list what the engine has
+            write(instance, f"{name}{number}")
+        for _ in range(2):
+            write("", name)
+        [own] = [it for n in (1, 2) for it in site.cluster.agent_folder(n).glob(f"volumes/{name}")]
+        assert rows(own / "data") == ["process", "process"]
+        site.must("volume", "rm", name)
+        assert not own.exists() and rows(data) == ["unrelated"]
+
+    restart(site.cluster, 1, docker_socket=str(docker.socket), runtime="process,docker")
+    try:
+        check("mine", {})
+        check("theirs", {CLUSTER: "another"})
+    finally:
+        restart(site.cluster, 1, docker_socket=str(docker.socket), runtime="docker,process")
