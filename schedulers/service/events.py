@@ -44,6 +44,10 @@ def rolling_back(service: str, deployment: str) -> str:
     return f"(service {service}) rolling back to deployment {deployment}."
 
 
+def waits(service: str, reason: str) -> str:
+    return f"(service {service}) {reason}."
+
+
 def not_restarted(service: str, task: str, exit_code: int) -> str:
     return f"(service {service}) (task {task}) exited with code {exit_code}, and is not restarted."
 

@@ -345,7 +345,7 @@ def _await_others(making: _Making) -> None:
         return
     if wait := awaited(making.state, making.before):
         making.awaits = True
-        making.wake(making.progress.tell_again(f"(service {making.name}) {wait.reason}.", WAITS))
+        making.wake(making.progress.tell_again(events.waits(making.name, wait.reason), WAITS))
     else:
         making.progress.release()
 

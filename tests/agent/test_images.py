@@ -91,7 +91,7 @@ async def test_an_image_that_was_pulled_by_its_digest_leaves_nothing(docker: Doc
         await it.restarted(2 * DAY_S).collect(BY_AGE)
         assert await it.has(image) == [False]
         gc.collect()
-        assert not it.runtime._pulls._queues
+        assert not it.runtime.pulls._queues
 
 
 async def test_a_wrong_clock_neither_removes_an_image_nor_keeps_it_for_good(

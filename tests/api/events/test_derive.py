@@ -166,6 +166,8 @@ def test_every_message_of_the_scheduler_has_its_name_or_is_known_to_have_none():
         (said.deregistered, [1, "g"], "SERVICE_TARGETS_DEREGISTERED"),
         (said.draining, ["d", 1], "SERVICE_TARGETS_DRAINING"),
         (said.stuck, [], "SERVICE_DEPLOYMENT_BLOCKED"),
+        (said.not_restarted, ["t", 1], None),
+        (said.waits, ["waits for service db to start"], None),
         *((say, [["t"]], None) for say in (said.started, said.stopped)),
         *((say, ["d"], None) for say in (said.completed, said.failed, said.rolling_back)),
     ]
