@@ -29,6 +29,7 @@ ARGUMENTS = {
     "prefix": "t",
     "name": "web",
     "attribute": "zone",
+    "value": "a",
     "group": "service:web",
     "family": "web",
     "definition": "web:1",
