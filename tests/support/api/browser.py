@@ -33,14 +33,22 @@ class Person:
         self.url = stage.url
         self.page = browser.new_page(ignore_https_errors=True)  # the cluster's own authority
         self.page.set_default_timeout(PATIENCE_MS)
-        self.faults = []
+        self.faults, self._dropped = [], []
+        self.page.on("requestfailed", lambda request: self._dropped.append(request))
         self.page.on("pageerror", lambda error: self.faults.append(error.stack))
         self.page.on(
             "console", lambda said: "Content Security" in said.text and self.faults.append(said.text)
         )
 
     def open(self, path):
+        """Chromium drops the requests that it has queued when a container's link gets an address."""
+        self._dropped.clear()
         self.page.goto(f"{self.url}#/{path}")
+        while any(
+            "ERR_NETWORK_CHANGED" in it.failure and it.resource_type != "fetch" for it in self._dropped
+        ):
+            self._dropped.clear()
+            self.page.reload()
 
     def the(self, role, name):
         return self.page.get_by_role(role, name=name, exact=True)
