@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import socket
@@ -117,10 +118,13 @@ async def test_nothing_is_left_behind(processes):
     scripts = [("setsid sleep 1000 & echo x >/tmp/left-behind", 0)] * 18
     scripts += [("yes", 137), ("while :; do sleep 1000 & done", 137)]
 
-    def machine():
+    def mounted():
         mounts = [line for line in Path("/proc/self/mountinfo").read_text().splitlines() if "tmpfs" in line]
-        own = [line for line in mounts if str(processes.folder) in line or " /tmp " in line]
-        return own, len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+        return [line for line in mounts if str(processes.folder) in line or " /tmp " in line]
+
+    def open_files():
+        gc.collect()  # earlier tests' garbage may hold some
+        return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
 
     async def work(numbers):
         for number in numbers:
@@ -129,10 +133,11 @@ async def test_nothing_is_left_behind(processes):
             assert state.exit_code == code, state
 
     await processes.run("true")
-    before, numbers = machine(), iter(range(RUNS))
+    before, files, numbers = mounted(), open_files(), iter(range(RUNS))
     async with trio.open_nursery() as nursery:
         for _ in range(4):
             nursery.start_soon(work, numbers)
-    assert (processes.processes(), processes.control_groups(), machine()) == ([], [], before)
+    assert (processes.processes(), processes.control_groups(), mounted()) == ([], [], before)
+    assert open_files() <= files
     assert not any(processes.folder.rglob("left-behind"))
     assert not await trio.Path("/tmp/left-behind").exists()
