@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from api.auth.policy.charging import on_work
 from api.commands.session import Failed, Json, Session
 from cluster.kinds import Kind
@@ -43,7 +41,7 @@ async def tear_down_framework(session: Session, *, cluster: str, framework: str)
         raise Failed(f"{problem} {framework[:100]!r} in cluster {cluster}", "See `synod framework list`.")
     [name] = matches
     await permissions.require_all([on_work(permissions.arns, "ecs:StopTask", cluster, known[name].team)])
-    await change(session.journal, feed, lambda state: (tear_down(state, cluster, name, time.time()), None))
+    await change(session.journal, feed, lambda state: (tear_down(state, cluster, name, session.wall()), None))
     await session.warn_no_scheduler(for_jobs=True)
     return {"cluster": cluster, "removed": name, "name": known[name].name}
 

@@ -46,7 +46,7 @@ async def submit_job(
     def decide(state: ClusterState, job: Job) -> tuple[Offer, str]:
         check_backlog(state, cluster, job)
         job_id = jobs.new_job_id(job.name, rng)
-        return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=time.time())), job_id
+        return job_offers.submit_job(cluster, job_id, replace(job, submitted_at=session.wall())), job_id
 
     return await _changed(session, cluster, await store(session, prepared, decide), wait=wait)
 
@@ -68,7 +68,7 @@ async def wait_job(session: Session, *, cluster: str, job: str) -> Json:
             view = current(state, cluster, job_id)
             summary, steps = (
                 job_rows.job_row(view),
-                job_rows.step_rows(state, view, job_rows.waiting_of(state, view, time.time())),
+                job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall())),
             )
             pause_s = max(pause_s, (time.monotonic() - began) / PROGRESS_CPU_SHARE)
             if changed := [row for row in steps if sent.get(row["step"]) != row]:
@@ -127,7 +127,7 @@ async def cancel_job(
     """Stop a job's tasks, and start no others. Nothing happens to one that has ended."""
     view = await visible_job(session, cluster, job, TOUCH)
     by = f" by {name}" if (name := session.permissions.who.name) else ""
-    why = Cancellation(reason=reason[:REASON_CHARACTERS_MAX] or f"cancelled{by}", requested_at=time.time())
+    why = Cancellation(reason=reason[:REASON_CHARACTERS_MAX] or f"cancelled{by}", requested_at=session.wall())
 
     def decide(state: ClusterState) -> tuple[Offer | None, None]:
         return job_offers.cancel_job(current(state, cluster, view.id), why), None
@@ -173,7 +173,7 @@ async def _description(session: Session, view: JobView) -> Json:
     state, cluster = (await session.feed()).state, view.cluster
     view = state.job(cluster, view.id) or view
     document = {"cluster": cluster, "revision": state.revision, **job_rows.job_row(view)}
-    document["steps"] = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, time.time()))
+    document["steps"] = job_rows.step_rows(state, view, job_rows.waiting_of(state, view, session.wall()))
     document["running"] = job_rows.running_rows(state, view)
     failed = await _failures(session, view)
     document["failures"] = [job_rows.attempt_row(state, cluster, attempt) for attempt in failed]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
@@ -23,7 +22,7 @@ async def list_queue(session: Session, *, cluster: str) -> Json:
     await session.permissions.require_own_work(SEE, cluster)
     await session.warn_unknown_cluster(cluster)
     state, may = (await session.feed()).state, session.permissions.may_work
-    rows = [it for it in waiting(state, cluster, time.time()) if may(SEE, cluster, it.team, it.job or "*")]
+    rows = [it for it in waiting(state, cluster, session.wall()) if may(SEE, cluster, it.team, it.job or "*")]
     return {
         "revision": state.revision,
         "waiting": list(_described(state, cluster, _merged(rows))),
@@ -122,7 +121,7 @@ async def dequeue_runs(session: Session, *, cluster: str, runs: tuple[str, ...])
 async def _take_out(session: Session, cluster: str, name: str) -> bool:
     """Let no more tasks of a run or a job start; those that were placed go on. False: none was waiting."""
     feed, by = await session.feed(), f" by {who}" if (who := session.permissions.who.name) else ""
-    why = Cancellation(reason=f"removed from the queue{by}", requested_at=time.time(), stops_tasks=False)
+    why = Cancellation(reason=f"removed from the queue{by}", requested_at=session.wall(), stops_tasks=False)
 
     def decide(state: ClusterState) -> tuple[Offer | None, bool]:
         if at := state.queue(cluster).get(name):

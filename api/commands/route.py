@@ -126,6 +126,9 @@ class _Remote(Session, AsyncIterator[bytes]):
         self.scope = trio.CancelScope()
         self.outgoing, self._lines = trio.open_memory_channel[Json](BUFFERED_MAX)
 
+    def wall(self) -> float:
+        return self.visit.api.wall()
+
     async def feed(self) -> SharedFeed:
         await self.visit.api.live.latest()
         return self._feed

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 
@@ -37,7 +36,7 @@ async def queue_run(session: Session, cluster: str, run: QueuedRun, *, gang: boo
     def decide(state: ClusterState) -> tuple[Offer, str]:
         check_backlog(state, cluster, job)
         job_id = keys.job_id(job.name, random.SystemRandom().randbytes(ID_DIGITS // 2).hex())
-        return offers.submit_job(cluster, job_id, replace(job, submitted_at=time.time())), job_id
+        return offers.submit_job(cluster, job_id, replace(job, submitted_at=session.wall())), job_id
 
     job_id = await change(session.journal, await session.feed(), decide)
     await _follow(session, cluster, job_id, wait=wait, placed=False)
@@ -97,7 +96,7 @@ async def _until_placed(session: Session, cluster: str, job_id: str) -> JobView:
         return not current(state, cluster, job_id).is_queued
 
     while not has_left(feed.state):
-        why = why_job_waits(feed.state, current(feed.state, cluster, job_id), time.time())
+        why = why_job_waits(feed.state, current(feed.state, cluster, job_id), session.wall())
         if why and why != noted:
             session.note(f"synod: queued: {(noted := why)}")
         with trio.move_on_after(EXPLAIN_AGAIN_S if why else EXPLAIN_SOON_S):

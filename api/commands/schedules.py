@@ -7,7 +7,6 @@ Its schedules belong to a cluster, and EventBridge Scheduler does not list them.
 from __future__ import annotations
 
 import datetime
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -43,7 +42,7 @@ async def list_schedules(session: Session, *, cluster: str) -> Json:
     await session.permissions.require("scheduler:ListSchedules")
     await session.warn_unknown_cluster(cluster)
     state = (await session.feed()).state
-    rows = [_row(view, state) for view in _visible(session, state, cluster)]
+    rows = [_row(view, state, session.wall()) for view in _visible(session, state, cluster)]
     return {"cluster": cluster, "revision": state.revision, "schedules": rows}
 
 
@@ -57,7 +56,7 @@ async def list_runs(session: Session, *, cluster: str, name: str) -> Json:
     state = await _permitted(session, "GetSchedule", cluster, name)
     view, rows = _find(session, state, cluster, name), []
     for run, at in reversed(view.runs.items()):
-        outcome, why = _outcome(state, view, run)
+        outcome, why = _outcome(state, view, run, session.wall())
         rows.append(
             {"due": _time(view, at.record.due_at), "state": outcome, "why": why, "job": at.record.job}
         )
@@ -88,7 +87,7 @@ async def put_schedule(
     name = name or (prefix + family_of_command(command) if command else definition.partition(":")[0])
     run = QueuedRun(task_definition=definition, count=count, started_by=f"schedule/{name}")
     run = replace(run, team=payer.team, confined=payer.confined)
-    schedule = replace(_timed(expression, timezone, overlap, deadline), run=run)
+    schedule = replace(_timed(expression, timezone, overlap, deadline, session.wall()), run=run)
     state = await _permitted_to_put(session, cluster, name)
     with _as_failed(), session.suggesting("ecs:ListClusters"):
         find_cluster(state, cluster)
@@ -103,7 +102,7 @@ async def put_schedule(
                 memory=memory,
                 environment=environment,
                 family=family,
-                wall=time.time,
+                wall=session.wall,
             )
         schedule = replace(schedule, run=replace(run, task_definition=registered.name))
     else:
@@ -142,7 +141,7 @@ async def put_job_schedule(
     """``put_schedule`` for a job, which is checked now as if the caller submitted it."""
     from api.commands.submission import prepare, store
 
-    schedule, is_named = _timed(expression, timezone, overlap, deadline), bool(name)
+    schedule, is_named = _timed(expression, timezone, overlap, deadline, session.wall()), bool(name)
     prepared = await prepare(session, cluster, submission, owner)
     name = name or prepared.own_name()
     await _permitted_to_put(session, cluster, name)
@@ -157,11 +156,10 @@ async def put_job_schedule(
     return _row(_find(session, (await session.feed()).state, cluster, name))
 
 
-def _timed(expression: str, timezone: str, overlap: str, deadline: int) -> Schedule:
+def _timed(expression: str, timezone: str, overlap: str, deadline: int, now: float) -> Schedule:
     """Return a schedule that lacks only its target. Raises ``Misused``."""
     if overlap.upper() not in Overlap.__members__:
         raise Misused(f"overlap: expected allow, forbid or replace, got {overlap!r}")
-    now = time.time()
     schedule = Schedule(
         expression=expression,
         timezone=timezone,
@@ -215,7 +213,7 @@ async def enable_schedule(session: Session, *, cluster: str, name: str, enabled:
         if enabled:
             check_restart(session.permissions.who, cluster, view.schedule.tasks, f"Schedule {name}")
             await _require_target(session, cluster, view.schedule)
-        changed = replace(view.schedule, enabled=enabled, changed_at=time.time()).following(view.schedule)
+        changed = replace(view.schedule, enabled=enabled, changed_at=session.wall()).following(view.schedule)
         return offers.put_schedule(cluster, name, changed, view.desired.revision), True
 
     await _permitted(session, "UpdateSchedule", cluster, name)
@@ -283,11 +281,11 @@ def _find(session: Session, state: ClusterState, cluster: str, name: str) -> Sch
     return view
 
 
-def _row(view: ScheduleView, state: ClusterState | None = None) -> Json:
+def _row(view: ScheduleView, state: ClusterState | None = None, now: float = 0.0) -> Json:
     last = view.runs.keys()[-1] if view.runs else ""
-    outcome, why = _outcome(state, view, last) if last and state else ("", "")
+    outcome, why = _outcome(state, view, last, now) if last and state else ("", "")
     if state and view.progress and outcome == "SKIPPED":  # perhaps because of one that still waits
-        earlier = (_outcome(state, view, run) for run in view.progress.record.active if run in view.runs)
+        earlier = (_outcome(state, view, run, now) for run in view.progress.record.active if run in view.runs)
         why = next((f"{why}, and waits: {reason}" for status, reason in earlier if status == "WAITING"), why)
     return {
         "name": view.name,
@@ -303,14 +301,14 @@ def _row(view: ScheduleView, state: ClusterState | None = None) -> Json:
     }
 
 
-def _outcome(state: ClusterState, view: ScheduleView, name: str) -> tuple[str, str]:
+def _outcome(state: ClusterState, view: ScheduleView, name: str, now: float) -> tuple[str, str]:
     """Return a run's state and the reason for it."""
     run = view.runs[name].record
     if reasons := why_waiting(state, view.cluster, [run.queued]):
         return "WAITING", reasons[run.queued]
     job = state.job(view.cluster, run.job) if run.state is RunState.STARTED else None
     if job and job.is_queued and (job.job.is_run or job.state is JobState.WAITING):
-        return "WAITING", why_job_waits(state, job, time.time())
+        return "WAITING", why_job_waits(state, job, now)
     return str(JobState.CANCELLED if run.cancelled else run.state), run.reason
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import random
-import time
 import uuid
 from dataclasses import replace
 
@@ -32,7 +31,7 @@ async def list_secrets(session: Session) -> Json:
 async def get_secret(session: Session, *, name: str, stage: str, version: str = "") -> Json:
     """Return the ``value``, or why it is ``missing``."""
     await _require(session, "GetSecretValue", name)
-    secret = living(await store.SECRETS.get(session.journal, name), time.time())
+    secret = living(await store.SECRETS.get(session.journal, name), session.wall())
     found = secret.version(id=version, stage=stage) if secret and secret.deleted_at is None else None
     value = await store.read(session.journal, keys.secret(name), found.id) if found else None
     if value is not None:
@@ -50,7 +49,7 @@ async def put_secret(
         name, suffix = match.groups() if (match := SUFFIX.fullmatch(in_arn)) else (in_arn, "")
 
     async def decide(stored: bytes | None) -> store.Change:
-        now = time.time()
+        now = session.wall()
         before = living(store.SECRETS.decode(keys.secret(name), stored), now) or fresh
         await _require(session, "CreateSecret" if before is fresh else "PutSecretValue", name)
         if before is not fresh and description is not None:
@@ -69,7 +68,7 @@ async def put_secret(
         data = base64.b64decode(value, validate=True)
         if not 1 <= len(data) <= VALUE_BYTES_MAX:
             raise Misused(f"the value must have 1 to {VALUE_BYTES_MAX} bytes, not {len(data)}")
-        fresh = new_secret(name, time.time(), random.SystemRandom(), suffix)
+        fresh = new_secret(name, session.wall(), random.SystemRandom(), suffix)
         await store.change(session.journal, keys.secret(name), decide, f"synod secret put {name}")
     return {"name": name, "version": version, "stage": stage}
 
@@ -98,7 +97,7 @@ async def _require(session: Session, action: str, name: str) -> None:
 
 async def _all(session: Session) -> list[StoredSecret]:
     secrets = await store.SECRETS.list(session.journal, report=lambda error: session.note(f"synod: {error}"))
-    return sorted((it for it in secrets.values() if living(it, time.time())), key=lambda it: it.name)
+    return sorted((it for it in secrets.values() if living(it, session.wall())), key=lambda it: it.name)
 
 
 async def _suggestion(session: Session, name: str) -> str:

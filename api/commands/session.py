@@ -112,6 +112,10 @@ class Session(ABC):
     is_remote = False
     """Whether the operation runs in an API process, where the AWS operations' limits apply to it too."""
 
+    def wall(self) -> float:
+        """Return the time of day, by the clock of the process that runs the operation."""
+        return time.time()
+
     @abstractmethod
     async def feed(self) -> Feed:
         """Return the cluster's state, which includes every commit from before the call."""
@@ -178,7 +182,7 @@ class Session(ABC):
 
         replies = (await self.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
         statuses = [each for each in replies if isinstance(each, NodeStatus)]
-        if alarm := next((it for it in warnings(statuses, time.time()) if it.name == "no_scheduler"), None):
+        if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
             self.note(f"synod: {alarm.text}")
         elif for_jobs and lacks_job_scheduler(statuses):
             self.note(f"synod: {NO_JOB_SCHEDULER}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
 from dataclasses import asdict, fields, replace
 from functools import partial
@@ -119,7 +118,7 @@ async def run_command(
             "working_directory": working_directory,
             "family": family,
             "sandbox": None if sandbox is None else limits_of(sandbox),
-            "wall": time.time,
+            "wall": session.wall,
         }
         whose: dict[str, Any] = {"started_by": "synod-run", "team": payer.team, "confined": payer.confined}
         if queue:
@@ -282,7 +281,9 @@ async def stop_tasks(
         with session.suggesting("ecs:ListTasks"):
             views.append(ops.find_task(feed.state, cluster, prefix, keep))
         await session.permissions.require("ecs:StopTask", f"task/{cluster}/{views[-1].id}", cluster)
-    revisions = [await ops.stop_task(session.journal, view, now=time.time(), reason=reason) for view in views]
+    revisions = [
+        await ops.stop_task(session.journal, view, now=session.wall(), reason=reason) for view in views
+    ]
     await feed.reached(max(filter(None, revisions), default=0))
     if wait:
         views = await _until_stopped(session, cluster, [view.id for view in views])

@@ -5,7 +5,6 @@ A template is checked as a submission is, when it is stored. Policies see it as 
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 
 from api.commands.job_lookup import SEE, TOUCH
@@ -42,7 +41,7 @@ async def put_template(
             raise Failed(f"template {name} exists, and you may not change it", "Choose another --name.")
         if sum(at.record.team == job.team for at in templates.values() if at is not old) >= TEMPLATES_MAX:
             raise Failed(f"a team has at most {TEMPLATES_MAX} job templates in a cluster")
-        job, key = replace(job, submitted_at=time.time()), Kind.JOB_TEMPLATE.key(cluster, name)
+        job, key = replace(job, submitted_at=session.wall()), Kind.JOB_TEMPLATE.key(cluster, name)
         return put_if(key, old.revision if old else 0, job, f"put job template {name}"), job
 
     return await _row(session, cluster, name, await store(session, prepared, decide))

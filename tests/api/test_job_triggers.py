@@ -358,6 +358,7 @@ async def test_a_replaced_run_is_cancelled_as_its_job_is(tmp_path, autojump_cloc
     cron = {"expression": "rate(1 minute)", "timezone": "UTC", "overlap": "replace", "deadline": 60}
     async with shared_cluster(tmp_path) as it:
         made = await it.command("data", "PutJobSchedule", submission=job(), **cron)
+        assert made["next"].startswith("1970-")  # by the API's clock, which is the scheduler's
         await trio.sleep(150)
         runs = (await it.command("data", "ListRuns", name=made["name"]))["runs"]
         assert [run["state"] for run in runs] == ["WAITING", "CANCELLED"]
