@@ -11,7 +11,7 @@ import random
 import socket
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -310,6 +310,8 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             log=log,
         )
         agent.giver.of_volumes = volumes.provide
+        if opened.docker is not None:
+            opened.docker.starter.provide_volumes = partial(_image_volumes, volumes)
         nursery.start_soon(volumes.run, agent.presence.has_connected)
         copies = engine and Copies(engine, folder.path, options.log_bytes_max * options.log_files_max)
         files = Files(
@@ -352,6 +354,12 @@ def _volume_store(options: AgentOptions, folder: AgentFolder, engine: DockerApi 
     if options.runtime is RuntimeKind.DOCKER:
         return EngineStore(engine, options.cluster, instance)
     return BothStores(engine, folder.path, options.cluster, instance, is_confined=options.confine)
+
+
+async def _image_volumes(volumes: VolumeKeeper, local: LocalTask, names: Set[str]) -> LocalTask | str:
+    if problem := await volumes.provide_for_image(local, names):
+        return problem
+    return await volumes.store.mounting(local) if isinstance(volumes.store, BothStores) else local
 
 
 def _sessions(agent: Agent, folder: AgentFolder, engine: DockerApi | None) -> command.Start:

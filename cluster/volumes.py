@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from cluster import keys, offers
+from cluster.image_volumes import keeping_project, with_kept_volumes
 from cluster.keys import Kind
 from cluster.records import (
     DesiredStatus,
@@ -21,7 +22,14 @@ from cluster.records import (
     VolumeHome,
 )
 from cluster.records.definitions import PINNED
-from cluster.records.pins import Pinned, has_own_volume, pinned_volumes, shared_volumes, with_replaced_volumes
+from cluster.records.pins import (
+    Pinned,
+    has_own_volume,
+    pinned_volumes,
+    project_prefix,
+    shared_volumes,
+    with_replaced_volumes,
+)
 from cluster.records.tasks import TAKEN_IN
 from cluster.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of, with_docker
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
@@ -178,12 +186,13 @@ def as_service_runs(
     state: ClusterState, cluster: str, service: Service, definition: TaskDefinition
 ) -> TaskDefinition:
     """Return a definition with the volumes that a service's next task of it mounts."""
-    return with_replaced_volumes(definition, replaced_volumes(state, cluster, service, definition))
+    definition = with_replaced_volumes(definition, replaced_volumes(state, cluster, service, definition))
+    return with_kept_volumes(state, cluster, keeping_project(state, cluster, service, definition), definition)
 
 
 def volumes_of_task(state: ClusterState, view: TaskView) -> tuple[Pinned, ...]:
     """Return the pinned volumes that a task mounts."""
-    definition = _definition(state, view)
+    definition = _definition(state, view, view.task.image_volumes_of)
     if definition is None or not definition.volumes:
         return ()
     service = state.service(view.cluster, view.task.service) if view.task.service else None
@@ -314,7 +323,7 @@ class Whereabouts:
 
 def home_of(volume: Pinned, instance: str) -> VolumeHome:
     """Return the first record of a volume."""
-    family = volume.family if volume.replaces else ""
+    family = volume.family if volume.replaces or volume.of_image else ""
     return VolumeHome(name=volume.name, instance=instance, family=family, replaces=volume.replaces)
 
 
@@ -396,9 +405,13 @@ def _predecessor(
     return None
 
 
-def _definition(state: ClusterState, view: TaskView) -> TaskDefinition | None:
+def _definition(state: ClusterState, view: TaskView, project: str = "") -> TaskDefinition | None:
+    """``project``: with the volumes that it keeps for the task's images."""
     at = state.definition(view.task.task_definition)
-    return with_replaced_volumes(at.record, view.task.replaced_volumes) if at else None
+    if at is None:
+        return None
+    definition = with_replaced_volumes(at.record, view.task.replaced_volumes)
+    return with_kept_volumes(state, view.cluster, project, definition)
 
 
 def _ran(view: TaskView) -> bool:
@@ -406,5 +419,6 @@ def _ran(view: TaskView) -> bool:
 
 
 def _mounts(state: ClusterState, view: TaskView, name: str) -> bool:
-    definition = _definition(state, view)
+    project = view.task.image_volumes_of
+    definition = _definition(state, view, project if name.startswith(project_prefix(project)) else "")
     return definition is not None and any(volume.name == name for volume in shared_volumes(definition))

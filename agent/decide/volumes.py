@@ -7,7 +7,7 @@ that nobody meant.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from agent.decide.model import LocalTask
@@ -20,11 +20,19 @@ from cluster.records import (
     VolumeHome,
     VolumeInventory,
 )
-from cluster.records.pins import COMPOSE_PROJECT, pinned_volumes, shared_volumes
+from cluster.records.pins import (
+    COMPOSE_PROJECT,
+    IMAGE_VOLUME_OF,
+    anonymous_name,
+    pinned_volumes,
+    shared_volumes,
+    with_image_volumes,
+)
 from cluster.volumes import SHOWN, vanished
 
 INVENTORY_VOLUMES_MAX = 1_000
 """Volumes that an instance reports; those that an agent created, or reported before, go first."""
+NAME_CHARACTERS_MAX = 255
 
 
 class Unfit(Exception):
@@ -99,6 +107,40 @@ def surveyed(
     )
     listed = {name: volumes[name] for name in kept[:INVENTORY_VOLUMES_MAX]}
     return replace(before, store=store, volumes=listed, truncated=len(listed) < len(volumes))
+
+
+def of_images(labels: Mapping[str, Mapping[str, str]]) -> dict[str, tuple[str, ...]]:
+    """Return ``VolumeInventory.of_images`` for volumes with these labels, by name."""
+    families: dict[str, list[str]] = {}
+    for name in sorted(labels):
+        if family := labels[name].get(IMAGE_VOLUME_OF, "")[:NAME_CHARACTERS_MAX]:
+            families.setdefault(family, []).append(name)
+    return {family: tuple(names) for family, names in families.items()}
+
+
+def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterable[str]) -> dict[str, str]:
+    """Return, by name, the paths of an image's ``VOLUME`` that get a pinned volume.
+
+    Not those that the definition mounts something at, nor those that cannot be written as a bind.
+    """
+    inherited = (posixpath.normpath(mount.container_path) for mount in mounts_of(local, container))
+    free = {posixpath.normpath(path) for path in paths} - {*container.mounted_paths(), *inherited}
+    return {
+        anonymous_name(local.task.image_volumes_of, container.name, path): path
+        for path in sorted(free)
+        if path.startswith("/") and ":" not in path
+    }
+
+
+def with_image_mounts(local: LocalTask, container: str, mounts: Mapping[str, str]) -> LocalTask:
+    """Return a task with one container that also has these ``image_mounts``."""
+    definition = with_image_volumes(local.definition, local.task.image_volumes_of, mounts)
+    points = tuple(MountPoint(source_volume=name, container_path=path) for name, path in mounts.items())
+    containers = tuple(
+        replace(each, mount_points=(*each.mount_points, *points)) if each.name == container else each
+        for each in definition.container_definitions
+    )
+    return replace(local, definition=replace(definition, container_definitions=containers))
 
 
 def start_problem(name: str, instance: str, home: VolumeHome | None, inventory: VolumeInventory) -> str:

@@ -123,7 +123,7 @@ class DockerRuntime:
             address=lambda: self.address,
             is_over=lambda task: self.is_over(task),
         )
-        self._starter = Starter(
+        self.starter = Starter(
             api=api,
             folder=self._folder,
             notes=self._notes,
@@ -195,13 +195,13 @@ class DockerRuntime:
         known = await self.inspect(local.id, container)
         if known.attempt > attempt or (known.attempt == attempt and known.phase is not Phase.CREATED):
             return
-        await self._starter.start(local, container, attempt)
+        await self.starter.start(local, container, attempt)
 
     async def started(self) -> tuple[str, str]:
         return await self._events.started()
 
     async def signal(self, task: str, container: str, *, kill: bool) -> bool:
-        if self._starter.prevent(task, container):
+        if self.starter.prevent(task, container):
             return True
         state = await self.inspect(task, container)
         if state.phase is not Phase.RUNNING:

@@ -7,7 +7,7 @@ goes on.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Set
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +17,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
-from agent.decide.volumes import Unfit
+from agent.decide.volumes import Unfit, image_mounts, with_image_mounts
 from agent.docker import options, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
@@ -40,6 +40,9 @@ REFUSALS_MAX = 5
 """A container fails to start when the engine has refused so often what it needs; a bad request, at once."""
 _OF_CONTAINER = ("CannotCreateContainerError", "CannotStartContainerError")
 
+ProvideVolumes = Callable[[LocalTask, Set[str]], Awaitable[LocalTask | str]]
+"""Has these of a task's volumes here. Returns the task as it mounts them, or why it must not start."""
+
 
 @dataclass(kw_only=True)
 class Starter:
@@ -57,6 +60,8 @@ class Starter:
     log: FilteringBoundLogger
 
     def __post_init__(self) -> None:
+        self.provide_volumes: ProvideVolumes | None = None
+        """For the ``VOLUME`` of images: see ``cluster.image_volumes``."""
         self._turns = Turns(STARTS_A_CORE * (os.cpu_count() or 1))
         self._preparing: dict[tuple[str, str], trio.CancelScope] = {}
         """Containers on their way to a start that was not asked for yet: a stop still prevents it."""
@@ -143,9 +148,13 @@ class Starter:
         container = local.container(name)
         found = await self.api.inspect(spec.container_name(local.id, name))
         image = await self.pulls.provide(local, container, held) if found is None else ""
+        if found is None and local.task.image_volumes_of:
+            local = await self._with_image_volumes(local, name, image)
         await held.enter_async_context(self.pauses.hold(local))
         container_id = (
-            found["Id"] if found is not None else await self.creator.create(local, container, image)
+            found["Id"]
+            if found is not None
+            else await self.creator.create(local, local.container(name), image)
         )
         found = found or await self.api.inspect(container_id) or {}
         if found and found["State"]["Status"] == "created":
@@ -158,6 +167,17 @@ class Starter:
         # From here on it may run: if it is gone it has vanished, and is not made again.
         self.notes.write(local.id, name, id=container_id, imageDigest=await self._digest(local, name, found))
         return container_id
+
+    async def _with_image_volumes(self, local: LocalTask, name: str, image: str) -> LocalTask:
+        """Return a task whose container mounts a pinned volume at each ``VOLUME`` of its image."""
+        config = (await self.api.image(image) or {}).get("Config") or {}
+        mounts = image_mounts(local, local.container(name), config.get("Volumes") or ())
+        if not mounts or self.provide_volumes is None:
+            return local
+        provided = await self.provide_volumes(with_image_mounts(local, name, mounts), mounts.keys())
+        if isinstance(provided, str):
+            raise Failed(provided)
+        return provided
 
     async def _digest(self, local: LocalTask, name: str, found: Mapping[str, Any]) -> str:
         """Return the digest of a container's image. Its tag may have moved since it was created."""

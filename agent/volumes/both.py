@@ -107,6 +107,9 @@ class BothStores:
     async def users(self, name: str) -> list[str]:
         return await self._of(name).users(name)
 
+    async def holders(self, name: str) -> set[str]:
+        return await self._of(name).holders(name)
+
     async def of_task(self, task: str, name: str) -> Export | None:
         return await self._directories.of_task(task, name) or await self._engine.of_task(task, name)
 

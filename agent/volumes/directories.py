@@ -66,6 +66,10 @@ class DirectoryStore:
         await trio.lowlevel.checkpoint()
         return []
 
+    async def holders(self, name: str) -> set[str]:
+        await trio.lowlevel.checkpoint()
+        return set()
+
     async def of_task(self, task: str, name: str) -> Export | None:
         if "/" in name or name in (".", ".."):  # the task may have been refused for that very name
             return None

@@ -111,6 +111,11 @@ class EngineStore:
             found = await self._api.containers_with_volume(name)
         return [each["Names"][0].lstrip("/") for each in found if each["State"] not in _IDLE]
 
+    async def holders(self, name: str) -> set[str]:
+        with _as_volume_error():
+            found = await self._api.containers_with_volume(name)
+        return {_labels(each).get(spec.TASK, "") for each in found} - {""}
+
     async def of_task(self, task: str, name: str) -> Export | None:
         volume = spec.volume_name(task, name)
         with _as_volume_error():

@@ -6,7 +6,7 @@ that is listed and is not in the store has vanished, and is never created again 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,7 +18,7 @@ import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.model import LocalTask
-from agent.decide.volumes import guarded_writes, start_problem, surveyed
+from agent.decide.volumes import guarded_writes, of_images, start_problem, surveyed
 from agent.repeat import repeat
 from agent.volumes.archive import piped
 from agent.volumes.store import Export, Found, Store, StoreUnavailable, VolumeError, flush
@@ -69,6 +69,8 @@ class VolumeKeeper:
         self._seeding = self.folder / SEEDING
         self._reporting = trio.Lock()
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._promised: dict[str, str] = {}
+        """By volume of an image, the task that got it last. Its container may not exist yet."""
 
     async def run(self, registered: trio.Event) -> None:
         """Keep the inventory up to date, from when the instance is ``registered`` until cancelled."""
@@ -115,9 +117,9 @@ class VolumeKeeper:
             if (home := await _read(VolumeHome, keys.volume(self.cluster, name), transaction.record))
         }
         elsewhere = {name: each.store for name, each in found.items() if each.store}
-        after = replace(
-            surveyed(before, store, ids, self.instance, homes, elsewhere), partial=self._partial()
-        )
+        after = surveyed(before, store, ids, self.instance, homes, elsewhere)
+        labels = {name: each.labels for name, each in found.items() if name in after.volumes}
+        after = replace(after, partial=self._partial(), of_images=of_images(labels))
         if at is None or after != before:
             transaction.put(key, after.pack())
         return before, after
@@ -181,8 +183,11 @@ class VolumeKeeper:
         """Delete a volume, and the stopped tasks that hold on to it. Raises ``VolumeError``."""
         if await self.find(name) is not None:
             await self.require_idle(name)
+            holders = await self.store.holders(name)
             for local in list(self.tasks.values()):
-                mounts = any(volume.name == name for volume in shared_volumes(local.definition))
+                mounts = local.id in holders or any(
+                    it.name == name for it in shared_volumes(local.definition)
+                )
                 if mounts and not await self.release(local.id):
                     raise VolumeError(f"task {local.id} still holds it")
         await self.store.remove(name)
@@ -214,14 +219,14 @@ class VolumeKeeper:
 
     # -- for tasks --------------------------------------------------------------------
 
-    async def provide(self, local: LocalTask) -> str:
+    async def provide(self, local: LocalTask, only: Set[str] | None = None) -> str:
         """Have a task's pinned volumes here; return why it must not start, or "". Raises ``JournalError``."""
         # A scheduler can place a task before it learns of those that run on from before a restore.
         for name in sorted(guarded_writes(local.definition)):
             if ids := [each.id for each in self.strays(local.id) if name in guarded_writes(each.definition)]:
                 return f"CannotCreateVolumeError: volume {name}: it {in_use(ids)}"
         pinned = {volume.name: volume for volume in pinned_volumes(local.definition)}
-        for volume in shared_volumes(local.definition):
+        for volume in (it for it in shared_volumes(local.definition) if only is None or it.name in only):
             assert volume.docker_volume_configuration is not None
             while True:
                 try:
@@ -245,6 +250,34 @@ class VolumeKeeper:
                     await trio.sleep(RETRY_S)
                 except (VolumeError, OSError) as error:
                     return f"CannotCreateVolumeError: volume {volume.name}: {error}"
+        return ""
+
+    async def provide_for_image(self, local: LocalTask, names: Set[str]) -> str:
+        """The same for those of a task's volumes that are for an image's ``VOLUME``, and for it alone.
+
+        Until such a volume is reported, a scheduler may place a second task beside the first.
+        """
+        while True:
+            try:
+                if problem := await self.provide(local, names):
+                    return problem
+                for name in sorted(names):
+                    await self.require_idle(name)  # agents may share an engine
+                holders = {name: await self.store.holders(name) for name in names}
+                break
+            except JournalError as error:
+                self.log.warning("volumes.not_reported", reason=str(error))
+            except StoreUnavailable:
+                pass
+            except VolumeError as error:
+                return f"CannotCreateVolumeError: volume {', '.join(sorted(names))}: {error}"
+            await trio.sleep(RETRY_S)
+        self._promised = {name: task for name, task in self._promised.items() if task in self.tasks}
+        for name in sorted(names):
+            for task in sorted({*holders[name], self._promised.get(name, local.id)} - {local.id}):
+                if task in self.tasks and not self.has_stopped(task):
+                    return f"CannotCreateVolumeError: volume {name}: task {task[:SHOWN]} still mounts it"
+        self._promised |= dict.fromkeys(names, local.id)
         return ""
 
     async def _provide(self, volume: Pinned, configuration: DockerVolume, runtime: str) -> None:

@@ -71,6 +71,10 @@ class Store(Protocol):
         """Return the running containers that mount a volume, whoever started them, as far as it knows."""
         ...
 
+    async def holders(self, name: str) -> set[str]:
+        """Return the tasks whose containers refer to a volume, whether or not they run."""
+        ...
+
     async def of_task(self, task: str, name: str) -> Export | None:
         """Return what exports a task-scoped volume; None if there is none."""
         ...

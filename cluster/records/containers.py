@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -256,6 +257,12 @@ class ContainerDefinition(Record):
     log_configuration: LogConfiguration | None = None
     docker_labels: Mapping[str, str] = empty_map()
     resource_requirements: tuple[ResourceRequirement, ...] = ()
+
+    def mounted_paths(self) -> set[str]:
+        """Return where it has a volume or a tmpfs of its own."""
+        tmpfs = self.linux_parameters.tmpfs if self.linux_parameters else ()
+        paths = [each.container_path for each in self.mount_points] + [each.container_path for each in tmpfs]
+        return set(map(posixpath.normpath, paths))
 
     @property
     def argv(self) -> tuple[str, ...]:

@@ -6,7 +6,10 @@ has no field for it, and programs of earlier releases pass labels on unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import hashlib
+import posixpath
+import re
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from cluster.records.definitions import (
@@ -22,6 +25,8 @@ from cluster.records.definitions import (
 
 REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""
+IMAGE_VOLUME_OF = "io.synod.image-volume-of"
+"""Names the family for whose image's ``VOLUME`` an agent has created a pinned volume."""
 COMPOSE_PROJECT, COMPOSE_VOLUME = "com.docker.compose.project", "com.docker.compose.volume"
 COMPOSE_MEMORY_MIB = 256
 """What ``synod apply`` reserved, before there was the label, for a Compose service that names no memory."""
@@ -39,6 +44,8 @@ class Pinned:
     autoprovision: bool = True
     of_compose: bool = False
     replaces: str = ""
+    of_image: bool = False
+    """No definition names it: see ``cluster.image_volumes``."""
 
 
 def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple[Pinned, ...]:
@@ -65,11 +72,12 @@ def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple
             pinned = Pinned(
                 name=volume.name,
                 family=definition.family,
-                writes=volume.name in written,
+                writes=volume.name in written or IMAGE_VOLUME_OF in docker.labels,
                 exclusive=mode == EXCLUSIVE,
                 autoprovision=bool(docker.autoprovision),
                 of_compose=is_unlabelled_compose or COMPOSE_PROJECT in docker.labels,
                 replaces=docker.labels.get(REPLACES, ""),
+                of_image=IMAGE_VOLUME_OF in docker.labels,
             )
             found.append(pinned)
     return tuple(found)
@@ -115,6 +123,33 @@ def with_replaced_volumes(definition: TaskDefinition, names: Mapping[str, str]) 
         for container in definition.container_definitions
     )
     return replace(definition, volumes=volumes, container_definitions=containers)
+
+
+def with_image_volumes(definition: TaskDefinition, project: str, names: Iterable[str]) -> TaskDefinition:
+    """Return a definition that also has these volumes, for the ``VOLUME`` of its images."""
+    labels = {PINNED: EXCLUSIVE, IMAGE_VOLUME_OF: definition.family, COMPOSE_PROJECT: project}
+    configuration = DockerVolume(scope="shared", autoprovision=True, labels=labels)
+    added = tuple(Volume(name=name, docker_volume_configuration=configuration) for name in names)
+    return replace(definition, volumes=(*definition.volumes, *added)) if added else definition
+
+
+def anonymous_name(project: str, container: str, path: str) -> str:
+    """Return the name of the volume at a path of a Compose service, whether its file or its image asks for
+    it. That is how its data is found again: it must never change."""
+    return derived_name(project, path_name(f"{container}-{path}"), f"{container}:{posixpath.normpath(path)}")
+
+
+def derived_name(project: str, name: str, identity: str) -> str:
+    digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()
+    return f"{project_prefix(project)}{name[:100]}-{digest[:8]}"
+
+
+def project_prefix(project: str) -> str:
+    return f"{project[:100]}_"
+
+
+def path_name(path: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_-]+", "-", path).strip("-")[-200:] or "root"
 
 
 def _is_unlabelled_compose(definition: TaskDefinition, shared: list[Volume]) -> bool:

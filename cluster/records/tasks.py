@@ -115,6 +115,8 @@ class Task(Record):
     """By container, the digest to run in place of its image's tag: that of its service's deployment."""
     replaced_volumes: Mapping[str, str] = empty_map()
     """By task-scoped volume of its definition, the pinned volume that it mounts instead."""
+    image_volumes_of: str = ""
+    """The project whose pinned volumes it mounts at its images' ``VOLUME``; empty: it has its own."""
     team: str = ""
     """Who it is charged to; empty: the operator."""
     confined: bool = False

@@ -21,6 +21,7 @@ class VolumeHome(Record):
     removing: bool = False
     """Its data is being deleted. No task mounts it meanwhile."""
     family: str = ""
+    """Of an anonymous volume, whose it is."""
     replaces: str = ""
     """The task-scoped volume, of other revisions of ``family``, whose place it takes."""
     has_predecessor: bool = False
@@ -50,3 +51,5 @@ class VolumeInventory(Record):
     """The machine has more volumes than one record lists."""
     partial: tuple[str, ...] = ()
     """Volumes whose copying has begun here and was not verified. They are not among ``volumes``."""
+    of_images: Mapping[str, tuple[str, ...]] = empty_map()
+    """By family, the volumes that were created for the ``VOLUME`` of its images."""

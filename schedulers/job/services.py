@@ -12,6 +12,7 @@ from cluster.lifecycle import progress_of, wanted_count
 from cluster.records import RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
+from cluster.volumes import as_service_runs
 from schedulers.job.demand import Demand, Source
 
 PATIENCE_S = 3.0
@@ -45,7 +46,7 @@ class ServiceDraft(Source):
             submitted_at=service.created_at,
             waiting_since=lacking_since,
             need=need_of(
-                definition.record,
+                as_service_runs(state, view.cluster, service, definition.record),
                 group=service.group,
                 constraints=constraints,
                 team=team,

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from cluster.image_volumes import keeping_project
 from cluster.lifecycle import WAITS, awaited
 from cluster.offers import Placing, release_hold
 from cluster.records import (
@@ -496,7 +497,10 @@ def _new(
     registered = making.state.definition(deployment.task_definition)
     assert registered is not None
     replaced = replaced_volumes(making.state, making.cluster, service, registered.record)
-    task = replace(task, image_digests=deployment.image_digests, replaced_volumes=replaced)
+    project = keeping_project(making.state, making.cluster, service, definition)
+    task = replace(
+        task, image_digests=deployment.image_digests, replaced_volumes=replaced, image_volumes_of=project
+    )
     return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
 
 

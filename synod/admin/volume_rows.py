@@ -34,7 +34,10 @@ class VolumeRow:
 def wanted_volumes(state: ClusterState, cluster: str) -> dict[str, Pinned]:
     """Return the volumes that have a record, or that a service or a task wants pinned."""
     homes = (at.record for at in state.volumes(cluster))
-    found = {home.name: Pinned(name=home.name, family=home.family, replaces=home.replaces) for home in homes}
+    found = {
+        it.name: Pinned(name=it.name, family=it.family, replaces=it.replaces, of_image=not it.replaces)
+        for it in homes
+    }
     live = (view for view in state.tasks(cluster) if not view.stopped)
     found.update((each.name, each) for view in live for each in volumes_of_task(state, view))
     for service in state.services(cluster):

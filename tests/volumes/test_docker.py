@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +22,7 @@ from journal.client import connect
 from journal.offers import prefix_range
 from journal.security.access import find_access
 from synod.local import LocalCluster
-from tests.dockerd import IMAGE, Dockerd, dockerd
+from tests.dockerd import IMAGE, Dockerd, dockerd, image_tar
 from tests.support.waiting import until
 from tests.synod.cli.conftest import Synod
 from tests.volumes.world import Site, content, fill, local_cluster, rows
@@ -128,6 +129,45 @@ def test_data_stays_with_its_service_through_releases_a_drain_and_a_move(site: M
     for name in names:
         site.must("volume", "rm", name)
         assert not site.data(other, name).exists() and name not in site.volumes("--all")
+
+
+def test_the_volume_of_an_image_survives_updates_a_move_and_being_listed(site: Machines) -> None:
+    image = "with-volumes:1"
+    for engine in site.engines:
+        command_line = [
+            "docker",
+            "-H",
+            f"unix://{engine.socket}",
+            "import",
+            "-c",
+            "VOLUME /d/ /tmp",
+            "-",
+            image,
+        ]
+        subprocess.run(command_line, input=image_tar(), check=True, capture_output=True)
+
+    def release(row: str, **keys: Any) -> None:
+        db = {"image": image, "command": command(row, "/d"), "network_mode": "none", "tmpfs": "/tmp", **keys}
+        site.apply({"name": "inn", "services": {"db": db}})
+
+    release("1")
+    until(lambda: any(name.startswith("inn_") for name in site.volumes()))
+    [name] = (name for name in site.volumes() if name.startswith("inn_"))
+    home = site.until_state(name, "ok")["instance"]
+    until(lambda: rows(site.data(home, name)) == ["1"])
+    release("2", deploy={"update_config": {"order": "start-first"}})
+    until(lambda: rows(site.data(home, name)) == ["1", "2"])
+    assert "in use by service inn-db" in site.synod("volume", "rm", name).err
+
+    site.must("volume", "move", name, "--to", site.other(home))
+    data = site.data(site.other(home), name)
+    until(lambda: rows(data) == ["1", "2", "2"])
+    assert not site.data(home, name).exists()
+    release("3", volumes=["/d"])
+    until(lambda: rows(data) == ["1", "2", "2", "3"])
+    site.stop_service("inn-db")
+    site.must("volume", "rm", name)
+    assert not data.exists() and name not in site.volumes("--all")
 
 
 def test_diverged_copies_wait_for_a_choice_and_a_vanished_one_is_not_replaced(site: Machines) -> None:

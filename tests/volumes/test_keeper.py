@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.decide.model import LocalTask
+from agent.decide.volumes import with_image_mounts
 from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.keeper import VolumeKeeper
@@ -79,6 +80,20 @@ async def test_a_task_that_is_removed_before_its_successor_starts_hands_its_data
     async with machine(tmp_path) as it:
         await it.remove("old")
         assert await it.keeper.provide(NEW) == "" and rows(it.data) == ["old"]
+
+
+async def test_an_images_volume_is_for_one_task_until_that_has_stopped(tmp_path: Path) -> None:
+    async with machine(tmp_path) as it:
+        plain = replace(
+            definition(), volumes=(), container_definitions=(replace(NEW.containers[0], mount_points=()),)
+        )
+        first, second = (with_image_mounts(local(name, plain), "db", {"v": "/d"}) for name in ("1st", "2nd"))
+        it.tasks |= {first.id: first, second.id: second}
+        for _ in range(2):
+            assert await it.keeper.provide_for_image(first, {"v"}) == ""
+        assert "task 1st still mounts it" in await it.keeper.provide_for_image(second, {"v"})
+        it.stopped.add(first.id)
+        assert await it.keeper.provide_for_image(second, {"v"}) == ""
 
 
 async def test_a_volume_whose_predecessor_is_gone_starts_empty_only_on_request(tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ The names and labels of volumes are how their data is found again: they must nev
 
 from __future__ import annotations
 
-import hashlib
 import posixpath
 import re
 from dataclasses import dataclass, replace
@@ -17,7 +16,14 @@ from api.compose.translate.section import Section, mib
 from api.files.shape import said
 from cluster.records.container_options import File
 from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
-from cluster.records.pins import COMPOSE_PROJECT, COMPOSE_VOLUME, REPLACES
+from cluster.records.pins import (
+    COMPOSE_PROJECT,
+    COMPOSE_VOLUME,
+    REPLACES,
+    anonymous_name,
+    derived_name,
+    path_name,
+)
 
 TMPFS_MIB = 64
 """Of a tmpfs without a size: a definition needs one."""
@@ -75,8 +81,9 @@ class Volumes:
             options = {mount.target: mount.options for mount in mounts if mount.options}
             draft.set_option(draft.given, "volumes", mount_options=options)
             path = _DATABASES.get(re.split("[:@]", draft.container["image"].rpartition("/")[2])[0])
-            if path and not draft.is_process and not any(_overlap(path, it.target) for it in mounts):
-                draft.given.note("", f"the image's data in {path} is lost with each task: mount a volume")
+            is_kept = draft.is_process or host_of(draft, self._drafts).is_single
+            if path and not is_kept and not any(_overlap(path, it.target) for it in mounts):
+                draft.given.note("", f"each replica has its own {path}, and loses it when it is replaced")
         self._pin_host_paths()
         self._keep_together()
 
@@ -145,20 +152,19 @@ class Volumes:
 
     def _anonymous(self, draft: Draft, target: str, given: Section) -> dict[str, Any]:
         """Return a volume without a name. As in Compose, a service's next container gets its data."""
-        own = _volume_name(f"{draft.name}-{target}")
+        own = path_name(f"{draft.name}-{target}")
         if not draft.is_single:
             given.note("", f"each replica has its own {target}, and loses it when it is replaced")
             return {"name": own, "host": {}}
         pinned = YES if draft.name in self._lenders else EXCLUSIVE
         return self._pinned(
-            own, f"{draft.name}:{posixpath.normpath(target)}", {PINNED: pinned, REPLACES: own}
+            anonymous_name(self._project, draft.name, target), {PINNED: pinned, REPLACES: own}
         )
 
-    def _pinned(self, name: str, identity: str, labels: dict[str, str]) -> dict[str, Any]:
-        digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()
+    def _pinned(self, name: str, labels: dict[str, str]) -> dict[str, Any]:
         labels = {**labels, COMPOSE_PROJECT: self._project}
         return {
-            "name": f"{self._project[:100]}_{name[:100]}-{digest[:8]}",
+            "name": name,
             "dockerVolumeConfiguration": {"scope": "shared", "autoprovision": True, "labels": labels},
         }
 
@@ -183,7 +189,7 @@ class Volumes:
                 sharers[outer] |= users[path]
                 sharers[path] |= users[outer]
             around.append(path)
-        anchor = self._pinned("host-paths", "", {PINNED: YES})
+        anchor = self._pinned(derived_name(self._project, "host-paths", ""), {PINNED: YES})
         for path in sorted(it for it in written if len(sharers[it]) > 1):
             for draft in (self._drafts[name] for name in sorted(sharers[path])):
                 if anchor["name"] not in draft.volumes:
@@ -264,7 +270,7 @@ def _bind(path: str, given: Section) -> dict[str, Any]:
         raise given.refuse("", f"expected an absolute path, got {said(path)}")
     path = posixpath.normpath(path)
     given.note("", f"{path} must exist on each machine that may run it")
-    return {"name": _volume_name(path), "host": {"sourcePath": path}}
+    return {"name": path_name(path), "host": {"sourcePath": path}}
 
 
 def _point(draft: Draft, mount: _Mount) -> dict[str, Any]:
@@ -315,7 +321,3 @@ def _as_folder(path: str) -> str:
 def _overlap(one: str, other: str) -> bool:
     one, other = _as_folder(one), _as_folder(other)
     return one.startswith(other) or other.startswith(one)
-
-
-def _volume_name(path: str) -> str:
-    return re.sub(r"[^A-Za-z0-9_-]+", "-", path).strip("-")[-200:] or "root"

@@ -1,0 +1,97 @@
+"""A project's service stays with the volumes that an agent has created for its image: on virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from cluster import offers
+from cluster.image_volumes import keeping_project
+from cluster.records import ContainerDefinition, MountPoint, TaskDefinition, VolumeCopy, VolumeInventory
+from cluster.records.pins import anonymous_name
+from cluster.runtimes import as_containers
+from cluster.volumes import volumes_of_service
+from tests.schedulers.service_world import CLUSTER
+from tests.support.volumes import DATA, definition
+from tests.volumes.test_placement import World
+
+NAME = anonymous_name("shop", "db", "/data")
+DB = ContainerDefinition(name="db", image="db", memory=100)
+PLAIN = as_containers(TaskDefinition(family="shop-db", revision=1, container_definitions=(DB,)))
+
+
+def with_data(seed: int = 0, name: str = NAME, project: str = "shop") -> tuple[World, str]:
+    """Return a world whose one task has made its agent create a volume, and where that is."""
+    world = World(seed, copies=2)
+    world.serve(PLAIN, project=project)
+    world.settle()
+    [home] = world.used()
+    inventory = VolumeInventory(volumes={name: VolumeCopy(id="1")}, of_images={"shop-db": (name,)})
+    world.must(
+        offers.put_inventory(CLUSTER, home, inventory, world.truth.inventories(CLUSTER)[home].revision)
+    )
+    return world, home
+
+
+def kept(world: World) -> set[str]:
+    view = world.truth.service(CLUSTER, "web")
+    assert view is not None
+    return {each.name for each in volumes_of_service(world.truth, view)}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_releases_stay_with_the_data_and_never_overlap(seed: int) -> None:
+    world, home = with_data(seed)
+
+    def one_writer(*_) -> None:
+        assert len(world.tasks()) <= 1
+
+    world.checks = [one_writer]
+    for _ in range(4):
+        release = world.update(definition=world.register(PLAIN))
+        world.run_until(lambda: world.running(deployment=release), 120)  # noqa: B023
+        world.has(home)  # from now on the volume's record is enough
+    assert world.used() == {home}
+    assert {view.task.image_volumes_of for view in world.truth.tasks(CLUSTER)} == {"shop"}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_further_replicas_have_their_own_and_are_the_first_to_go(seed: int) -> None:
+    world, _ = with_data(seed)
+    [first] = world.tasks()
+    world.update(desired=4)
+    world.run_until(lambda: len(world.running()) == 4, 120)
+    assert [view.id for view in world.tasks() if view.task.image_volumes_of] == [first.id]
+    world.update(desired=1)
+    world.run_until(lambda: len(world.tasks()) == 1, 120)
+    assert [view.id for view in world.tasks()] == [first.id]
+
+
+def test_only_a_projects_own_volumes_count() -> None:
+    assert kept(with_data()[0]) == {NAME}
+    assert not kept(with_data(name="bank_data")[0])
+    world, _ = with_data(project="")
+    assert not kept(world) and not world.tasks()[0].task.image_volumes_of
+
+
+def test_a_volume_is_let_go_when_another_is_mounted_at_its_path() -> None:
+    world, _ = with_data()
+    world.checks = []  # a volume overrides the service's minimum
+    mounting = replace(DB, mount_points=(MountPoint(source_volume=DATA, container_path="/data/"),))
+    named = as_containers(replace(definition(), container_definitions=(mounting,)))
+    release = world.update(definition=world.register(named))
+    world.run_until(lambda: world.running(deployment=release) and world.steady(), 120)
+    assert kept(world) == {DATA}
+
+
+@pytest.mark.parametrize(("other", "expected"), [("bank", "shop"), ("shop_db", "")])
+def test_a_tenant_gets_no_name_that_could_be_another_teams(
+    other: str, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, _ = with_data()
+    view = world.truth.service(CLUSTER, "web")
+    assert view is not None
+    monkeypatch.setattr(type(world.truth), "shares", lambda *_: {"shop": None, other: None})
+    service = replace(view.service, team="shop", confined=True)
+    assert keeping_project(world.truth, CLUSTER, service, PLAIN) == expected
