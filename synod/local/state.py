@@ -12,6 +12,7 @@ import fcntl
 import json
 import random
 import socket
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -29,8 +30,13 @@ AGENT_CPU, AGENT_MEMORY = 4096, 8192
 HOST = "127.0.0.1"
 
 # Below the range from which the kernel takes ports for outgoing connections (32768 and up on
-# Linux): there a port could be taken by a client while its node is down.
-_FREE_PORTS = range(15_000, 32_000)
+# Linux): there a port could be taken by a client while its node is down. And below 31000, from
+# where on Mesos frameworks are offered ports.
+_FREE_PORTS = range(15_000, 30_000)
+_SPAN = 700
+"""A local cluster's processes serve their metrics at most so far above its first node's port."""
+_given: deque[int] = deque(maxlen=6)
+"""The first ports of the latest answers of ``free_ports``: their processes may not listen yet."""
 
 
 class LocalClusterError(Exception):
@@ -271,12 +277,16 @@ def require_port(port: int, program: str, option: str) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above."""
+    """Return ``count`` neighbouring ports on which nobody listens now, nor on nodes' other ports above.
+
+    They are far from those of the latest calls."""
     rng = random.SystemRandom()
     for _ in range(200):
         first = rng.choice(_FREE_PORTS[:-count])
         ports = list(range(first, first + count))
         above = (0, HTTP_PORT_ABOVE, DIRECT_PORT_ABOVE)
-        if all(port_is_free(port + more) for port in ports for more in above):
+        is_apart = all(abs(first - other) > _SPAN for other in _given)
+        if is_apart and all(port_is_free(port + more) for port in ports for more in above):
+            _given.append(first)
             return ports
     raise LocalClusterError("no free ports found on this machine; choose some with --base-port")

@@ -31,10 +31,13 @@ def docked(
     folder = tmp_path_factory.mktemp("docked")
     ecs.create_cluster(clusterName=CLUSTER)
     agents = [start_agent(served, docker, folder / zone, zone) for zone in ZONES]
+
+    def connected() -> list[str]:
+        listed = ecs.list_container_instances(cluster=CLUSTER, filter="agentConnected == true")
+        return listed["containerInstanceArns"]
+
     try:
-        until(
-            lambda: len(ecs.list_container_instances(cluster=CLUSTER)["containerInstanceArns"]) == len(ZONES)
-        )
+        until(lambda: len(connected()) == len(ZONES))
         yield CLUSTER
     finally:
         for agent in agents:
@@ -73,7 +76,7 @@ def test_a_service_of_containers_is_rolled_without_a_gap(ecs: Ecs, other: Ecs, d
     revision("first")
     ecs.create_service(cluster=docked, serviceName="pages", taskDefinition="pages", desiredCount=2)
     other.get_waiter("services_stable").wait(cluster=docked, services=["pages"], WaiterConfig=SOON)
-    until(lambda: answers() == ["first", "first"])
+    until(lambda: answers() == ["first", "first"], ignoring=(OSError,))  # RUNNING comes before listening
     tasks = ecs.describe_tasks(
         cluster=docked, tasks=ecs.list_tasks(cluster=docked, serviceName="pages")["taskArns"]
     )["tasks"]
@@ -94,7 +97,7 @@ def test_a_service_of_containers_is_rolled_without_a_gap(ecs: Ecs, other: Ecs, d
     revision("second")
     ecs.update_service(cluster=docked, service="pages", taskDefinition="pages")
     ecs.get_waiter("services_stable").wait(cluster=docked, services=["pages"], WaiterConfig=SOON)
-    until(lambda: answers() == ["second", "second"])
+    until(lambda: answers() == ["second", "second"], ignoring=(OSError,))
     stopped = ecs.describe_tasks(cluster=docked, tasks=[task["taskArn"] for task in tasks])["tasks"]
     assert {task["stopCode"] for task in stopped} == {"ServiceSchedulerInitiated"}
 

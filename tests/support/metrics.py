@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -35,9 +34,3 @@ def value(node: dict[str, Metric], name: str, **labels: str) -> float:
     family = node[name.removesuffix("_total").removesuffix("_count")]
     (found,) = [s.value for s in family.samples if s.name == name and s.labels.items() >= labels.items()]
     return found
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port: int = probe.getsockname()[1]
-        return port

@@ -14,8 +14,8 @@ PAGE = Path(__file__).parents[2] / "docs" / "from-image-to-url.md"
 
 
 def test_from_an_image_to_a_url(docker, tmp_path):
-    page = PAGE.read_text().replace("busybox:1.37", IMAGE).replace("8080", "17080").replace("8443", "17443")
-    page = page.replace("synod up ", "synod up --base-port 17400 --timeout 120 ").replace("\\\n", "")
+    page = PAGE.read_text().replace("busybox:1.37", IMAGE).replace("8080", "10880").replace("8443", "10843")
+    page = page.replace("synod up ", "synod up --base-port 10000 --timeout 120 ").replace("\\\n", "")
     steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
     answers = [shown for command, shown in steps if command.startswith("curl")]
     assert answers == ["hello\n", "hello\n", "goodbye\n", "hello\n"]

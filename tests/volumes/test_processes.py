@@ -26,7 +26,7 @@ from schedulers.sdk import open_scheduler
 from synod.admin.volumes import Volumes
 from synod.local import LocalCluster
 from tests.support.waiting import until
-from tests.synod.cli.conftest import Synod
+from tests.synod.cli.conftest import Synod, schedule_soon
 from tests.volumes.world import Site, content, fill, local_cluster, rows
 
 
@@ -221,12 +221,7 @@ def test_run_task_start_task_and_programs_obey(site: Machines) -> None:
 
 def test_a_schedule_runs_its_tasks_at_the_home_of_their_volume(site: Machines) -> None:
     home = site.serve("timed")
-
-    def is_added() -> bool:  # a time that has passed meanwhile is refused
-        soon = time.strftime("at(%Y-%m-%dT%H:%M:%S)", time.gmtime(time.time() + 3))
-        return site.synod("cron", "add", soon, "--definition", "timed", "--count", "4").code == 0
-
-    until(is_added)
+    schedule_soon(site.synod, "--definition", "timed", "--count", "4")
     until(lambda: len(rows(site.data(home, "timed"))) == 5)
     tasks = site.ecs.describe_tasks(tasks=site.ecs.list_tasks(startedBy="schedule/timed")["taskArns"])[
         "tasks"

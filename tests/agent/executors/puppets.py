@@ -207,7 +207,7 @@ async def place_puppet(
     **definition_fields: Any,
 ) -> Puppet:
     number = next(_numbers)
-    port = 20_000 + number
+    port = 12_000 + number  # below those of `free_ports`
     container = ContainerDefinition(
         name="main",
         image=IMAGE,

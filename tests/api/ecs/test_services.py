@@ -298,9 +298,9 @@ def test_a_wait_for_what_cannot_come_fails_at_once(ecs: Ecs) -> None:
         ecs.get_waiter("services_stable").wait(services=["never"], WaiterConfig=SOON)
     define(ecs, "fails", container={"command": ["false"]})
     task = ecs.run_task(taskDefinition="fails")["tasks"][0]["taskArn"]
+    ecs.get_waiter("tasks_stopped").wait(tasks=[task], WaiterConfig=SOON)  # before, it may be seen running
     with pytest.raises(WaiterError, match="STOPPED"):
         ecs.get_waiter("tasks_running").wait(tasks=[task], WaiterConfig=SOON)
-    ecs.get_waiter("tasks_stopped").wait(tasks=[task], WaiterConfig=SOON)
     found = ecs.describe_tasks(tasks=[task])["tasks"][0]
     assert found["containers"][0]["exitCode"] == 1
     assert found["desiredStatus"] == "STOPPED", "as ECS says of a task that has stopped by itself"

@@ -21,6 +21,7 @@ from journal.paxos.membership import Member, Membership
 from journal.program.node import EXIT_REFUSED, EXIT_STOPPED, NodeOptions
 from journal.rpc.client.connection import GrpcConnection, GrpcConnector
 from journal.types import NodeId
+from synod.local.state import free_ports
 from tests.journal.rpc.harness import batch
 
 PROGRAM = """
@@ -36,14 +37,8 @@ sys.exit(run(NodeOptions(**options)))
 DEADLINE_S = 30
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port: int = probe.getsockname()[1]
-        return port
-
-
 def options(folder: Path, **changed: Any) -> dict[str, Any]:
-    endpoint = f"127.0.0.1:{free_port()}"
+    endpoint = f"127.0.0.1:{free_ports(1)[0]}"
     return {
         "node": 1,
         "dir": str(folder / "node-1"),
@@ -157,7 +152,7 @@ def test_folders_of_others_and_of_a_live_node(tmp_path: Path) -> None:
     told = options(tmp_path)
     with node_process(told) as process:
         talk_to(told["listen"], lambda connection: connection.status())
-        assert "lock" in refused({**told, "listen": f"127.0.0.1:{free_port()}"})
+        assert "lock" in refused({**told, "listen": f"127.0.0.1:{free_ports(1)[0]}"})
         process.terminate()
         assert end_of(process)[0] == EXIT_STOPPED
     assert "belongs to cluster 'c', not to 'other'" in refused({**told, "cluster": "other"})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 
 from synod.cli.app import run
 from synod.local import LocalCluster
+from tests.support.waiting import until
 
 READY_S = 30.0
 FAST = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
@@ -70,6 +72,18 @@ def here(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalCluster
     """The shared cluster, found by every command without being named."""
     monkeypatch.setenv("SYNOD_DIR", str(cluster.folder))
     return cluster
+
+
+def schedule_soon(synod: Synod, *arguments: str) -> tuple[str, Done]:
+    """Add a schedule that is due once, in a few seconds. Return that time, and what the command said."""
+
+    def added() -> tuple[str, Done] | None:
+        due = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() + 3))
+        done = synod("cron", "add", f"at({due})", *arguments)
+        assert done.code == 0 or "never due" in done.err, done  # the time may have passed meanwhile
+        return None if done.code else (due, done)
+
+    return until(added)
 
 
 def synod_process(*arguments: str, **options: Any) -> subprocess.Popen[str]:

@@ -15,7 +15,8 @@ from cluster.ops import ensure_definition
 from cluster.records import ContainerDefinition, Deployment, Service, deployment_id
 from journal.client import connect
 from synod.local import LocalCluster
-from tests.support.restored_nodes import free_ports, started
+from synod.local.state import free_ports
+from tests.support.restored_nodes import started
 from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_process
 

@@ -41,7 +41,7 @@ def site(docker, tmp_path_factory):
         patch.setenv("SYNOD_DIR", str(home / "cluster"))
         up = "up --nodes 1 --agents 1 --runtime docker --balancer --tls require --healthy-after 3600 --detach"
         try:
-            where = ["--base-port", "17600", "--timeout", "120", "--docker-socket", str(docker.socket)]
+            where = ["--base-port", "13000", "--timeout", "120", "--docker-socket", str(docker.socket)]
             assert run([*up.split(), *where]) == 0
             assert run(["quota", "set", "data"]) == 0
             assert run(["user", "create", "dora", "--team", "data"]) == 0

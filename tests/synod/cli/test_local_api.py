@@ -17,7 +17,7 @@ from tests.synod.cli.conftest import Synod
 def test_the_api_comes_and_goes_with_the_cluster(tmp_path: Path, synod: Synod) -> None:
     folder, [port] = tmp_path / "cluster", free_ports(1)
     [base] = free_ports(1)
-    size = ("--nodes", "1", "--agents", "0", "--base-port", str(base))
+    size = ("--nodes", "1", "--agents", "0", "--base-port", str(base - 1))
     try:
         done = synod("up", "--detach", "--dir", str(folder), *size, "--api-port", str(port))
         assert done.code == 0, done.err
@@ -56,7 +56,7 @@ def test_a_port_that_is_taken_is_said_so(tmp_path: Path, synod: Synod) -> None:
             taken.bind(("127.0.0.1", 0))
             taken.listen()
             port = taken.getsockname()[1]
-            size = ("--nodes", "1", "--agents", "0", "--base-port", str(base))
+            size = ("--nodes", "1", "--agents", "0", "--base-port", str(base - 1))
             done = synod("up", "--detach", "--dir", str(folder), *size, "--api-port", str(port))
         assert done.code == 1
         assert f"the API cannot listen on 127.0.0.1:{port}: another process has that port" in done.err

@@ -20,7 +20,8 @@ from prometheus_client import Metric
 
 from journal.status import ALARMS
 from synod.local import LocalCluster
-from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, free_port, full_name, value
+from synod.local.state import free_ports
+from tests.support.metrics import DEADLINE_S, ROOT, families, fetch, full_name, value
 from tests.synod.cli.conftest import Synod
 
 
@@ -93,7 +94,7 @@ def test_what_three_nodes_tell(served: list[dict[str, Metric]]) -> None:
 @contextmanager
 def lonely_node(folder: Path, *options: str) -> Iterator[tuple[str, str]]:
     """Run one node of three as ``synod node``; yield its addresses for gRPC and HTTP."""
-    listen, http = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    listen, http = (f"127.0.0.1:{free_ports(1)[0]}" for _ in range(2))
     command = [sys.executable, "-m", "synod", "node", "--node", "1", "--dir", str(folder), "--listen", listen]
     command += ["--http-listen", http, "--cluster", "c", "--create"]
     command += ["--members", f"1={listen},2=127.0.0.1:1,3=127.0.0.1:2", *options]
@@ -135,7 +136,7 @@ def test_a_node_without_leader_and_with_a_full_disk_says_so(synod: Synod, tmp_pa
 
 def test_an_http_port_in_use_is_one_line_and_an_exit_code(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        http, listen = f"127.0.0.1:{taken.getsockname()[1]}", f"127.0.0.1:{free_port()}"
+        http, listen = f"127.0.0.1:{taken.getsockname()[1]}", f"127.0.0.1:{free_ports(1)[0]}"
         command = [sys.executable, "-m", "synod", "node", "--node", "1", "--dir", str(tmp_path / "n")]
         command += ["--listen", listen, "--http-listen", http, "--cluster", "c", "--members", f"1={listen}"]
         done = subprocess.run(

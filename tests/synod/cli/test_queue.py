@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -14,7 +13,7 @@ from cluster.records.shares import Hold
 from synod.cli.queue import _hold_cells
 from synod.local import LocalCluster
 from tests.support.waiting import until
-from tests.synod.cli.conftest import FAST, READY_S, Synod, synod_process
+from tests.synod.cli.conftest import FAST, READY_S, Synod, schedule_soon, synod_process
 
 SLEEP = ("--", "sleep", "300")
 
@@ -79,15 +78,11 @@ def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:
 
 
 def test_what_is_due_runs_and_says_how_it_ended(synod):
-    due = datetime.now(UTC) + timedelta(seconds=4)
-    at = f"at({due:%Y-%m-%dT%H:%M:%S})"
-    added = synod("cron", "add", at, "--name", "once", "--cpu", "10", "--", "sh", "-c", "exit 3")
-    assert added.code == 0 and "schedule once" in added.out, added
+    _, added = schedule_soon(synod, "--name", "once", "--cpu", "10", "--", "sh", "-c", "exit 3")
+    assert "schedule once" in added.out, added
     nightly = ("cron", "add", "30 2 * * *", "--timezone", "Europe/Berlin", "--name", "nightly", "--json")
     assert synod(*nightly, "--definition", "run-sh").json["next"]
-    deadline = time.monotonic() + READY_S
-    while "exit code 3" not in (listed := synod("cron", "list", "--json")).out:
-        assert time.monotonic() < deadline, listed
+    until(lambda: "exit code 3" in synod("cron", "list", "--json").out)
     [task] = [each for each in synod("ps", "--all", "--json").json["tasks"] if each["exit_code"] == 3]
     assert task["started_by"] == "schedule/once"
     assert synod("cron", "rm", "once").code == synod("cron", "pause", "nightly").code == 0
@@ -131,7 +126,6 @@ def test_held_room_is_shown():
 def test_a_job_file_is_scheduled_or_stored_as_it_is_now(synod, tmp_path):
     file = tmp_path / "etl.yaml"
     file.write_text(f"tasks:\n  a: {{command: 'echo $SYNOD_SCHEDULED_TIME >>{tmp_path}/ran'}}\n")
-    due = f"{datetime.now(UTC) + timedelta(seconds=3):%Y-%m-%dT%H:%M:%S}"
     times = ("cron", "add", "@yearly", "--job", str(file))
     for more, named in (
         (("--count", "2"), "--count cannot"),
@@ -140,9 +134,7 @@ def test_a_job_file_is_scheduled_or_stored_as_it_is_now(synod, tmp_path):
     ):
         refused = synod(*times, *more)
         assert refused.code == 64 and named in refused.err
-    while (added := synod("cron", "add", f"at({due})", "--job", str(file))).code:
-        assert "never due" in added.err  # the machine is slow
-        due = f"{datetime.now(UTC) + timedelta(seconds=10):%Y-%m-%dT%H:%M:%S}"
+    due, _ = schedule_soon(synod, "--job", str(file))
     arn = synod("job", "template", "add", str(file), "--json").json["arn"]
     file.unlink()
     until(lambda: synod("cron", "runs", "etl").code, "it has succeeded, and is deleted")

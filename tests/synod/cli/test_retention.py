@@ -94,7 +94,7 @@ def test_what_frees_things_works_on_a_full_disk(tmp_path):
                 "--agents",
                 "1",
                 "--base-port",
-                "17400",
+                "11000",
                 "--api-port",
                 str(port),
             )
@@ -120,7 +120,7 @@ def test_what_frees_things_works_on_a_full_disk(tmp_path):
                 return ecs.describe_clusters()["clusters"][0]["runningTasksCount"]
 
             until(lambda: running() == 2)
-            with connect("127.0.0.1:17401") as journal:
+            with connect("127.0.0.1:11001") as journal:
                 churn(journal, 60)
                 until(lambda: is_filled(journal, disk, 50))
                 with pytest.raises(ClientError, match="disk of node 1 is full"):

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from synod.local import LocalCluster
-from tests.support.restored_nodes import free_ports, started
+from synod.local.state import free_ports
+from tests.support.restored_nodes import started
 from tests.synod.cli.conftest import FAST, READY_S, Synod
 
 

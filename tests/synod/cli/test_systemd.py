@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from synod.cli.app import app
-from tests.support.metrics import free_port
+from synod.local.state import free_ports
 from tests.synod.cli.conftest import READY_S, Synod
 
 NODE = ("--node", "1", "--listen", "10.0.0.1:7401", "--cluster", "prod", "--dir", "/var/lib/synod")
@@ -35,7 +35,7 @@ def start(unit: str, first: str = "") -> subprocess.Popen[bytes]:
 
 
 def test_a_node_makes_its_folder_at_its_first_start_alone(synod: Synod, tmp_path: Path) -> None:
-    listen, folder = f"127.0.0.1:{free_port()}", tmp_path / "node"
+    listen, folder = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "node"
     options = ["--node", "1", "--dir", str(folder), "--listen", listen, "--cluster", "c"]
     printed = synod("systemd", "node", *options, "--members", f"1={listen}", "--create")
     assert printed.code == 0, printed

@@ -15,6 +15,7 @@ import pytest
 
 from synod.local import LocalCluster
 from synod.local.processes import ProcessRef
+from tests.support.waiting import until
 from tests.synod.cli.conftest import FAST, READY_S, Done, Synod, synod_process
 
 SLEEP = ("--", "sh", "-c", "echo hello from $SYNOD_TASK; exec sleep 300")
@@ -65,7 +66,7 @@ def wait_for_output(synod: Synod, task: str) -> str:
 def test_run_ps_logs_stop(synod: Synod) -> None:
     [task] = placed(synod("run", "--cpu", "256", "--memory", "32", *SLEEP))
     assert wait_for_output(synod, task) == f"hello from {task}\n"
-    [row] = tasks(synod)
+    [row] = until(lambda: [row for row in tasks(synod) if row["last_status"] != "PENDING"])
     assert (row["task"], row["last_status"], row["cpu"], row["memory"]) == (task, "RUNNING", 256, 32)
     table = synod("ps").out
     assert task[:12] in table and "RUNNING" in table and "run-sh:" in table
@@ -181,8 +182,7 @@ def test_a_pending_task_says_what_it_waits_for(synod: Synod) -> None:
         taken.listen()
         port = taken.getsockname()[1]
         placed(synod("run", "--port", str(port), *SLEEP))
-        while not (reason := tasks(synod)[0].get("reason")):  # pytest's timeout is the deadline
-            pass
+        reason = until(lambda: tasks(synod)[0].get("reason"))
     assert reason == f"waits for port {port}/tcp: another program holds it"
 
 
