@@ -15,7 +15,8 @@ from agent.client.sessions import upgraded
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import FROM_AGENT, Frame, Kind
 from agent.volumes.archive import Checksum, piped
-from agent.volumes.serve import PATH, Channel, Operation, VolumeRequest
+from agent.volumes.channel import Channel
+from agent.volumes.serve import PATH, Operation, VolumeRequest
 from agent.volumes.store import Receive, Send, VolumeError
 from cluster.ops import ClusterError
 from cluster.state import InstanceView

@@ -13,7 +13,7 @@ from agent.directories.serve import PATH
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import Frame, Kind
 from agent.volumes.archive import PIECE_BYTES
-from agent.volumes.serve import Channel
+from agent.volumes.channel import Channel
 from agent.volumes.store import VolumeError
 from journal.security.access import Access
 

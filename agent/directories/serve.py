@@ -9,23 +9,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
-from http import HTTPStatus
-
-import trio
 
 from agent.directories.model import Archive, ArchiveRequest, is_needed
 from agent.directories.store import Store
-from agent.net.keepalive import notice_loss
-from agent.sessions.frames import PROTOCOL, TO_AGENT, Kind, numbered
-from agent.volumes.serve import Channel
+from agent.sessions.frames import Kind, numbered
+from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
 from cluster import keys
-from cluster.codec import RecordInvalid
 from cluster.records.jobs import Attempt, Job
 from journal.client import Journal
-from journal.errors import JournalError
-from journal.http import Reply, Request, text
+from journal.http import Reply, Request
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
@@ -46,23 +39,13 @@ class ArchiveServer:
     secure: bool
 
     async def respond(self, request: Request) -> Reply:
-        await trio.lowlevel.checkpoint()
-        if request.method != "POST" or request.headers.get("upgrade") != PROTOCOL:
-            return text(f"expected POST with Upgrade: {PROTOCOL}", HTTPStatus.BAD_REQUEST)
-        try:
-            asked = ArchiveRequest.unpack(request.body)
-            why = await self._why_not(request.caller, asked) if self.secure else ""
-        except RecordInvalid as error:
-            return text(str(error), HTTPStatus.BAD_REQUEST)
-        except JournalError as error:
-            return text(f"the journal is unavailable: {error}", HTTPStatus.SERVICE_UNAVAILABLE)
-        if why:
-            self.audit.write("refused", request.caller, what=f"{request.method} {PATH}", why=why)
-            return text(why, HTTPStatus.FORBIDDEN)
+        return await upgrade(request, ArchiveRequest, self._admit, self._serve, self.audit)
+
+    async def _admit(self, asked: ArchiveRequest, caller: Caller) -> None:
+        if self.secure and (why := await self._why_not(caller, asked)):
+            raise Forbidden(why)
         if asked.cluster != self.cluster:
-            return text(f"this agent is of cluster {self.cluster}", HTTPStatus.NOT_FOUND)
-        use = partial(self._serve, asked)
-        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
+            raise Misdirected(f"this agent is of cluster {self.cluster}")
 
     async def _why_not(self, caller: Caller, asked: ArchiveRequest) -> str:
         who = caller.identity
@@ -81,9 +64,7 @@ class ArchiveServer:
         step = Job.unpack(job.value).step(reader.step)
         return "" if reader.instance == who.name and step and is_needed(asked, reader, step) else why
 
-    async def _serve(self, asked: ArchiveRequest, stream: trio.abc.Stream) -> None:
-        notice_loss(stream)
-        channel = Channel(stream, TO_AGENT)
+    async def _serve(self, asked: ArchiveRequest, _caller: Caller, channel: Channel) -> None:
         with suppress(VolumeError, OSError):  # the caller has gone, or the shared file system has failed
             for archive, size in asked.archives():
                 sent = 0

@@ -15,7 +15,7 @@ from agent.images.archive import ImageError
 from agent.images.serve import PATH, ImageRequest, Operation
 from agent.sessions.command import CannotRun
 from agent.sessions.frames import FROM_AGENT, Kind
-from agent.volumes.serve import Channel
+from agent.volumes.channel import Channel
 from agent.volumes.store import Receive, Send, VolumeError
 from journal.security.access import Access
 

@@ -9,20 +9,16 @@ import json
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from http import HTTPStatus
-
-import trio
 
 from agent.docker.api import DockerError
 from agent.images.archive import ImageError
 from agent.images.store import ImageStore
-from agent.net.keepalive import notice_loss
-from agent.sessions.frames import PROTOCOL, TO_AGENT, Kind, numbered
-from agent.volumes.serve import Channel
+from agent.sessions.frames import Kind, numbered
+from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.store import VolumeError
-from cluster.codec import Record, RecordInvalid
+from cluster.codec import Record
 from cluster.images import is_built
-from journal.http import Reply, Request, text
+from journal.http import Reply, Request
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
@@ -68,25 +64,17 @@ class ImageServer:
     secure: bool
 
     async def respond(self, request: Request) -> Reply:
-        await trio.lowlevel.checkpoint()
-        if request.method != "POST" or request.headers.get("upgrade") != PROTOCOL:
-            return text(f"expected POST with Upgrade: {PROTOCOL}", HTTPStatus.BAD_REQUEST)
-        try:
-            asked = ImageRequest.unpack(request.body)
-        except RecordInvalid as error:
-            return text(str(error), HTTPStatus.BAD_REQUEST)
-        who = request.caller.identity
-        if self.secure and (why := why_not(who.role if who else None, asked.operation)):
-            self.audit.write("refused", request.caller, what=f"{request.method} {PATH}", why=why)
-            return text(why, HTTPStatus.FORBIDDEN)
-        if asked.instance != self.instance:
-            return text(f"this is the agent of instance {self.instance}", HTTPStatus.NOT_FOUND)
-        use = partial(self._serve, asked, request.caller)
-        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
+        return await upgrade(request, ImageRequest, self._admit, self._serve, self.audit)
 
-    async def _serve(self, asked: ImageRequest, caller: Caller, stream: trio.abc.Stream) -> None:
-        notice_loss(stream)
-        channel, image = Channel(stream, TO_AGENT), asked.image
+    async def _admit(self, asked: ImageRequest, caller: Caller) -> None:
+        who = caller.identity
+        if self.secure and (why := why_not(who.role if who else None, asked.operation)):
+            raise Forbidden(why)
+        if asked.instance != self.instance:
+            raise Misdirected(f"this is the agent of instance {self.instance}")
+
+    async def _serve(self, asked: ImageRequest, caller: Caller, channel: Channel) -> None:
+        image = asked.image
         try:
             if asked.operation in (Operation.FIND, Operation.RENEW):
                 look = self.store.has if asked.operation is Operation.FIND else self.store.renew

@@ -1,6 +1,6 @@
 """What ``synod volume`` asks of an agent: to inspect, export, import, checksum, accept or remove one volume.
 
-The request is an HTTP upgrade, and the rest goes in the frames of ``agent.sessions.frames``. All but
+The protocol is that of ``agent.volumes.channel``. All operations but
 ``inspect`` name the revision of the volume's record. The agent reads that record itself, and does only what
 it allows: a command that another one has overtaken cannot destroy anything.
 """
@@ -8,37 +8,30 @@ it allows: a command that another one has overtaken cannot destroy anything.
 from __future__ import annotations
 
 import json
-from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
-from http import HTTPStatus
 from typing import Any
 
-import trio
 from structlog.typing import FilteringBoundLogger
 
 from agent.decide.volumes import may_replace
-from agent.net.keepalive import notice_loss
-from agent.sessions.frames import DATA_MAX, PROTOCOL, TO_AGENT, Frame, FrameInvalid, Frames, Kind, numbered
+from agent.sessions.frames import Kind, numbered
 from agent.volumes.archive import checksum, piped
+from agent.volumes.channel import Channel, Forbidden, Misdirected, upgrade
 from agent.volumes.keeper import VolumeKeeper
-from agent.volumes.store import Send, VolumeError
-from cluster.codec import Record, RecordInvalid, empty_map
+from agent.volumes.store import VolumeError
+from cluster.codec import Record, empty_map
 from cluster.records import DockerVolume
 from cluster.records.definitions import VOLUME_NAME
 from journal.errors import JournalError
-from journal.http import Reply, Request, text
+from journal.http import Reply, Request
 from journal.security.audit import Audit
 from journal.security.identity import Role
 from journal.security.policy import Caller
 
 PATH = "/volume"
-STALL_S_MAX = 120.0
-"""How long the other end may neither send nor read during a copy."""
-LINGER_S = 5.0
 
 
 class Operation(StrEnum):
@@ -63,59 +56,6 @@ class VolumeRequest(Record):
         return None if VOLUME_NAME.fullmatch(self.name) else f"{self.name[:60]!r} is not a volume's name"
 
 
-class Channel:
-    """One end of the connection. ``kinds``: the frames that the other end may send."""
-
-    def __init__(self, stream: trio.abc.Stream, kinds: frozenset[Kind], received: bytes = b"") -> None:
-        self._stream = stream
-        self._frames = Frames(kinds)
-        self._received = received
-        self._ready: deque[Frame] = deque()
-
-    async def send(self, kind: Kind, data: bytes) -> None:
-        """Send data in as many frames as it takes; nothing where it is empty."""
-        frames = (Frame(kind, data[start : start + DATA_MAX]) for start in range(0, len(data), DATA_MAX))
-        await self.send_frames(*frames)
-
-    async def send_frames(self, *frames: Frame) -> None:
-        try:
-            with trio.fail_after(STALL_S_MAX):
-                await self._stream.send_all(b"".join(frame.pack() for frame in frames))
-        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
-            raise VolumeError("the connection was lost") from None
-
-    async def receive(self) -> Frame:
-        try:
-            while not self._ready:
-                data, self._received = self._received or await self._stream.receive_some(4 * DATA_MAX), b""
-                if not data:
-                    raise trio.BrokenResourceError
-                self._ready.extend(self._frames.feed(data))
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise VolumeError("the connection was lost") from None
-        except FrameInvalid as error:
-            raise VolumeError(f"protocol error: {error}") from None
-        return self._ready.popleft()
-
-    async def read_input(self, send: Send) -> None:
-        """Pass on what the caller uploads, up to its end."""
-        while True:
-            with trio.move_on_after(STALL_S_MAX) as scope:
-                frame = await self.receive()
-            if scope.cancelled_caught:
-                raise VolumeError(f"no data came for {STALL_S_MAX:g} s")
-            if not frame.data:
-                return
-            await send(frame.data)
-
-    async def fail(self, error: Exception) -> None:
-        """Tell the caller why its request has failed."""
-        with suppress(VolumeError), trio.move_on_after(LINGER_S):
-            await self.send_frames(Frame(Kind.FAILED, str(error).encode(errors="replace")[:DATA_MAX]))
-            while True:  # closing with unread input would reset the connection, and lose the reason
-                await self.receive()
-
-
 @dataclass
 class VolumeServer:
     """Of one agent. ``secure``: it has an identity, and serves only operators."""
@@ -126,26 +66,15 @@ class VolumeServer:
     secure: bool
 
     async def respond(self, request: Request) -> Reply:
-        await trio.lowlevel.checkpoint()
-        who = request.caller.identity
-        if self.secure and (who is None or who.role is not Role.OPERATOR):
-            why = "volumes are managed by the role operator, over TLS"
-            self.audit.write("refused", request.caller, what=f"{request.method} {PATH}", why=why)
-            return text(why, HTTPStatus.FORBIDDEN)
-        if request.method != "POST" or request.headers.get("upgrade") != PROTOCOL:
-            return text(f"expected POST with Upgrade: {PROTOCOL}", HTTPStatus.BAD_REQUEST)
-        try:
-            asked = VolumeRequest.unpack(request.body)
-        except RecordInvalid as error:
-            return text(str(error), HTTPStatus.BAD_REQUEST)
-        if asked.instance != self.keeper.instance:
-            return text(f"this is the agent of instance {self.keeper.instance}", HTTPStatus.NOT_FOUND)
-        use = partial(self._serve, asked, request.caller)
-        return Reply(b"", HTTPStatus.SWITCHING_PROTOCOLS, headers={"upgrade": PROTOCOL}, upgrade=use)
+        return await upgrade(request, VolumeRequest, self._admit, self._serve, self.audit)
 
-    async def _serve(self, asked: VolumeRequest, caller: Caller, stream: trio.abc.Stream) -> None:
-        notice_loss(stream)
-        channel = Channel(stream, TO_AGENT)
+    async def _admit(self, asked: VolumeRequest, caller: Caller) -> None:
+        if self.secure and (caller.identity is None or caller.identity.role is not Role.OPERATOR):
+            raise Forbidden("volumes are managed by the role operator, over TLS")
+        if asked.instance != self.keeper.instance:
+            raise Misdirected(f"this is the agent of instance {self.keeper.instance}")
+
+    async def _serve(self, asked: VolumeRequest, caller: Caller, channel: Channel) -> None:
         if asked.operation is not Operation.INSPECT:
             self.audit.write(f"volume.{asked.operation}", caller, volume=asked.name)
         try:
