@@ -36,10 +36,16 @@ def is_built(image: str) -> bool:
 
 def content_digest(platform: str, layers: Sequence[str], config: Mapping[str, Any]) -> str:
     """``platform``: as ``linux/amd64``. ``layers``: the digests of the uncompressed layers."""
+    content = [platform, layers, how_it_runs(config)]
+    return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
+
+
+def how_it_runs(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of an image that reach its containers, as every engine would write them."""
     how = {key: config[key] for key in HOW_IT_RUNS if config.get(key)}
-    if "Healthcheck" in how:
-        how["Healthcheck"] = {key: value for key, value in how["Healthcheck"].items() if value}
-    return hashlib.sha256(json.dumps([platform, layers, how], sort_keys=True).encode()).hexdigest()
+    if check := {key: value for key, value in how.pop("Healthcheck", {}).items() if value}:
+        how["Healthcheck"] = check
+    return how
 
 
 def built_name(project: str, service: str, digest: str) -> str:

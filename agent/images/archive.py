@@ -1,22 +1,48 @@
 """Checks what `docker save` wrote against the name that it is said to have.
 
 Agents do not trust each other, and an engine that loads an archive takes every image in it, under whatever
-names it gives: ``postgres:17``, say. So the engine gets a new archive, with one image and one name. Here its
-configuration is checked against the name; the engine checks the layers against the configuration.
+names it gives: ``postgres:17``, say. So the engine gets a new archive, with one image and one name. Its
+configuration is written here too, from the fields that the name covers, so the engine cannot read into it
+what we did not. Layers are checked here as well: an engine with containerd's store names an image first.
 """
 
 from __future__ import annotations
 
+import gzip
+import hashlib
+import io
 import json
+import posixpath
 import tarfile
-from collections.abc import Iterator
-from typing import IO, Any
+import zlib
+from collections.abc import Iterator, Mapping
+from typing import IO, Any, cast
 
-from cluster.images import HOW_IT_RUNS, content_digest
+from cluster.images import content_digest, how_it_runs
 
 JSON_BYTES_MAX = 4 << 20
 ENTRIES_MAX = 10_000
+HEADERS_BYTES_MAX = 16 << 20
+"""Of all entries together. ``tarfile`` reads a header into memory, however long it claims to be."""
+LAYERS_MAX = 128
+"""The engine's own limit."""
+IMAGE_BYTES_MAX = 64 << 30
+"""Of all layers, uncompressed."""
+LINKS_MAX = 8
 PIECE_BYTES = 1 << 20
+_GZIP, _ZSTD = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
+_INVALID = (
+    tarfile.TarError,
+    gzip.BadGzipFile,
+    zlib.error,
+    EOFError,
+    ValueError,
+    KeyError,
+    TypeError,
+    AttributeError,
+    OverflowError,
+    RecursionError,
+)
 
 
 class ImageError(Exception):
@@ -26,65 +52,105 @@ class ImageError(Exception):
 def checked(file: IO[bytes], image: str) -> Iterator[bytes]:
     """Yield the pieces of an archive that has only this image. Raises ``ImageError`` before the first."""
     try:
+        members = _members(file)
         with tarfile.open(fileobj=file, mode="r:") as tar:
-            if any(index >= ENTRIES_MAX for index, _ in enumerate(tar)):
-                raise ImageError(f"its archive has more than {ENTRIES_MAX} entries")
-            [manifest] = json.loads(_open(tar, "manifest.json").read(JSON_BYTES_MAX))
-            written = _open(tar, manifest["Config"]).read(JSON_BYTES_MAX)
-            config = _unambiguous(written)
+
+            def opened(name: str) -> IO[bytes]:
+                return cast("IO[bytes]", tar.extractfile(_regular(members, name)))
+
+            [manifest] = json.loads(opened("manifest.json").read(JSON_BYTES_MAX))
+            config = _covered(json.loads(opened(manifest["Config"]).read(JSON_BYTES_MAX)))
             platform, digests = f"{config['os']}/{config['architecture']}", config["rootfs"]["diff_ids"]
-            digest = content_digest(platform, digests or [], config.get("config") or {})
-            if digest != image.rpartition(":")[2] or len(manifest["Layers"] or ()) != len(digests or ()):
+            if len(paths := manifest["Layers"] or ()) > LAYERS_MAX:
+                raise ImageError(f"it has more than {LAYERS_MAX} layers")
+            layers = [opened(path) for path in paths]
+            is_named_so = content_digest(platform, digests, config["config"]) == image.rpartition(":")[2]
+            if not is_named_so or list(_digests(layers)) != digests:
                 raise ImageError("its content does not match its name")
-            layers = [_open(tar, name) for name in manifest["Layers"] or ()]
             names = [f"{index}.tar" for index in range(len(layers))]
-            listed = json.dumps([{"Config": "config.json", "RepoTags": [image], "Layers": names}]).encode()
-            yield from _entry("manifest.json", len(listed), iter([listed]))
-            yield from _entry("config.json", len(written), iter([written]))
+            listed = [{"Config": "config.json", "RepoTags": [image], "Layers": names}]
+            yield from _entry("manifest.json", io.BytesIO(json.dumps(listed).encode()))
+            yield from _entry("config.json", io.BytesIO(json.dumps(config).encode()))
             for name, layer in zip(names, layers, strict=True):
-                yield from _entry(name, layer.seek(0, 2), _pieces(layer))
+                yield from _entry(name, layer)
             yield bytes(2 * tarfile.BLOCKSIZE)
-    except (tarfile.TarError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+    except _INVALID as error:
         raise ImageError(f"its archive is invalid: {str(error)[:200]}") from None
 
 
-def _unambiguous(written: bytes) -> Any:
-    """Read a configuration. The engine merges repeated keys and ignores their case: we would miss those."""
-    config = json.loads(written, object_pairs_hook=_without_repeats)
-    for fields, names in (
-        (config, ("os", "architecture", "rootfs", "config")),
-        (config["rootfs"], ("diff_ids",)),
-        (config.get("config") or {}, HOW_IT_RUNS),
-    ):
-        folded = {name.casefold() for name in names}
-        if other := next((key for key in fields if key not in names and key.casefold() in folded), None):
-            raise ImageError(f"its archive is invalid: the key {other!r} is in the wrong case")
-    return config
+def _covered(config: Any) -> dict[str, Any]:
+    """Return what a name covers of a configuration, and what changes nothing about a container."""
+    return {
+        **{key: config[key] for key in ("created", "variant") if isinstance(config.get(key), str)},
+        "os": config["os"],
+        "architecture": config["architecture"],
+        "rootfs": {"type": "layers", "diff_ids": config["rootfs"].get("diff_ids") or []},
+        "config": how_it_runs(config.get("config") or {}),
+    }
 
 
-def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(found := dict(pairs)) != len(pairs):
-        raise ImageError("its archive is invalid: a key is repeated")
-    return found
+class _Headers:
+    """A file of which only so much may be read."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file, self._left = file, HEADERS_BYTES_MAX
+        self.seek, self.tell = file.seek, file.tell
+
+    def read(self, size: int) -> bytes:
+        if not 0 <= size <= self._left:
+            raise ImageError(f"its archive has more than {HEADERS_BYTES_MAX >> 20} MiB of headers")
+        self._left -= size
+        return self._file.read(size)
 
 
-def _open(tar: tarfile.TarFile, name: str) -> IO[bytes]:
-    member = tar.extractfile(name)  # which follows links only within the archive
-    if member is None or tar.getmember(name).issparse():
-        raise ImageError("its archive is invalid: a layer is not a regular file")
+def _members(file: IO[bytes]) -> dict[str, tarfile.TarInfo]:
+    members = {}
+    with tarfile.open(fileobj=cast("IO[bytes]", _Headers(file)), mode="r:") as tar:
+        for index, member in enumerate(tar):
+            if index >= ENTRIES_MAX:
+                raise ImageError(f"its archive has more than {ENTRIES_MAX} entries")
+            members[posixpath.normpath(member.name)] = member
+    file.seek(0)
+    return members
+
+
+def _regular(members: Mapping[str, tarfile.TarInfo], name: str) -> tarfile.TarInfo:
+    """Return the entry that a name leads to. The engine writes a layer that is there twice as a link."""
+    path = name
+    for _ in range(LINKS_MAX):
+        member = members.get(path := posixpath.normpath(path))
+        if member is None or not (member.issym() or member.islnk()):
+            break
+        path = posixpath.join(posixpath.dirname(path) if member.issym() else "", member.linkname)
+    if member is None or not member.isreg() or member.issparse():
+        raise ImageError(f"its archive is invalid: {name[:100]!r} is not a regular file in it")
     return member
 
 
-def _pieces(file: IO[bytes]) -> Iterator[bytes]:
-    file.seek(0)
-    while piece := file.read(PIECE_BYTES):
-        yield piece
+def _digests(layers: list[IO[bytes]]) -> Iterator[str]:
+    """Yield those of the uncompressed layers."""
+    size = 0
+    for layer in layers:
+        start, digest = layer.read(len(_ZSTD)), hashlib.sha256()
+        if start == _ZSTD:
+            raise ImageError(
+                "a layer is compressed with zstd, which cannot be checked: push it to a registry"
+            )
+        layer.seek(0)
+        plain = gzip.GzipFile(fileobj=layer, mode="rb") if start.startswith(_GZIP) else layer
+        while piece := plain.read(PIECE_BYTES):
+            if (size := size + len(piece)) > IMAGE_BYTES_MAX:
+                raise ImageError(f"it is larger than {IMAGE_BYTES_MAX >> 30} GiB")
+            digest.update(piece)
+        yield f"sha256:{digest.hexdigest()}"
 
 
-def _entry(name: str, size: int, pieces: Iterator[bytes]) -> Iterator[bytes]:
+def _entry(name: str, content: IO[bytes]) -> Iterator[bytes]:
     header = tarfile.TarInfo(name)
-    header.size = size
+    header.size = content.seek(0, io.SEEK_END)
     yield header.tobuf()
-    yield from pieces
-    if padding := -size % tarfile.BLOCKSIZE:
+    content.seek(0)
+    while piece := content.read(PIECE_BYTES):
+        yield piece
+    if padding := -header.size % tarfile.BLOCKSIZE:
         yield bytes(padding)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import hashlib
 import io
 import json
 import random
@@ -10,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 
-from agent.images.archive import ImageError, checked
+from agent.images.archive import LAYERS_MAX, ImageError, checked
 from agent.images.serve import Operation, why_not
 from agent.images.store import BUILDS_KEPT, outdated
 from cluster.demands import BUILT_IMAGES, demands_of
@@ -18,36 +20,66 @@ from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, k
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
 from journal.security.identity import Role
 
+DIGEST = f"sha256:{hashlib.sha256(b'layer').hexdigest()}"
 CONFIG = {
     "os": "linux",
     "architecture": "amd64",
-    "rootfs": {"diff_ids": ["sha256:1"]},
+    "rootfs": {"type": "layers", "diff_ids": [DIGEST]},
     "config": {"Cmd": ["a"]},
 }
-IMAGE = built_name("shop", "web", content_digest("linux/amd64", ["sha256:1"], {"Cmd": ["a"]}))
+IMAGE = built_name("shop", "web", content_digest("linux/amd64", [DIGEST], {"Cmd": ["a"]}))
 ENTRY = {"Config": "c", "RepoTags": ["postgres:17"], "Layers": ["l"]}
+SPARSE = {"GNU.sparse.map": "0,5", "GNU.sparse.size": str(1 << 40)}
 
 
-def archive(config=CONFIG, manifest=(ENTRY,)):
+def archive(config=CONFIG, manifest=(ENTRY,), layer=b"layer", links=(), headers=None):
+    """``links``: each with its name, type and target. ``headers``: the layer's extended ones."""
     written = config if isinstance(config, str) else json.dumps(config)
-    files = {"manifest.json": json.dumps(manifest), "c": written, "l": "layer", "index.json": "{}"}
+    files = {
+        "manifest.json": json.dumps(manifest).encode(),
+        "c": written.encode(),
+        "l": layer,
+        "index.json": b"{}",
+    }
     file = io.BytesIO()
     with tarfile.open(fileobj=file, mode="w") as tar:
-        for name, text in files.items():
+        for name, data in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size = len(text)
-            tar.addfile(entry, io.BytesIO(text.encode()))
+            entry.size, entry.pax_headers = len(data), (headers or {}) if name == "l" else {}
+            tar.addfile(entry, io.BytesIO(data))
+        for name, kind, target in links:
+            entry = tarfile.TarInfo(name)
+            entry.type, entry.linkname = kind, target
+            tar.addfile(entry)
     file.seek(0)
     return file
 
 
-def test_the_engine_gets_one_image_under_one_name():
-    with tarfile.open(fileobj=io.BytesIO(b"".join(checked(archive(), IMAGE)))) as tar:
+def linked(target, kind=tarfile.SYMTYPE):
+    return {"manifest": [ENTRY | {"Layers": ["d/link"]}], "links": [("d/link", kind, target)]}
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        {},
+        linked("../l"),
+        linked("l", tarfile.LNKTYPE),
+        {"layer": gzip.compress(b"layer", mtime=0)},
+        # The engine would merge repeated keys and ignore their case.
+        {"config": CONFIG | {"config": {"Cmd": ["a"], "entrypoint": ["b"], "OnBuild": ["RUN b"]}}},
+        {"config": CONFIG | {"RootFS": {"diff_ids": ["sha256:2"]}, "parent": "sha256:3"}},
+        {"config": '{"config": {"Entrypoint": ["b"]}, ' + json.dumps(CONFIG)[1:]},
+    ],
+)
+def test_the_engine_gets_one_image_under_one_name_and_only_what_that_covers(changed):
+    with tarfile.open(fileobj=io.BytesIO(b"".join(checked(archive(**changed), IMAGE)))) as tar:
+        assert all(entry.isreg() for entry in tar)
         files = {entry.name: tar.extractfile(entry).read() for entry in tar}
     assert json.loads(files.pop("manifest.json")) == [
         {"Config": "config.json", "RepoTags": [IMAGE], "Layers": ["0.tar"]}
     ]
-    assert files == {"config.json": json.dumps(CONFIG).encode(), "0.tar": b"layer"}
+    assert files == {"config.json": json.dumps(CONFIG).encode(), "0.tar": changed.get("layer", b"layer")}
 
 
 @pytest.mark.parametrize(
@@ -56,17 +88,39 @@ def test_the_engine_gets_one_image_under_one_name():
         ({"config": CONFIG | {"config": {"Cmd": ["b"]}}}, "does not match its name"),
         ({"config": CONFIG | {"rootfs": {"diff_ids": ["sha256:2"]}}}, "does not match its name"),
         ({"manifest": [ENTRY | {"Layers": ["l", "l"]}]}, "does not match its name"),
-        ({"manifest": [ENTRY | {"Layers": ["absent"]}]}, "invalid"),
+        ({"layer": b"other"}, "does not match its name"),
+        ({"layer": gzip.compress(b"other", mtime=0)}, "does not match its name"),
+        ({"layer": gzip.compress(b"layer", mtime=0)[:-3]}, "invalid"),
+        ({"layer": b"\x28\xb5\x2f\xfd"}, "zstd"),
+        ({"manifest": [ENTRY | {"Layers": ["l"] * (LAYERS_MAX + 1)}]}, "more than 128 layers"),
+        ({"manifest": [ENTRY | {"Layers": ["absent"]}]}, "not a regular file"),
+        ({"headers": SPARSE}, "not a regular file"),
+        ({"headers": SPARSE, **linked("../l")}, "not a regular file"),
+        (linked("link"), "not a regular file"),
+        (linked("../../l"), "not a regular file"),
+        (linked("/l"), "not a regular file"),
+        (linked("", tarfile.FIFOTYPE), "not a regular file"),
         ({"manifest": [ENTRY, ENTRY]}, "invalid"),
         ({"config": []}, "invalid"),
-        ({"config": CONFIG | {"config": {"Cmd": ["a"], "entrypoint": ["b"]}}}, "wrong case"),
-        ({"config": CONFIG | {"RootFS": {"diff_ids": ["sha256:2"]}}}, "wrong case"),
-        ({"config": '{"config": {"Entrypoint": ["b"]}, ' + json.dumps(CONFIG)[1:]}, "repeated"),
     ],
 )
 def test_another_content_is_refused_before_the_first_piece(changed, error):
     with pytest.raises(ImageError, match=error):
         next(checked(archive(**changed), IMAGE))
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "error"),
+    [
+        ("IMAGE_BYTES_MAX", 4, "larger than"),
+        ("HEADERS_BYTES_MAX", 5000, "headers"),
+        ("ENTRIES_MAX", 3, "entries"),
+    ],
+)
+def test_an_archive_past_a_limit_is_refused(limit, value, error, monkeypatch):
+    monkeypatch.setattr(f"agent.images.archive.{limit}", value)
+    with pytest.raises(ImageError, match=error):
+        next(checked(archive(headers={"comment": "x" * 5000}), IMAGE))
 
 
 def test_a_damaged_archive_is_passed_on_or_refused():
