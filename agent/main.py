@@ -64,6 +64,7 @@ from agent.serve.task_metadata import (
     at_engine,
     engine_bridge,
     gateway,
+    listen_for_runtime,
     listen_for_tasks,
     of_process,
     serve_tasks,
@@ -184,7 +185,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         told: dict[str, dict[str, str]] = {}
         for name in runtimes:
             reached_at = await gateway(engine) if engine is not None and name == DOCKER else "127.0.0.1"
-            listeners, told[name] = await listen_for_tasks(folder.path, reached_at, log)
+            listeners, told[name] = await listen_for_runtime(folder.path, name, reached_at, log)
             for_tasks += listeners
         cluster = folder.identity.history or folder.identity.journal
         journal = await stack.enter_async_context(program.connect(cluster))
@@ -244,7 +245,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
         agent.runtimes = runtimes
         if opened.docker is not None:
             opened.docker.is_over = partial(_is_over, agent)
-            opened.docker.on_trouble = agent.presence.set_trouble
+            opened.docker.on_trouble = partial(agent.presence.set_trouble, takes_processes=not only_docker)
             opened.docker.pauses.is_reserved = agent.traffic.may_reach
         if network is not None:
             network.reserved = agent.traffic.addresses

@@ -25,10 +25,11 @@ from cluster.records import (
     TaskOverride,
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
-from cluster.records.pins import Pinned, pinned_volumes
+from cluster.records.pins import Pinned
 from cluster.records.shares import UNLIMITED, charge_of
+from cluster.runtimes import processes_under, runtimes_of
 from cluster.state import ClusterState, InstanceView
-from cluster.volumes import Whereabouts
+from cluster.volumes import Whereabouts, is_in_directory, volumes_of
 from journal.offers import Offer
 
 MEMBER_OF = "MemberOf placement constraint unsatisfied"
@@ -64,6 +65,8 @@ class Need:
     daemon: bool = False
     lost: frozenset[str] = frozenset()
     """Instances whose services' tasks are being replaced: its networks do not stay with those."""
+    processes_under: frozenset[tuple[str, ...]] = frozenset()
+    """See ``cluster.runtimes``. There it can start while Docker is down."""
 
 
 def need_of(
@@ -87,7 +90,8 @@ def need_of(
         constraints=(*constraints, *definition.placement_constraints),
         attributes=attributes or {},
         demands=demands_of(definition, tenant=team if confined else "", overrides=overrides),
-        volumes=pinned_volumes(definition, daemon=daemon),
+        volumes=volumes_of(definition, overrides, daemon=daemon),
+        processes_under=processes_under(definition, overrides),
         team=team,
         networks=definition.networks,
         daemon=daemon,
@@ -217,7 +221,7 @@ class Judge:
         """
         if view.capacity is None or view.alive is None or view.status is not InstanceStatus.ACTIVE:
             return 0
-        if view.alive.record.trouble:
+        if view.alive.record.trouble and self.trouble(view):
             return 0
         left, claim = view.capacity.record, self.need.claim
         one_only = self.distinct or self._exclusive or claim.ports or claim.ports_udp
@@ -242,6 +246,19 @@ class Judge:
                 return 0
         # A group is on an instance or not: if one of this need's does not keep out another, none does.
         return 1 if room > 1 and self.looks_at_tasks and self.refusal(view, 1) is not None else room
+
+    def trouble(self, view: InstanceView) -> str:
+        """Return why a connected agent cannot start such a task now; continues "instance x"."""
+        if view.alive is None or not (alive := view.alive.record).trouble:
+            return ""
+        if not alive.takes_processes:
+            return f"cannot start tasks: {alive.trouble}"
+        if runtimes_of(view.attributes) not in self.need.processes_under:
+            return f"cannot start containers: {alive.trouble}"
+        for name in (volume.name for volume in self.need.volumes):
+            if not is_in_directory(self.state, view.cluster, view.id, name):  # Docker may have the copy
+                return f"cannot look for volume {name}: {alive.trouble}"
+        return ""
 
     def facts(self, view: InstanceView, taken: int) -> InstanceFacts:
         facts = facts_of(self.state, view)
@@ -269,11 +286,11 @@ def _active(_: Judge, view: InstanceView, __: int) -> Iterator[Refusal]:
         yield Refusal(str(status), f"is {status}, not ACTIVE", f"status ACTIVE instead of {status}")
 
 
-def _connected(_: Judge, view: InstanceView, __: int) -> Iterator[Refusal]:
+def _connected(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
     if not view.connected:
         yield Refusal("AGENT", "has no agent connected", "a connected agent")
-    elif view.alive and (trouble := view.alive.record.trouble):
-        yield Refusal("AGENT", f"cannot start tasks: {trouble}", "an agent that can start tasks")
+    elif trouble := judge.trouble(view):
+        yield Refusal("AGENT", trouble, "an agent that can start tasks")
 
 
 def _not_avoided(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:

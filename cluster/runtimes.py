@@ -25,6 +25,8 @@ ATTACH_LABEL = "io.synod.attach"
 """The Docker label of a container that starts when its user has attached: ``synod run -i``."""
 MEMORY_MIB = 64
 """Reserved for a container of ``--image`` whose memory is not given. It has no limit then, as in Docker."""
+_PROCESS_FIRST = frozenset[tuple[str, ...]]({(PROCESS, DOCKER)})
+_WITH_DOCKER = _PROCESS_FIRST | {(DOCKER, PROCESS), (DOCKER,)}
 
 
 def runtimes_of(attributes: Mapping[str, str]) -> tuple[str, ...]:
@@ -65,6 +67,17 @@ def runtime_for(
     if needs_processes(definition):
         return PROCESS
     return runtimes[0] if can_be_processes(definition, overrides) else DOCKER
+
+
+def processes_under(
+    definition: TaskDefinition, overrides: TaskOverride | None = None
+) -> frozenset[tuple[str, ...]]:
+    """Return the ``runtimes_of`` those agents with Docker on which a task would be no container."""
+    if needs_container(definition):
+        return frozenset()
+    if needs_processes(definition):
+        return _WITH_DOCKER
+    return _PROCESS_FIRST if can_be_processes(definition, overrides) else frozenset()
 
 
 def can_be_processes(definition: TaskDefinition, overrides: TaskOverride | None = None) -> bool:

@@ -7,7 +7,7 @@ already: the agents' inventories say where. One copy becomes the home; of severa
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, replace
 
 from cluster import keys, offers
@@ -19,6 +19,7 @@ from cluster.records import (
     Service,
     ServiceStatus,
     TaskDefinition,
+    TaskOverride,
     VolumeHome,
 )
 from cluster.records.definitions import PINNED
@@ -31,7 +32,7 @@ from cluster.records.pins import (
     with_replaced_volumes,
 )
 from cluster.records.tasks import TAKEN_IN
-from cluster.runtimes import DOCKER, PROCESS, RUNTIME, runtimes_of, with_docker
+from cluster.runtimes import DOCKER, PROCESS, RUNTIME, processes_under, runtimes_of, with_docker
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from journal.offers import Offer, prefix_range
 from journal.types import Revision
@@ -97,7 +98,7 @@ def _locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
     if home is not None:
         problem = _home_problem(state, cluster, home.record)
         return Location(volume=volume, instance=home.record.instance, problem=problem, recorded=True)
-    found = copies(state, cluster, name)
+    found = copies(state, cluster, name, volume.processes_under)
     if not found and (earlier := _predecessor(state, cluster, volume)):
         where = earlier.instance
         problem = f"is to get the data of task {earlier.id[:SHOWN]}; upgrade the agent of {where[:SHOWN]}"
@@ -126,14 +127,23 @@ def _locate(state: ClusterState, cluster: str, volume: Pinned) -> Location:
     return Location(volume=volume)
 
 
-def copies(state: ClusterState, cluster: str, name: str) -> list[str]:
+def copies(
+    state: ClusterState, cluster: str, name: str, passed_over: Set[tuple[str, ...]] = frozenset()
+) -> list[str]:
     """Return the instances that have a volume of that name. Of those that share a Docker engine, one: its
-    home, or else the one that is best able to run a task."""
+    home, or else the one that is best able to run a task.
+
+    A Docker volume that the cluster has not claimed is no copy of a process's volume: neither on an agent
+    whose runtimes are among ``passed_over``, nor anywhere once the home has it in its directory.
+    """
     home = state.volume(cluster, name)
+    is_directory = home is not None and is_in_directory(state, cluster, home.record.instance, name)
     by_store: dict[str, list[InstanceView]] = {}
     for instance, inventory in state.inventories(cluster).items():
         copy = inventory.record.volumes.get(name)
         if copy is not None and not copy.missing and (view := state.instance(cluster, instance)):
+            if copy.unclaimed and (is_directory or runtimes_of(view.attributes) in passed_over):
+                continue
             by_store.setdefault(copy.store or inventory.record.store or instance, []).append(view)
 
     def rank(view: InstanceView) -> tuple[bool, bool, bool, bool, str]:
@@ -150,6 +160,24 @@ def copies(state: ClusterState, cluster: str, name: str) -> list[str]:
     return sorted(found)
 
 
+def is_in_directory(state: ClusterState, cluster: str, instance: str, name: str) -> bool:
+    """Say whether an instance has a volume in its agent's directory, and not at Docker."""
+    inventory = state.inventories(cluster).get(instance)
+    copy = inventory.record.volumes.get(name) if inventory else None
+    return inventory is not None and copy is not None and (copy.store or inventory.record.store) == instance
+
+
+def volumes_of(
+    definition: TaskDefinition, overrides: TaskOverride | None = None, *, daemon: bool = False
+) -> tuple[Pinned, ...]:
+    """Return ``pinned_volumes``, each with what its tasks' runtime means for it."""
+    volumes = pinned_volumes(definition, daemon=daemon)
+    if volumes and (under := processes_under(definition, overrides)):
+        # Without autoprovision, a volume that somebody else created is what is asked for.
+        return tuple(replace(it, processes_under=under) if it.autoprovision else it for it in volumes)
+    return volumes
+
+
 def tasks_using(state: ClusterState, cluster: str, name: str, instance: str | None = None) -> list[TaskView]:
     """Return the tasks that mount a shared volume of that name and have not stopped."""
     tasks = state.tasks(cluster, instance=instance)
@@ -163,7 +191,7 @@ def volumes_of_service(state: ClusterState, view: ServiceView) -> list[Pinned]:
         return []
     found = (state.definition(each.task_definition) for each in service.deployments)
     definitions = [as_service_runs(state, view.cluster, service, at.record) for at in found if at]
-    return [one for each in definitions for one in pinned_volumes(each, daemon=not service.is_replica)]
+    return [one for each in definitions for one in volumes_of(each, daemon=not service.is_replica)]
 
 
 def replaced_volumes(
@@ -196,7 +224,8 @@ def volumes_of_task(state: ClusterState, view: TaskView) -> tuple[Pinned, ...]:
     if definition is None or not definition.volumes:
         return ()
     service = state.service(view.cluster, view.task.service) if view.task.service else None
-    return pinned_volumes(definition, daemon=service is not None and not service.service.is_replica)
+    is_daemon = service is not None and not service.service.is_replica
+    return volumes_of(definition, view.task.overrides, daemon=is_daemon)
 
 
 def named(instances: list[str]) -> str:
@@ -308,7 +337,7 @@ class Whereabouts:
         state, cluster, name = self._state, self._cluster, one.volume.name
         home = state.volume(cluster, name)
         has_predecessor = home.record.has_predecessor if home else one.has_predecessor
-        if not has_predecessor or instance in copies(state, cluster, name):
+        if not has_predecessor or instance in copies(state, cluster, name, one.volume.processes_under):
             return None
         earlier = _predecessor(
             state, cluster, as_recorded(one.volume, home.record if home else None), instance

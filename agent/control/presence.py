@@ -103,10 +103,10 @@ class Presence:
         self._measured = measured
         self._trouble_changed = trio.Event()
 
-    def set_trouble(self, why: str) -> None:
-        """Have no task placed here, for this reason; "": have them placed again."""
+    def set_trouble(self, why: str, *, takes_processes: bool = False) -> None:
+        """Have no task placed here, or only processes, for this reason; "": have all placed again."""
         if why != self._alive.trouble:
-            self._alive = replace(self._alive, trouble=why)
+            self._alive = replace(self._alive, trouble=why, takes_processes=takes_processes and bool(why))
             self._trouble_changed.set()
 
     def is_rival(self, alive: Alive, revision: Revision) -> bool:
@@ -131,7 +131,7 @@ class Presence:
         return Foreign(why, has_followed=self.connected_at is not None)
 
     def not_ready(self) -> str:
-        """Return why nothing is placed here, "" if something may be."""
+        """Return why tasks, or those of one runtime, are not placed here; "" if all may be."""
         if self.is_connected:
             return self._alive.trouble
         return "not registered yet" if self.connected_at is None else "the agent's lease may have expired"
@@ -168,7 +168,11 @@ class Presence:
             try:
                 record = await self._journal.get(keys.alive(self._cluster, self._instance))
                 if record is not None and record.value is not None and record.lease == lease.id:
-                    alive = replace(Alive.unpack(record.value), trouble=self._alive.trouble)
+                    alive = replace(
+                        Alive.unpack(record.value),
+                        trouble=self._alive.trouble,
+                        takes_processes=self._alive.takes_processes,
+                    )
                     await self._journal.offer(
                         change_alive(self._cluster, self._instance, alive, record.mod, lease=lease.id)
                     )

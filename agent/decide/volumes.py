@@ -7,7 +7,7 @@ that nobody meant.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import replace
 
 from agent.decide.model import LocalTask
@@ -85,15 +85,17 @@ def surveyed(
     instance: str,
     homes: Mapping[str, VolumeHome],
     elsewhere: Mapping[str, str] | None = None,
+    unclaimed: Set[str] = frozenset(),
 ) -> VolumeInventory:
     """Return the inventory of a store that has volumes with these ``ids``, by name.
 
     A volume that is pinned here and is gone, or is another one of the same name, stays listed as missing.
     ``homes``: the records of those that were listed ``before`` and may have changed. ``elsewhere``: the
-    stores of those that are in another one.
+    stores of those that are in another one. ``unclaimed``: see ``VolumeCopy``.
     """
     volumes = {
-        name: VolumeCopy(id=found, store=(elsewhere or {}).get(name, "")) for name, found in ids.items()
+        name: VolumeCopy(id=found, store=(elsewhere or {}).get(name, ""), unclaimed=name in unclaimed)
+        for name, found in ids.items()
     }
     for name, copy in before.volumes.items():
         home = homes.get(name)

@@ -35,7 +35,7 @@ from journal.http import HttpServer, Limits, Reply, Request, Respond, text
 
 ROOT = "v4"
 PORT_FILE, OWN_PORT_FILE = "metadata.json", "metadata-own.json"
-"""Where the port is kept: of the address of the machine, and of that in the network of its tasks."""
+"""Where the port is kept: by earlier releases, which had one runtime; and for the network of its tasks."""
 IP_FREEBIND = 15
 """Linux's number of it, which Python does not name."""
 BACKLOG = 128
@@ -48,11 +48,12 @@ Stats = Callable[[ContainerState], Awaitable[Mapping[str, Any] | None]]
 
 
 async def listen_for_tasks(
-    folder: Path, host: str, log: FilteringBoundLogger, port_file: str = PORT_FILE
+    folder: Path, host: str, log: FilteringBoundLogger, port_file: str
 ) -> tuple[list[trio.SocketListener], dict[str, str]]:
     """Return a socket at ``host``, an IPv4 address, and what the environment of containers has of it.
 
-    The port stays through restarts of the agent, because containers that run were told of it.
+    The port stays through restarts of the agent, because containers that run were told of it. So each
+    listener has a ``port_file`` of its own.
     """
     file, port = folder / port_file, 0
     with suppress(OSError, ValueError, KeyError, TypeError):
@@ -67,6 +68,17 @@ async def listen_for_tasks(
         write_json(str(file), {"port": port})
         return sockets, {METADATA_URI: f"http://{host}:{port}/{ROOT}"}
     return [], {}
+
+
+async def listen_for_runtime(
+    folder: Path, runtime: str, host: str, log: FilteringBoundLogger
+) -> tuple[list[trio.SocketListener], dict[str, str]]:
+    """The same for the tasks of one runtime. An agent can gain or lose the other one."""
+    own = folder / f"metadata-{runtime}.json"
+    if not own.exists():
+        with suppress(OSError):
+            own.write_bytes((folder / PORT_FILE).read_bytes())
+    return await listen_for_tasks(folder, host, log, own.name)
 
 
 async def listen_at(host: str, port: int) -> trio.SocketListener:

@@ -20,7 +20,7 @@ from agent.docker.api import DockerApi
 from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.engine import EngineStore
-from agent.volumes.store import Export, Found, Receive, Send, Store, VolumeError, flush
+from agent.volumes.store import Export, Found, Receive, Send, Store, StoreUnavailable, VolumeError, flush
 from cluster.records import DockerVolume, HostVolume, Volume
 from cluster.records.definitions import VOLUME_NAME
 from cluster.records.pins import pinned_volumes
@@ -43,7 +43,10 @@ class BothStores:
 
     async def survey(self) -> tuple[str, dict[str, Found]]:
         own, directories = await self._directories.survey()
-        engine, volumes = await self._engine.survey()
+        try:
+            engine, volumes = await self._engine.survey()
+        except StoreUnavailable as error:
+            raise StoreUnavailable(str(error), directories) from None
         volumes = {name: each for name, each in volumes.items() if not self._is_ignored(name)}
         return engine, volumes | {name: replace(each, store=own) for name, each in directories.items()}
 

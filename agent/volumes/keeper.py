@@ -117,7 +117,8 @@ class VolumeKeeper:
             if (home := await _read(VolumeHome, keys.volume(self.cluster, name), transaction.record))
         }
         elsewhere = {name: each.store for name, each in found.items() if each.store}
-        after = surveyed(before, store, ids, self.instance, homes, elsewhere)
+        unclaimed = {name for name, each in found.items() if not each.is_claimed}
+        after = surveyed(before, store, ids, self.instance, homes, elsewhere, unclaimed)
         labels = {name: each.labels for name, each in found.items() if name in after.volumes}
         after = replace(after, partial=self._partial(), of_images=of_images(labels))
         if at is None or after != before:
@@ -156,7 +157,8 @@ class VolumeKeeper:
             """Listed, it would count as vanished."""
             key = keys.inventory(self.cluster, self.instance)
             at = await _read(VolumeInventory, key, transaction.record)
-            if at and found and at.record.volumes.get(name) == VolumeCopy(id=found.id):
+            listed = at.record.volumes.get(name) if at else None
+            if at and found and listed and replace(listed, unclaimed=False) == VolumeCopy(id=found.id):
                 others = {other: copy for other, copy in at.record.volumes.items() if other != name}
                 transaction.put(key, replace(at.record, volumes=others).pack())
 
@@ -246,11 +248,25 @@ class VolumeKeeper:
                         if why := await self.store.refusal(volume.name, local):
                             raise VolumeError(why)
                     break
-                except StoreUnavailable:
+                except StoreUnavailable as unavailable:
+                    found = unavailable.at_hand.get(volume.name)
+                    if local.is_process and found and await self._is_as_reported(volume.name, found):
+                        break
                     await trio.sleep(RETRY_S)
                 except (VolumeError, OSError) as error:
                     return f"CannotCreateVolumeError: volume {volume.name}: {error}"
         return ""
+
+    async def _is_as_reported(self, name: str, found: Found) -> bool:
+        """Say whether a task may mount a volume without a new report: while Docker is down there is none."""
+        key = keys.inventory(self.cluster, self.instance)
+        with suppress(VolumeError, PermissionDenied):
+            async with self.lock(name):
+                at, home = await _read(VolumeInventory, key, self.journal.get), await self.home(name)
+                if at and name in at.record.volumes and not self.is_partial(name):
+                    problem = start_problem(name, self.instance, home.record if home else None, at.record)
+                    return at.record.volumes[name].id == found.id and not problem
+        return False
 
     async def provide_for_image(self, local: LocalTask, names: Set[str]) -> str:
         """The same for those of a task's volumes that are for an image's ``VOLUME``, and for it alone.

@@ -24,7 +24,11 @@ class VolumeError(Exception):
 
 
 class StoreUnavailable(VolumeError):
-    """The store cannot be reached at present."""
+    """The store cannot be reached at present. ``at_hand``: its volumes that can be mounted all the same."""
+
+    def __init__(self, why: str, at_hand: Mapping[str, Found] | None = None) -> None:
+        super().__init__(why)
+        self.at_hand = at_hand or {}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,7 +40,7 @@ _REASONS = (
     (r"is not meant by", MEMBER_OF),  # as stored by 0.2.0
     (r"cannot reach network ", NETWORK),
     (r"\bvolume \S+ (?:is|has|may|exists|that)\b|\bvolume \S+[:,] ", VOLUME),
-    (r"has no agent connected|cannot start tasks:", "AGENT"),
+    (r"has no agent connected|cannot start (tasks|containers):|cannot look for volume ", "AGENT"),
     (r"has no container instances|, not ACTIVE", "RESOURCE:INSTANCE"),
 )
 """Where instances refuse for different reasons, the one that came closest to fitting counts."""

@@ -199,6 +199,8 @@ class Alive(Record):
     connected_at: float = 0.0
     trouble: str = ""
     """Why it cannot start tasks at present, so that none is placed there. Those that run are not lost."""
+    takes_processes: bool = False
+    """The trouble is Docker's, and it can still start processes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

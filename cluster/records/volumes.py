@@ -38,6 +38,8 @@ class VolumeCopy(Record):
     """It was here, it is pinned here, and now it is gone or replaced."""
     store: str = ""
     """Only if it is not the inventory's: an agent with both runtimes has volumes in its directory too."""
+    unclaimed: bool = False
+    """It is a Docker volume that no cluster has created or claimed, so it may be anybody's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

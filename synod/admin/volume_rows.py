@@ -87,7 +87,7 @@ def volume_rows(state: ClusterState, cluster: str, *, everything: bool = False) 
 def _row(state: ClusterState, cluster: str, volume: Pinned, is_pinned: bool) -> VolumeRow:
     name, whereabouts = volume.name, Whereabouts(state, cluster, [volume])
     instance = whereabouts.locations[0].instance
-    at, found = state.volume(cluster, name), copies(state, cluster, name)
+    at, found = state.volume(cluster, name), copies(state, cluster, name, volume.processes_under)
     inventory = state.inventories(cluster).get(instance)
     copy = inventory.record.volumes.get(name) if inventory else None
     others = [each for each in found if each != instance]

@@ -275,11 +275,11 @@ class Volumes:
     async def remove(self, name: str, *, forget: bool) -> tuple[list[str], list[str]]:
         """Delete every copy of a volume, and its record. Return the instances where the data was deleted, and
         those that could not be asked, which only ``forget`` allows."""
-        self._require_known(name)
+        volume = self._require_known(name)
         state, at = self._state, self._state.volume(self.cluster, name)
         recorded = {at.record.instance, at.record.moving_to, at.record.moved_from} - {""} if at else set()
         unfinished = partial_copies(state, self.cluster, name)
-        holders = sorted({*copies(state, self.cluster, name), *unfinished, *recorded})
+        holders = sorted({*copies(state, self.cluster, name, volume.processes_under), *unfinished, *recorded})
         if not holders:
             raise VolumeRefused(f"no instance has a volume {name}")
         lost = [each for each in holders if not self._is_connected(each)]
@@ -340,7 +340,7 @@ class Volumes:
         volume = self._require_known(name)
         if at := self._state.volume(self.cluster, name):
             return at
-        found = copies(self._state, self.cluster, name)
+        found = copies(self._state, self.cluster, name, volume.processes_under)
         if len(found) != 1:
             where = (
                 f"copies on {named(found)}: choose one with `synod volume pin`" if found else "no data yet"

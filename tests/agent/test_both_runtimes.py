@@ -12,6 +12,7 @@ import pytest
 
 from agent.volumes.engine import CLUSTER
 from cluster.runtimes import CONTAINER, RUNTIME_LABEL
+from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
 from synod.local.aws import client
 from tests.dockerd import IMAGE, Dockerd
@@ -26,9 +27,7 @@ STAY = "trap exit TERM; sleep 3600 & wait"
 WRITE = f'{WHAT}; echo $what >> "${{SYNOD_VOLUME_VOLUME:-/data}}/rows"'
 
 
-def start(
-    ecs: Any, instance: str, script: str, *, is_container: bool, volume: str = "", **fields: Any
-) -> str:
+def define(ecs: Any, script: str, *, is_container: bool, volume: str = "", **fields: Any) -> None:
     main = {
         "name": "main",
         "image": IMAGE,
@@ -41,6 +40,10 @@ def start(
     pinned = {"scope": "shared", "autoprovision": True, "labels": {"io.synod.pinned": "true"}}
     volumes = [{"name": volume, "dockerVolumeConfiguration": pinned}] if volume else []
     ecs.register_task_definition(family="either", containerDefinitions=[main], volumes=volumes)
+
+
+def start(ecs: Any, instance: str, script: str, **how: Any) -> str:
+    define(ecs, script, **how)
     if instance:
         started = ecs.start_task(taskDefinition="either", containerInstances=[instance])
     else:
@@ -180,6 +183,34 @@ def test_a_process_mounts_the_volume_that_a_container_created(site: Site, docker
     assert not data.exists()
 
 
+def test_processes_start_while_docker_is_down_unless_it_may_have_their_volume(
+    site: Site, docker: Dockerd
+) -> None:
+    def refusal(**how: Any) -> str:
+        define(site.ecs, "true", **how)
+        [failure] = site.ecs.start_task(taskDefinition="either", containerInstances=[home])["failures"]
+        return str(failure)
+
+    def is_down() -> bool:
+        alive = load_state(target).instance("default", home).alive
+        return bool(alive and alive.record.trouble)
+
+    home, target = site.instances[1], find_target(None, site.cluster.folder, None, 30, False)
+    reached(site.ecs, start(site.ecs, home, WRITE, is_container=False, volume="calm"), "STOPPED")
+    docker.stop()
+    try:
+        until(is_down)
+        for volume in ("", "calm"):
+            task = start(site.ecs, "", WRITE if volume else "true", is_container=False, volume=volume)
+            assert reached(site.ecs, task, "STOPPED")["containers"][0]["exitCode"] == 0
+        assert rows(site.cluster.agent_folder(2) / "volumes/calm/data") == ["process"] * 2
+        assert "cannot start containers: Docker cannot be reached" in refusal(is_container=True)
+        assert "cannot look for volume fresh" in refusal(is_container=False, volume="fresh")
+    finally:
+        docker.start()
+    until(lambda: not is_down())
+
+
 def test_a_process_leaves_unrelated_docker_volumes_alone(site: Site, docker: Dockerd) -> None:
     def write(instance: str, volume: str) -> None:
         task = start(site.ecs, instance, WRITE, is_container=False, volume=volume)
@@ -191,8 +222,10 @@ def test_a_process_leaves_unrelated_docker_volumes_alone(site: Site, docker: Doc
         (data / "rows").write_text("unrelated\n")
         for number, instance in enumerate(site.instances):  # has both agents list what the engine has
             write(instance, f"{name}{number}")
-        for _ in range(2):
-            write("", name)
+        listed = site.volumes("--all")
+        assert labels or listed[name]["state"] == "unpinned"
+        for _ in range(2):  # not the instance that stands for their engine
+            write(max(site.instances), name)
         [own] = [it for n in (1, 2) for it in site.cluster.agent_folder(n).glob(f"volumes/{name}")]
         assert rows(own / "data") == ["process", "process"]
         site.must("volume", "rm", name)

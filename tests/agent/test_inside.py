@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import socket
 import subprocess
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 import trio
 
 from agent.client.follow import Selection
-from agent.serve.task_metadata import listen_for_tasks
+from agent.serve.task_metadata import PORT_FILE, listen_for_runtime
 from cluster.ops import ClusterError
 from cluster.records import (
     ContainerDependency,
@@ -112,15 +113,33 @@ async def test_a_wrong_container_is_an_error_from_another_machine_too(cluster: L
 
 
 async def test_the_address_stays_when_an_agent_starts_again(tmp_path: Path) -> None:
-    sockets, first = await listen_for_tasks(tmp_path, "127.0.0.1", get_logger())
+    sockets, first = await listen_for_runtime(tmp_path, "process", "127.0.0.1", get_logger())
     await sockets[0].aclose()
-    sockets, again = await listen_for_tasks(tmp_path, "127.0.0.1", get_logger())
+    sockets, again = await listen_for_runtime(tmp_path, "process", "127.0.0.1", get_logger())
     assert again == first and first["ECS_CONTAINER_METADATA_URI_V4"].startswith("http://127.0.0.1:")
-    others, other = await listen_for_tasks(tmp_path, "127.0.0.1", get_logger())
+    others, other = await listen_for_runtime(tmp_path, "process", "127.0.0.1", get_logger())
     assert other != first, "somebody else has the port"
     for each in (*sockets, *others):
         await each.aclose()
-    assert await listen_for_tasks(tmp_path, "", get_logger()) == ([], {})
+    assert await listen_for_runtime(tmp_path, "process", "", get_logger()) == ([], {})
+
+
+async def test_each_runtime_keeps_its_own_port_beginning_with_that_of_an_earlier_release(
+    tmp_path: Path,
+) -> None:
+    async def ports() -> list[int]:
+        hosts = {"process": "127.0.0.1", "docker": "127.0.0.2"}
+        sockets = [(await listen_for_runtime(tmp_path, *each, get_logger()))[0][0] for each in hosts.items()]
+        found = [each.socket.getsockname()[1] for each in sockets]
+        for each in sockets:
+            await each.aclose()
+        return found
+
+    with await trio.to_thread.run_sync(socket.create_server, ("127.0.0.2", 0)) as squatter:
+        earlier = squatter.getsockname()[1]
+        (tmp_path / PORT_FILE).write_text(json.dumps({"port": earlier}))
+        first = await ports()
+    assert first[0] == earlier != first[1] and await ports() == first
 
 
 @RUNTIMES
