@@ -46,10 +46,10 @@ async def test_containers_of_a_task_share_an_address(docker: Dockerd, tmp_path: 
             [interface] = state.network_interfaces
             assert interface.mac_address
             addresses.add(interface.private_ipv4_address)
-            url = f"http://{interface.private_ipv4_address}:8080/"
-            assert await trio.to_thread.run_sync(_get, url) == b"hello\n"
             said = await _output(here, spec.container_name(local.id, "other"))
             assert said.startswith("hello\n") and "10.9.8.7\tdb" in said and said.endswith("77\n")
+            url = f"http://{interface.private_ipv4_address}:8080/"  # the other container has seen it listen
+            assert await trio.to_thread.run_sync(_get, url) == b"hello\n"
         assert len(addresses) == 2
         for local in tasks:
             for name in ("main", "other"):

@@ -23,6 +23,7 @@ from schedulers.run_task import define_command
 from schedulers.sdk import DefinitionMissing, Scheduler
 from synod.local import LocalCluster
 from tests.agent.world import CLUSTER, World, memory_runtime, world
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "docs" / "examples" / "everywhere.py"
@@ -220,6 +221,7 @@ def test_the_example_runs_twice_at_once_on_a_real_cluster(racks: LocalCluster, t
 
     try:
         trio.run(main)
+        until(lambda: (tmp_path / "said").read_text().count("has a task") >= 3)
     finally:
         for copy in copies:
             copy.terminate()

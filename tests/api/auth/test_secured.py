@@ -343,7 +343,9 @@ def test_exec_finds_every_form_of_secret_in_a_task(secured: Secured, runtime: st
     code, said = secured.program("synod", "exec", task, "--", "sh", "-c", "env; cat; exit 3", given="typed")
     wanted = {f"S{number}={value}" for number, value in enumerate(forms.values())}
     assert code == 3 and {*wanted, f"FILE={MARKER}-file", "typed"} <= set(said.splitlines())
-    begun, ended = audited(secured.cluster.agent_folder(1 if runtime == "process" else 2) / "audit.log")[-2:]
+    log = secured.cluster.agent_folder(1 if runtime == "process" else 2) / "audit.log"
+    until(lambda: audited(log)[-1]["event"] != "exec.begun")  # its client hears of the end first
+    begun, ended = audited(log)[-2:]
     assert (begun["event"], begun["task"], ended["event"]) == ("exec.begun", task, "exec.ended")
     assert begun["who"].startswith("operator/") and "3" in ended["how"]
     secured.ecs.stop_task(task=task)

@@ -11,11 +11,17 @@ import pytest
 
 from cluster.records import LastStatus
 from journal.commits import Commit
-from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, check_history, check_requests
+from synod.chaos.control import WEB_TASKS, Broken, ControlChaos, Report, check_history, check_requests
 from synod.chaos.traffic import Outcome, Route
 from tests.schedulers.service_world import ServiceWorld
 
 HARM_S = 25.0
+
+
+def has_seen_enough(report: Report) -> bool:
+    harm = report.harm
+    has_harmed_mesos = bool(harm["mesos"] + harm["mesos pause"] and harm["framework"])
+    return report.updates >= 4 and harm.total() >= 10 and has_harmed_mesos
 
 
 def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
@@ -23,14 +29,13 @@ def test_nothing_that_is_killed_is_noticed_by_the_tasks(tmp_path: Path) -> None:
     try:
         chaos.start()
         chaos.run(HARM_S)
+        while not has_seen_enough(chaos.report):  # a busy machine does less in that time
+            chaos.run(HARM_S / 4)
         report = chaos.judge()
     finally:
         chaos.stop()
-    assert report.updates >= 4
-    assert sum(report.harm.values()) >= 10, report.harm
     assert report.requests
     assert report.attempts["SUCCEEDED"] and report.attempts["FAILED"], report.attempts
-    assert report.harm["mesos"] + report.harm["mesos pause"] and report.harm["framework"], report.harm
     assert report.frameworks.acknowledged and report.frameworks.removed
     assert report.started >= 2 * WEB_TASKS
 

@@ -17,8 +17,10 @@ from synod.cli.app import run
 from synod.local import LocalCluster
 from tests.support.waiting import until
 
-READY_S = 30.0
+READY_S = 120.0
 FAST = ("--election-timeout-ms", "300", "--heartbeat-interval-ms", "50")
+PATIENT = ("--election-timeout-ms", "2000", "--heartbeat-interval-ms", "50")
+"""A leader that hears of nobody stays one for so long: a call to it waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +59,10 @@ def synod(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes, shared: a test keeps to keys of its own, and leaves all nodes running."""
-    cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), nodes=3, node_args=FAST)
+    """Three nodes, shared: a test keeps to keys of its own, and leaves all nodes running.
+
+    They are patient: tests look at who leads, and a busy machine must not change that."""
+    cluster = LocalCluster.create(tmp_path_factory.mktemp("cluster"), nodes=3, node_args=PATIENT)
     cluster.start()
     try:
         cluster.wait_ready(READY_S)

@@ -13,10 +13,8 @@ from journal.rpc import methods
 from journal.rpc.channels import channel_options
 from journal.rpc.pb import journal_pb2 as pb
 from synod.local import LocalCluster
-from tests.synod.cli.conftest import READY_S, Synod
+from tests.synod.cli.conftest import PATIENT, READY_S, Synod
 
-PATIENT = ("--election-timeout-ms", "2000", "--heartbeat-interval-ms", "50")
-"""A leader that hears of nobody stays one for so long: a call to it waits."""
 DEADLINE_S = 20.0
 
 
