@@ -11,6 +11,7 @@ from api.console.viewer import BALANCERS, Viewer
 from api.elbv2.lookup import default_rule
 from api.elbv2.targets import health_in
 from cluster import targets
+from cluster.health import balancer_health
 from cluster.state import ClusterState, Phase, ServiceView
 
 PUBLISHED_MAX = 6
@@ -37,9 +38,14 @@ def _balanced(state: ClusterState, view: ServiceView) -> Iterator[Json]:
                     "port": listener.port,
                     "path": asked.get("path-pattern", ""),
                     "balancer": listener.balancer,
-                    "served": bool(serving),
+                    "unserved": None if serving else _why_unserved(state, listener.port),
                     "states": sorted(states.items()),
                 }
+
+
+def _why_unserved(state: ClusterState, port: int) -> Json:
+    health = balancer_health(state, [port], {})
+    return {"health": health.state, "reason": health.reason}
 
 
 def _published(state: ClusterState, viewer: Viewer, view: ServiceView) -> Iterator[Json]:

@@ -36,7 +36,7 @@ async def definition(past: Past, visit: Visit) -> Json:
     visit.require(wire.viewer_of(visit).entry)
     async with past.at(wire.number(visit, "at")) as state:
         revisions = [at.record for at in state.revisions(family)]
-        shown = _permitted(visit, state, f"{family}:{number or (revisions[-1].revision if revisions else 1)}")
+        shown = _permitted(visit, state, f"{family}:{number}" if number else family)
         if against := visit.request.query.get("against"):
             earlier: TaskDefinition | None = _permitted(visit, state, against)
         else:
@@ -62,13 +62,14 @@ def _to_describe(visit: Visit, name: str) -> Need:
 
 
 def _permitted(visit: Visit, state: ClusterState, name: str) -> TaskDefinition:
-    at = state.definition(name)
-    if at is not None and not _shown(visit, state)(at.record.family):
-        at = None
-    visit.require(_to_describe(visit, at.record.name if at else name))
-    if at is None:
-        raise wire.not_found("such task definition")
-    return at.record
+    """Return a revision, or a family's newest. A refusal names only what was asked for, existing or not."""
+    family, has_revision, _ = name.partition(":")
+    revisions = state.revisions(family) if _shown(visit, state)(family) else ()
+    for at in reversed(revisions):
+        if name in (family, at.record.name) and visit.may(_to_describe(visit, at.record.name)):
+            return at.record
+    visit.require(_to_describe(visit, name if has_revision else f"{family}:*"))
+    raise wire.not_found("such task definition")
 
 
 def _row(visit: Visit, record: TaskDefinition) -> Json:

@@ -21,7 +21,7 @@ from cluster import targets, task_keys
 from cluster.codec import RecordInvalid
 from cluster.health import Health, balancer_health, balancer_names, process_health
 from cluster.keys import attempt_task
-from cluster.records import Action, ClusterStatus, Listener
+from cluster.records import Action, ClusterStatus, Listener, TaskDefinition
 from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
@@ -86,11 +86,22 @@ def _machine(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     )
 
 
+def _described(state: ClusterState, viewer: Viewer, name: str) -> TaskDefinition | None:
+    """Return a task definition, if ECS would describe it to the viewer."""
+    at = state.definition(name)
+    if at is None or not viewer.who.may(Need("ecs:DescribeTaskDefinition", viewer.arns.definition(name))):
+        return None
+    return at.record if shown_families(viewer.who, state)(at.record.family) else None
+
+
 def _service(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     view = state.service(viewer.cluster, name)
     if view is None:
         return None
+    definition = _described(state, viewer, view.service.task_definition)
+    containers = definition.container_definitions if definition else ()
     return {
+        "containers": [{"name": each.name, "image": each.image or ""} for each in containers],
         "deployments": deployments.current(state, view),
         "addresses": addresses.of_service(state, viewer, view),
         "events": rows.events(view),
@@ -104,8 +115,7 @@ def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
         return None
     task, status = view.task, view.status
     at = state.definition(task.task_definition)
-    is_open = viewer.who.may(Need("ecs:DescribeTaskDefinition", viewer.arns.definition(task.task_definition)))
-    is_open = is_open and shown_families(viewer.who, state)(task.family)
+    is_open = _described(state, viewer, task.task_definition) is not None
     reported = {each.name: each for each in status.containers} if status else {}
     overridden = (
         {each.name: each.command for each in task.overrides.container_overrides} if task.overrides else {}

@@ -50,20 +50,22 @@ def container_of(visit: Visit, state: ClusterState) -> tuple[TaskView, Container
 async def logs(past: Past, visit: Visit) -> Json:
     """Return the newest lines of a container between the places ``after`` and ``before``, up to the time
     ``until``; with ``bulk``, as many as an agent sends at once. ``older``: there are more in that range.
+
+    Places are sent as text, because a browser would round them.
     """
     viewer = wire.viewer_of(visit)
     visit.require(viewer.to_look_for("tasks", wire.name(visit, "id")))
     async with past.at(wire.number(visit, "at")) as state:
         view, container = container_of(visit, state)
     visit.require(viewer.to_read_logs(group_of(container), view.task.team))
-    after, until = wire.number(visit, "after") or 0, wire.number(visit, "until")
+    after = wire.number(visit, "after", wire.PLACE_DIGITS_MAX) or 0
     try:
         [deleted_ms] = await Deletions(visit.api.journal).times_ms([container])
         wanted = Wanted(
             after=after,
-            before=wire.number(visit, "before"),
+            before=wire.number(visit, "before", wire.PLACE_DIGITS_MAX),
             since_ms=deleted_ms,
-            until_ms=until,
+            until_ms=wire.number(visit, "until"),
             limit=LINES_MAX if wire.number(visit, "bulk") else PAGE_LINES,
             newest=True,
         )
@@ -76,10 +78,10 @@ async def logs(past: Past, visit: Visit) -> Json:
         raise ApiError("LogsAway", f"No logs: {error}.", status=HTTPStatus.BAD_GATEWAY) from None
     return {
         "lines": [
-            {"place": line.place, "time": line.at_ms / 1000, "text": line.data.decode("utf-8", "replace")}
+            {"place": str(line.place), "time": line.at_ms / 1000, "text": line.data.decode(errors="replace")}
             for line in lines
         ],
-        "next": lines[-1].end if lines else after,
+        "next": str(lines[-1].end if lines else after),
         "older": has_older,
     }
 

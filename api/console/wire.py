@@ -22,14 +22,16 @@ from journal.http import Reply
 
 PRIVATE = {"cache-control": "no-store"}
 DIGITS_MAX = 18
+PLACE_DIGITS_MAX = 19
+"""In a Docker container's log, a place is a time in nanoseconds."""
 
 
-def number(visit: Visit, parameter: str) -> int | None:
+def number(visit: Visit, parameter: str, digits_max: int = DIGITS_MAX) -> int | None:
     """Return a parameter that is a whole number, None where it is absent. Raises ``ApiError``."""
     given = visit.request.query.get(parameter)
     if given is None:
         return None
-    if not (given.isascii() and given.isdecimal() and len(given) <= DIGITS_MAX):
+    if not (given.isascii() and given.isdecimal() and len(given) <= digits_max):
         raise invalid(f"{parameter} must be a whole number, not {given[:40]!r}.")
     return int(given)
 

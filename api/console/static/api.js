@@ -10,7 +10,7 @@ const NOT_KNOWN = /^(MissingAuthenticationToken|UnrecognizedClient|InvalidSignat
 const SKEW_IGNORED_MS = 10_000;
 /** A process that is paused or cut off never closes its connections. */
 const DEADLINE_MS = { session: 8000, poll: 30_000 };
-const SILENT = "The API process is not responding.";
+export const SILENT = "The API process is not responding.";
 let skewMs = 0;
 
 export const session = {

@@ -1,6 +1,7 @@
 // Every action goes through the API, confirmed in a dialog beside the command that does the same.
 
-import { clusterName, ecs } from "./api.js";
+import { staleness } from "./alerts.js";
+import { clusterName, ecs, SILENT } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { count, messageOf } from "./format.js";
 import { isLive } from "./replica.js";
@@ -93,10 +94,13 @@ async function perform(asked) {
 /** @param {Asked} asked */
 async function submit(asked) {
   Object.assign(asked, { isBusy: true, trouble: "" });
+  const isChange = !awaitsPreview(asked);
   try {
     await perform(asked);
   } catch (error) {
     asked.trouble = messageOf(error);
+    if (isChange && asked.trouble === SILENT)
+      asked.trouble += " It may have made the change: check before you try again.";
   }
   asked.isBusy = false;
   redraw();
@@ -132,7 +136,12 @@ export function dialog() {
     event.preventDefault();
     if (!asked.isBusy) submit(asked);
   };
-  const drawn = (/** @type {HTMLDialogElement} */ box) => box.open || box.showModal();
+  /** What one types replaces the first field's value. @param {HTMLDialogElement} box */
+  function drawn(box) {
+    if (box.open) return;
+    box.showModal();
+    if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();
+  }
   return h(
     "dialog",
     { "aria-labelledby": "asked", oncancel: closeDialog, drawn },
@@ -149,7 +158,7 @@ export function dialog() {
       ),
       action.aside?.(values),
       !awaitsPreview(asked) && asked.previewed?.view,
-      problem(asked.trouble),
+      problem(asked.isBusy ? staleness() : asked.trouble),
       h("div", null, quiet("The same on the command line"), command(action.line(values))),
       h(
         "div.buttons",

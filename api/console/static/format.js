@@ -41,28 +41,3 @@ export function clock(time) {
 
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
-
-/** Split a command into words as a shell would, without expanding anything. @param {string} line */
-export function wordsOf(line) {
-  const piece = /'([^']*)'|"((?:\\.|[^"\\])*)"|\\(.)|([^\s'"\\])/g;
-  const word = new RegExp(`(?:${piece.source})+`, "g");
-  if (line.replace(word, "").trim())
-    throw new Error("The command has a quote that is not closed, or ends with a backslash.");
-  return (line.match(word) ?? []).map((each) =>
-    each.replace(
-      piece,
-      (_, single, double, escaped, bare) =>
-        single ?? double?.replace(/\\(["\\$`])/g, "$1") ?? escaped ?? bare,
-    ),
-  );
-}
-
-/** @param {string} text lines of NAME=value */
-export const variablesOf = (text) =>
-  Object.fromEntries(
-    text.split("\n").flatMap((line, place) => {
-      const [, name, value] = /^([^\s=]+)=(.*)$/.exec(line.trim()) ?? [];
-      if (!name && line.trim()) throw new Error(`Line ${place + 1} of the environment: expected NAME=value.`);
-      return name ? [[name, value]] : [];
-    }),
-  );

@@ -17,7 +17,7 @@ const TICK_MS = 100;
 
 /**
  * What was read of one task: the lines that match, and the places where reading goes on in both directions.
- * @typedef {{lines: (LogLine & {runs: StyledText[]})[], next?: number, first?: LogLine, hasOlder: boolean}} Stream
+ * @typedef {{lines: (LogLine & {runs: StyledText[]})[], next?: string, first?: LogLine, hasOlder: boolean}} Stream
  * @typedef {{of: string, streams: Record<string, Stream>, wanted: number, readAt: number, trouble: string}} Log
  * @typedef {{query: string, wanted: number, isTall: boolean, fromEnd: number, saving: string, trouble: string}} Controls
  */

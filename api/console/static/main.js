@@ -22,7 +22,7 @@ import { follow, hasArrived, isLive, moment, replica, rows, wake } from "./repli
 import { search } from "./search.js";
 import { hasKeys, signOut } from "./signing.js";
 import { timebar } from "./timebar.js";
-import { link, note, problem, quiet, select, title } from "./widgets.js";
+import { link, missing, note, problem, quiet, select, title } from "./widgets.js";
 
 /** @type {{name: string, all: () => Child, one?: (id: string) => Child, needs?: "journal" | "balancers", under?: string}[]} */
 const SECTIONS = [
@@ -94,6 +94,8 @@ function page() {
     );
   if (replica.head?.cluster !== clusterName())
     return h("div.page", null, !replica.trouble && note("Loading…"));
+  if (isLive() && !session.known?.clusters.some(({ name }) => name === clusterName()))
+    return missing(`cluster ${clusterName()}`);
   if (!here.id || !section.one) return section.all();
   const ids = candidates();
   if (ids.length > 1)

@@ -19,8 +19,9 @@ export function plot(name, points, format, { value, remark, isBad } = {}) {
   const peak = Math.max(0, ...points.map((point) => point[1]));
   /** @param {Point} point */
   const x = ([time]) => (first && last && last[0] > first[0] ? (time - first[0]) / (last[0] - first[0]) : 0);
+  const top = format(peak) === format(0) ? Infinity : peak; // what reads as nothing is drawn as nothing
   const line = points.map(
-    (point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / (peak || 1)) * 100).toFixed(1)}`,
+    (point) => `${(x(point) * 100).toFixed(2)},${(100 - (point[1] / top) * 100).toFixed(1)}`,
   );
   const pointed = points.find((point) => x(point) >= pointer.share);
   /** @param {MouseEvent} event */

@@ -46,7 +46,7 @@ export const applyCompose = (name) => ({
       `project ${project}; nothing has been changed yet`,
       notes.length > 0 &&
         h(
-          "ul.why.notes",
+          "ul.why.calm.notes",
           null,
           notes.map((text) => h("li", null, withCode(text))),
         ),

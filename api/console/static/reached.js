@@ -1,7 +1,7 @@
 // Where a service is reached.
 
 import { h } from "./dom.js";
-import { badge, link, quiet, targetCounts, taskLink } from "./widgets.js";
+import { healthOf, link, quiet, targetCounts, taskLink } from "./widgets.js";
 
 /** A rule's host or path may be a pattern, and a task's port may speak anything. @param {Address} address */
 function url({ protocol, host, port, path, task }) {
@@ -18,11 +18,11 @@ function url({ protocol, host, port, path, task }) {
 }
 
 /** @param {Address} address */
-const behind = ({ task, balancer = "", served = false, states = [] }) =>
+const behind = ({ task, balancer = "", unserved, states = [] }) =>
   task
     ? quiet("task ", taskLink(task))
     : [
-        served ? targetCounts(true, states) : badge("down", "no balancer serves this port"),
+        unserved ? healthOf(unserved) : targetCounts(true, states),
         " ",
         quiet("balancer ", link("balancers", balancer)),
       ];

@@ -1,9 +1,10 @@
-// How work is started: from an image, or from a task definition.
+// How work is started, from an image or from a task definition, and how a service gets another image.
 
 import { href } from "./address.js";
 import { clusterName, ecs, operate, session } from "./api.js";
 import { buttons } from "./dialog.js";
-import { quoted, variablesOf, wordsOf } from "./format.js";
+import { quoted } from "./format.js";
+import { commandLine, settingLines, variablesOf, wordsOf } from "./shell.js";
 import { synod } from "./widgets.js";
 
 /** @import {Action, Values} from "./dialog.js" */
@@ -11,8 +12,10 @@ import { synod } from "./widgets.js";
 const DEFINITION = "Task definition";
 const COMMAND = "Command (optional)";
 const VARIABLES = "Environment (optional)";
+const REMOVED = "Variables to remove (optional)";
 const [PORT, EXPOSE] = ["Container port", "Public port"];
 const STOP_TIMEOUT_S = 30;
+const NO_DEFINITION = "TaskDefinition not found.";
 
 const IMAGE_FIELD = { Image: { placeholder: "nginx:1.27" } };
 const CONTAINER_FIELDS = {
@@ -33,13 +36,18 @@ const container = (values) => ({
   count: Number(values.Tasks),
 });
 
-/** @param {string} verb @param {Values} values @param {Values} [more] options */
+/** @param {string} verb @param {Values} values @param {Record<string, string | string[]>} [more] options */
 function containerLine(verb, values, more = {}) {
-  const options = [
-    ...Object.entries({ image: values.Image.trim() || "IMAGE", ...more, count: values.Tasks }),
-    ...values[VARIABLES].split("\n").map((line) => ["env", line.trim()]),
-  ].flatMap(([name, value]) => (value ? `--${name} ${quoted(value)}` : []));
-  return `${synod(`${verb} ${options.join(" ")}`)}${values[COMMAND].trim() && ` -- ${values[COMMAND]}`}`;
+  const options = Object.entries({
+    image: values.Image.trim() || "IMAGE",
+    ...more,
+    count: values.Tasks,
+    env: settingLines(values[VARIABLES]).map(({ line }) => line),
+  }).flatMap(([name, given]) =>
+    [given].flat().flatMap((value) => (value ? `--${name} ${quoted(value)}` : [])),
+  );
+  const command = commandLine(values[COMMAND]);
+  return `${synod([verb, ...options].join(" "))}${command && ` -- ${command}`}`;
 }
 
 /** @type {Action} */
@@ -76,6 +84,48 @@ export const START_SERVICE = {
     }),
 };
 
+/** @param {Service} service @param {Answers["services"]["containers"]} containers @returns {Action[]} one for each */
+export const updateActions = ({ id, project, deleted }, containers) =>
+  (deleted ? [] : containers).map(({ name, image }) => {
+    const container = containers.length > 1 ? name : "";
+    // Naming the image would turn a plain process into a container, so only another one is sent.
+    const newImage = (/** @type {Values} */ { Image }) => (Image.trim() === image ? "" : Image.trim());
+    const removed = (/** @type {Values} */ values) => values[REMOVED].match(/[^\s,]+/g) ?? [];
+    return {
+      verb: "Update",
+      subject: id,
+      label: `Update ${container}`.trim(),
+      effect: `A rolling update to a new revision of its definition. What you leave empty stays as it is.${
+        project ? ` Applying project ${project} again undoes it.` : ""
+      }`,
+      operation: "UpdateService",
+      fields: {
+        Image: { required: false, value: image },
+        ...CONTAINER_FIELDS,
+        [COMMAND]: { required: false, placeholder: "as it is" },
+        [REMOVED]: { required: false, placeholder: "NAME NAME" },
+      },
+      send: async (values) => {
+        const [command, environment] = [wordsOf(values[COMMAND]), variablesOf(values[VARIABLES])];
+        if (!newImage(values) && ![command, Object.keys(environment), removed(values)].flat().length)
+          throw new Error("Nothing would change. To pull the same image again, use Redeploy.");
+        const edits = {
+          image: newImage(values) || undefined,
+          command: command.length ? command : undefined,
+          environment,
+          withoutEnvironment: removed(values),
+        };
+        await operate("EditService", { name: id, container: name, edits });
+      },
+      line: (values) =>
+        containerLine(`service update ${id}`, values, {
+          image: newImage(values),
+          container,
+          "env-rm": removed(values),
+        }),
+    };
+  });
+
 /** @type {Action} */
 export const RUN_IMAGE = {
   verb: "Run",
@@ -104,14 +154,18 @@ export const runDefinition = (definition) => ({
   operation: "RunTask",
   fields: { [DEFINITION]: { value: definition }, Tasks: { type: "number", min: 1, max: 10, value: 1 } },
   suggest: async () => (await ecs("ListTaskDefinitionFamilies", { status: "ACTIVE" })).families,
-  params: (values) => ({
-    taskDefinition: values[DEFINITION],
-    count: Number(values.Tasks),
-    startedBy: "console",
-  }),
+  send: (values) => {
+    const [taskDefinition, count] = [values[DEFINITION].trim(), Number(values.Tasks)];
+    return ecs("RunTask", { cluster: clusterName(), taskDefinition, count, startedBy: "console" }).catch(
+      (error) => {
+        if (error.message !== NO_DEFINITION) throw error;
+        throw new Error(`There is no task definition ${taskDefinition}. For an image, use Run on Tasks.`);
+      },
+    );
+  },
   next: () => (definition ? href("tasks", "", { q: definition }) : ""),
   line: (values) =>
-    `aws ecs run-task --cluster ${quoted(clusterName())} --task-definition ${quoted(values[DEFINITION])} --count ${quoted(values.Tasks)}`,
+    `aws ecs run-task --cluster ${quoted(clusterName())} --task-definition ${quoted(values[DEFINITION].trim())} --count ${quoted(values.Tasks)}`,
 });
 
 export const runButtons = () => startButtons([RUN_IMAGE, runDefinition()]);

@@ -165,7 +165,7 @@ type Address = {
   port: number;
   path: string;
   balancer?: string;
-  served?: boolean;
+  unserved?: Health | null;
   states?: [string, number][];
   task?: string;
 };
@@ -177,7 +177,7 @@ type Setting = {
   was: string | null;
   changed: boolean;
 };
-type LogLine = Said & { place: number };
+type LogLine = Said & { place: string };
 type ScheduledRun = { time: number; state: string; ended: number | null; reason: string; task: string };
 type Target = { address: string; cluster: string; task: string; state: string; reason: string };
 type Route = { listener: string; when: string; action: string; groups: string[] };
@@ -209,6 +209,7 @@ interface Answers {
     may: string[];
     why: Why | null;
     events: Said[];
+    containers: { name: string; image: string }[];
     deployments: Deployment[];
     addresses: Address[];
   };
@@ -244,7 +245,7 @@ interface Answers {
   teams: { all: boolean; users: User[] };
   nodes: { time: number; nodes: JournalNode[]; conflicts: Conflict[] };
   commits: { commits: Commit[] };
-  logs: { lines: LogLine[]; next: number; older: boolean };
+  logs: { lines: LogLine[]; next: string; older: boolean };
   usage: { tasks: Record<string, { time: number; cpuSeconds: number; memoryBytes: number }> };
   "terminal/open": { terminal: string };
   "terminal/screen": { lines: StyledText[][]; applicationKeys: boolean; version: number; ended: string };

@@ -321,7 +321,7 @@ def test_schedules_jobs_and_balancers(me, stage):
     stage.synod("expose", "front", "--port", "8080", "--path", "/shop/*")
     me.open("services/front")
     expect(me.the("region", "Address").get_by_role("link").first).to_have_text(re.compile(":8080/shop/$"))
-    me.sees("no balancer serves this port")
+    me.sees("not serving no balancer process is running")
     me.open("balancers")
     me.the("table", "balancers").get_by_role("link").click()
     expect(me.the("table", "rules")).to_contain_text("path-pattern /shop/*")
@@ -364,6 +364,26 @@ def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, sta
     me.page.go_back()
     me.does("Cancel", "synod job cancel nightly")
     expect(me.the("button", "Retry")).to_be_visible()
+
+
+def test_what_does_not_exist_is_named(me):
+    me.open("cluster?cluster=typo")
+    me.sees("There is no cluster typo")
+    me.open("definitions/web:1")
+    me.the("button", "Run").click()
+    me.the("combobox", "Task definition").fill("nginx")
+    me.page.keyboard.press("Enter")
+    expect(me.page.get_by_role("dialog")).to_contain_text("There is no task definition nginx")
+    me.page.keyboard.press("Escape")
+
+
+def test_a_plot_of_next_to_nothing_is_flat(me):
+    me.open("cluster")
+    line = me.page.evaluate("""async () => {
+        const [{plot}, {cpu}] = await Promise.all([import("./plots.js"), import("./format.js")]);
+        return plot("CPU", [[0, 0.01], [1, 0.02]], cpu).children[2].children[1].props.d;
+    }""")
+    assert line == "M0.00,100.0 100.00,100.0 H100"
 
 
 def test_the_keyboard_finds_and_filters(me):
@@ -437,8 +457,15 @@ def test_a_team_sees_its_own_also_with_a_wrong_clock(guest, stage):
 
 
 def test_the_page_outlives_the_api_process(me, stage):
-    me.open("services")
+    me.open("services/web")
+    me.the("button", "Scale").click()
+    expect(me.the("spinbutton", "Tasks")).to_be_focused()
+    me.page.keyboard.type("7")
+    expect(me.the("spinbutton", "Tasks")).to_have_value("7")
     stage.cluster.kill("api")
+    me.page.keyboard.press("Enter")
+    expect(me.page.get_by_role("dialog")).to_contain_text("It may have made the change")
+    me.open("services")
     me.sees("This is revision")
     stage.cluster.start_api()
     expect(me.the("button", "Live")).to_have_attribute("aria-pressed", "true")

@@ -75,6 +75,24 @@ async def test_a_definition_is_shown_only_to_who_may_describe_it(tmp_path, autoj
             assert (await it.ask("definition", id="app", **asked))["__type"] == "AccessDeniedException"
 
 
+async def test_a_refusal_tells_nothing_of_a_familys_revisions(tmp_path, autojump_clock):
+    async def refusals():
+        operator = it.who
+        it.who = user(("Allow", "ecs:*", "*"), ("Deny", "ecs:*", "arn:aws:ecs:*:*:task-definition/app:*"))
+        said = [await it.ask("definition", id="app"), await it.ask("definition", id="f", against="app")]
+        it.who = operator
+        return [(each["__type"], each["message"]) for each in said]
+
+    async with console(tmp_path) as it:
+        while_absent = await refusals()
+        await register(it, "app")
+        await register(it, "app")
+        assert await refusals() == while_absent
+        assert (await it.ask("services", id="web"))["containers"]
+        it.who = user(("Allow", "ecs:*", "*"), ("Deny", "ecs:DescribeTaskDefinition", "*"))
+        assert (await it.ask("services", id="web"))["containers"] == []
+
+
 async def test_deployments_that_left_the_record_are_listed(tmp_path, autojump_clock):
     async with console(tmp_path) as it:
         for family in ("two", "three"):

@@ -111,6 +111,8 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     )
     assert json.loads(stage.synod("lb", "list", "--json"))["routes"][0]["health"] == "dead"
     shows(me, stage, "site", "degraded", "agent away")
+    me.open("services/site")
+    expect(me.the("region", "Address")).to_contain_text("dead, its HAProxy may still be running")
     me.open("tasks?q=site")
     expect(me.the("table", "tasks")).to_contain_text("away agent away since")
     assert "agent away since" in stage.synod("ps")

@@ -72,19 +72,54 @@ def test_an_image_becomes_a_service_with_a_url(me):
         ("Command", f"sh -c '{SERVER}", ""),
         ("Public port", str(port), "needs the port that the container listens at"),
         ("Container port", "80", "a quote that is not closed"),
-        ("Command", f"sh -c '{SERVER}'", "Line 1 of the environment: expected NAME=value"),
-        ("Environment", "WORD=a=b c\n", ""),
+        ("Command", "true && httpd", "&& would be plain text. Quote it, or write: sh -c 'true && httpd'"),
+        ("Command", "echo $WORD", "so $ would be plain text"),
+        ("Command", f'sh -c "{SERVER}"', "Line 1 of the environment: expected NAME=value"),
+        ("Environment", "WORD=a=b c\n#OFF=1\nGONE=1\n", ""),
     ):
         dialog.get_by_label(label).fill(value)
         if refusal:
             me.the("button", "Start").click()
             expect(dialog.get_by_role("alert")).to_contain_text(refusal)
-    expect(dialog).to_contain_text(f"--image {IMAGE} --port 80 --expose {port} --count 1 --env 'WORD=a=b c'")
+    expect(dialog).to_contain_text(
+        f"--image {IMAGE} --port 80 --expose {port} --count 1 --env 'WORD=a=b c' --env GONE=1"
+        f" -- sh -c '{SERVER}'"
+    )
     check_fit_and_axe(me, 1280)
     me.the("button", "Start").click()
     expect(me.the("region", "Address")).to_contain_text("1 healthy")
     check_fit_and_axe(me, 1280)
     assert opens(me, me.the("link", f"http://127.0.0.1:{port}/")) == "a=b c"
+
+    me.the("button", "Update").click()
+    dialog.get_by_role("button", name="Update").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("Nothing would change")
+    me.page.keyboard.press("Escape")
+    line = "synod service update web --env-rm GONE --env WORD=new"
+    me.does("Update", line, Environment="WORD=new", remove="GONE")
+    me.the("link", "from web:1").click()
+    changes = me.the("table", "changes").locator("tbody tr")
+    expect(changes).to_have_text(["environment.WORDa=b cnew", "environment.GONE1"])
+
+
+def test_a_containers_log_is_followed_paged_searched_and_downloaded(me):
+    """Its places, unlike those of a process, are too large for JavaScript's numbers."""
+    me.open("tasks")
+    script = "seq 1200; trap 'echo last; exit' TERM; sleep 900 & wait"
+    me.does("Run", "synod run", Image=IMAGE, Command=f'sh -c "{script}"')
+    lines = me.the("log", "Log lines").locator("div")
+    expect(lines.last).to_contain_text(" 1200")
+    me.does("Stop", "synod stop")
+    expect(lines.last).to_contain_text("last")
+    me.the("button", "Older lines").click()
+    expect(lines).to_have_count(1000)
+    written = [*map(str, range(1, 1201)), "last"]
+    assert [line.split()[-1] for line in lines.all_inner_texts()] == written[-1000:]
+    me.the("searchbox", "Search the log").fill("111")
+    expect(lines).to_have_count(sum("111" in line for line in written))
+    with me.page.expect_download() as download:
+        me.the("button", "Download").click()
+    assert download.value.path().read_text().split() == written
 
 
 def test_an_image_is_run_once(me):

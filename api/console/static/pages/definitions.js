@@ -93,11 +93,12 @@ function differences({ id, against, settings, revisions }) {
   );
 }
 
-/** @param {string} family */
-export function definitionPage(family) {
-  const { revision, against } = here.query;
+/** @param {string} name a family, or a revision such as `web:2` */
+export function definitionPage(name) {
+  const [family, revision = here.query.revision] = name.split(":");
+  const { against } = here.query;
   const { value: shown, trouble } = watch("definition", { id: family, revision, against }, POLL_MS);
-  if (!shown || trouble) return h("div.page", null, title(family), problem(trouble));
+  if (!shown || trouble) return h("div.page", null, title(name), problem(trouble));
   const parts = grouped(
     shown.settings.filter(({ value }) => value !== null),
     ({ container }) => container,

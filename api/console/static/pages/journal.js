@@ -35,7 +35,7 @@ export function lost({ who, label, lostTo, winner }) {
   const other =
     winner && winner === label ? "the same offer from another client" : short(winner) || `revision ${lostTo}`;
   const outcome = lostTo
-    ? [h("span.warning", null, "lost to "), revisionLink(lostTo, other)]
+    ? ["lost to ", revisionLink(lostTo, other)]
     : h("span.warning", null, "was rejected");
   return [h("b", null, short(who)), label ? ` offered “${short(label)}” and ` : " ", outcome];
 }

@@ -10,7 +10,7 @@ import { plot } from "../plots.js";
 import { applyCompose } from "../projects.js";
 import { reachedAt } from "../reached.js";
 import { pastRevision, rows } from "../replica.js";
-import { START_SERVICE, startButtons } from "../starting.js";
+import { START_SERVICE, startButtons, updateActions } from "../starting.js";
 import { usage } from "../usage.js";
 import { repeated, watch } from "../watch.js";
 import {
@@ -50,7 +50,7 @@ export const SERVICE_COLUMNS = [
     "Running",
     ({ running, wanted, health }) => [
       meter(running / wanted, health),
-      health === "finished" ? "done" : `${number(running)} of ${number(wanted)}`,
+      h("span.unbroken", null, health === "finished" ? "done" : `${number(running)} of ${number(wanted)}`),
     ],
     "",
     ({ running }) => running,
@@ -147,7 +147,7 @@ export function servicePage(id) {
         service.daemon && " · one on each machine",
         service.project && [" · project ", link("projects", service.project)],
       ],
-      buttons(serviceActions(service), more?.may),
+      buttons([...updateActions(service, more?.containers ?? []), ...serviceActions(service)], more?.may),
     ),
     problem(trouble),
     more && more.addresses.length > 0 && section("Address", null, reachedAt(more.addresses)),
