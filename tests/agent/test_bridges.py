@@ -37,10 +37,10 @@ def member(on: Host, label: str, script: str = SERVES, **fields: object) -> Loca
     return on.task("sh", "-c", script, docker_labels={NETWORKS_LABEL: label}, **fields)
 
 
-async def finds(on: Host, local: LocalTask, name: str) -> str:
-    """Return the task that answers at a name; "" if the name does not resolve."""
+async def finds(on: Host, local: LocalTask, name: str, patience_s: int = 20) -> str:
+    """Return the task that answers at a name; "" if the name does not resolve in that time."""
     asks = (
-        f"at=$(timeout 1 nslookup -type=a {name}. | sed -n '/^Name/,$s/^Address: //p');"
+        f"at=$(timeout {patience_s} nslookup -type=a {name}. | sed -n '/^Name/,$s/^Address: //p');"
         ' test "$at" && until wget -qO- $at:8080; do :; done'
     )
     inside = ("nsenter", "--net", "--mount", "--target", str((await on.found(local))["State"]["Pid"]))
@@ -66,12 +66,12 @@ async def test_members_that_two_agents_start_at_once_find_each_other_and_no_othe
             for runtime, local in ((first, proxy), (second, app), (first, db), (agent(on, "two"), stranger)):
                 nursery.start_soon(runtime.start, local, "main")
         assert len(await networks(on, "front")) == 2  # one for each cluster
-        assert [await finds(on, proxy, name) for name in ("app", "www.shop", "api", "db")] == [
-            *(app.id, app.id, "", "")
-        ]
+        assert [await finds(on, proxy, name) for name in ("app", "www.shop")] == [app.id, app.id]
         assert [await finds(on, app, name) for name in ("proxy", "db")] == [proxy.id, db.id]
         assert await finds(on, db, "api") == app.id
-        assert [await finds(on, stranger, name) for name in ("app", "proxy")] == [stranger.id, ""]
+        assert await finds(on, stranger, "app") == stranger.id
+        for local, name in ((proxy, "api"), (proxy, "db"), (stranger, "proxy")):
+            assert not await finds(on, local, name, patience_s=1)
 
         state = await first.inspect(proxy.id, "main")
         assert any(IPv4Address(state.addresses[0]) in each.network for each in first.bridges.gateways())

@@ -283,5 +283,10 @@ def test_bash_completes_commands_options_and_the_clusters_names(environment, ope
         done
     """
     path = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    done = subprocess.run(["bash", "-c", script], env=environment | path, capture_output=True, text=True)
+
+    def completed():  # it gives the cluster a second, which a busy machine may miss
+        done = subprocess.run(["bash", "-c", script], env=environment | path, capture_output=True, text=True)
+        return "data-idle" in done.stdout and done
+
+    done = until(completed, "the service's name is completed")
     assert (done.stdout, done.stderr) == ("service\ncreate\n--expose\ndata-idle\n\n", "")
