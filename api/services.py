@@ -23,6 +23,7 @@ from api import (
 from api.auth.policy.builtin import Builtin
 from api.commands.route import Commands
 from api.console.by_key import Inside
+from api.console.images import Images
 from api.console.routes import console_routes
 from api.core.calls import Api, Service
 from api.core.routes import Route
@@ -56,4 +57,5 @@ def event_hub(api: Api) -> Hub:
 def routes(api: Api, feed: SharedFeed, stream: Stream, background: trio.Nursery) -> list[Route]:
     """Return the paths that one process serves beside AWS's services."""
     commands = Commands(feed, stream, background)
-    return [stream.route, commands.route, *Inside().routes, *console_routes(api.journal, feed, background)]
+    by_key = [*Inside().routes, Images().route]
+    return [stream.route, commands.route, *by_key, *console_routes(api.journal, feed, background)]

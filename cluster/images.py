@@ -49,8 +49,12 @@ def how_it_runs(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def built_name(project: str, service: str, digest: str) -> str:
-    words = re.findall("[a-z0-9]+", f"{project}-{service}".lower()[:_NAME_CHARACTERS_MAX])
-    return f"{BUILT}{'-'.join(words)}:{digest}"
+    return f"{repository_of(f'{project}-{service}')}:{digest}"
+
+
+def repository_of(family: str) -> str:
+    """Return the name of a service's built images, without the digest."""
+    return BUILT + "-".join(re.findall("[a-z0-9]+", family.lower()[:_NAME_CHARACTERS_MAX]))
 
 
 def keepers(image: str, instances: Iterable[tuple[str, ContainerInstance]]) -> list[tuple[str, str]]:

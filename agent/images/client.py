@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
@@ -26,11 +27,15 @@ SILENT_S_MAX = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Keeper:
-    """An agent that keeps images. ``access``: as whom to ask. Methods raise ``ImageError``."""
+    """An agent that keeps images. Methods raise ``ImageError``.
 
-    access: Access | None
+    ``connect`` opens a connection to it, or to an API that stands in for it. ``target`` returns the path and
+    the headers of a request with a given body.
+    """
+
     instance: str
-    address: str
+    connect: Callable[[], Awaitable[trio.abc.Stream]]
+    target: Callable[[bytes], tuple[str, Mapping[str, str]]]
 
     async def has(self, image: str, *, renew: bool = False) -> bool:
         """``renew``: it is to count as the latest of its service there."""
@@ -63,10 +68,10 @@ class Keeper:
         request = ImageRequest(operation=operation, instance=self.instance, image=image).pack()
         peer = f"the agent of instance {self.instance}"
         try:
-            stream = await connect(self.access, self.address, self.instance)
+            stream = await self.connect()
             try:
                 with trio.fail_after(limit_s) as timeout:
-                    received = await upgraded(stream, request, peer, PATH, {"host": self.address})
+                    received = await upgraded(stream, request, peer, *self.target(request))
                     yield Channel(stream, FROM_AGENT, received), timeout
             finally:
                 await trio.aclose_forcefully(stream)
@@ -74,3 +79,8 @@ class Keeper:
             raise ImageError(str(error)) from None
         except (VolumeError, CannotRun, trio.TooSlowError) as error:
             raise ImageError(f"{peer}: {str(error) or 'it does not answer'}") from None
+
+
+def at_agent(access: Access | None, instance: str, address: str) -> Keeper:
+    """Return an agent that is asked at its own port. ``access``: as whom."""
+    return Keeper(instance, partial(connect, access, address, instance), lambda _: (PATH, {"host": address}))

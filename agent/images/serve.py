@@ -1,4 +1,4 @@
-"""What `synod apply` and other agents ask of an agent: whether it has an image, to send it, or to keep it.
+"""What the API and other agents ask of an agent: whether it has an image, to send it, or to keep it.
 
 The request is an HTTP upgrade, as for volumes. Only built images are served, never the engine's others.
 """
@@ -51,7 +51,8 @@ def why_not(role: Role | None, operation: Operation) -> str:
     if operation in _OF_AGENTS:
         is_allowed = role in (Role.OPERATOR, Role.AGENT)
         return "" if is_allowed else "built images are read by the roles operator and agent, over TLS"
-    return "" if role is Role.OPERATOR else "built images are added by the role operator, over TLS"
+    is_allowed = role in (Role.OPERATOR, Role.API)
+    return "" if is_allowed else "built images are added by the roles operator and api, over TLS"
 
 
 @dataclass

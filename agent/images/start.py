@@ -14,7 +14,7 @@ from agent.docker.api import DockerError
 from agent.docker.failures import Failed
 from agent.docker.pulls import Pulls
 from agent.images.archive import ImageError
-from agent.images.client import Keeper
+from agent.images.client import Keeper, at_agent
 from agent.images.serve import PATH, ImageServer
 from agent.images.store import ImageStore
 from agent.repeat import repeat
@@ -75,7 +75,7 @@ class Fetcher:
             with suppress(RecordInvalid):
                 instances[key.removeprefix(prefix).decode()] = ContainerInstance.unpack(record.value)
         instances.pop(self.instance, None)
-        return [Keeper(self.access, *each) for each in keepers(image, instances.items())]
+        return [at_agent(self.access, *each) for each in keepers(image, instances.items())]
 
 
 async def _first_with(image: str, others: list[Keeper], failures: list[str]) -> Keeper | None:

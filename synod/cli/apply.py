@@ -110,7 +110,7 @@ def apply(
         from synod.cli.apply_images import with_built_images
 
         api = api_target(endpoint_url, folder, identity, profile, timeout_s)
-        return with_built_images(model, api, folder, identity, cluster, dry_run=dry_run)
+        return with_built_images(model, api, cluster, dry_run=dry_run)
 
     with validating(hint=UNCHANGED):
         source = compose.source_of(project_name, env_files, profiles)

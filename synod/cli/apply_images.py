@@ -5,9 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import click
 import trio
@@ -16,15 +14,12 @@ from agent.images.archive import ImageError
 from agent.images.client import Keeper
 from api.compose.builds import Build, builds_of, with_images
 from api.compose.load.values import is_remote
-from cluster.images import KEEPS_IMAGES, keepers
-from cluster.records import ContainerInstance
-from journal.security.access import Access
+from cluster.projects import service_name
 from journal.text import printable
 from synod.apply.build import build_image, no_engine, send_image
-from synod.cli.api_client import LOOPBACK, KeyTarget, local_url
-from synod.cli.common import find_target, load_state
+from synod.cli.api_client import KeyTarget
+from synod.cli.by_key import image_keepers
 from synod.cli.failures import FAILED, UNAVAILABLE, CommandFailed, misuse
-from synod.cli.options import parse_endpoints
 
 UNCHANGED = "No service was changed."
 ELSEWHERE = "Or push the image to a registry, and name it with image:."
@@ -33,80 +28,45 @@ _say = partial(click.echo, err=True)
 
 
 def with_built_images(
-    model: Mapping[str, Any],
-    api: KeyTarget,
-    folder: Path,
-    identity: Path | None,
-    cluster: str,
-    *,
-    dry_run: bool,
+    model: Mapping[str, Any], api: KeyTarget, cluster: str, *, dry_run: bool
 ) -> tuple[dict[str, Any], list[str]]:
     """Build a model's images and, unless ``dry_run``, send them. Return the model with them, and notes.
 
     A service that cannot be built here keeps its ``build``, if its ``image`` will do.
     """
-    instances: list[tuple[str, ContainerInstance]] = []
-    access, notes = None, []
-    if obstacle := no_engine():
-        obstacle = f"there is no Docker engine to build with: {obstacle}"
-    else:
-        try:
-            access, instances = _agents(api, folder, identity, cluster)
-        except ImageError as error:
-            obstacle = f"a built image cannot be sent: {error}"
-    possible = []
+    obstacle, notes, possible = no_engine(), [], []
     for build in builds_of(model):
-        why = obstacle or _no_context(build)
-        if why and not build.can_pull:
-            raise misuse(f"services.{build.service}.build: {why}", ELSEWHERE)
-        if why:
+        try:
+            if obstacle:
+                raise ImageError(f"there is no Docker engine to build with: {obstacle}")
+            _require_context(build)
+            possible.append((build, _agents(api, cluster, service_name(model["name"], build.service))))
+        except ImageError as why:
+            if not build.can_pull:
+                raise misuse(f"services.{build.service}.build: {why}", ELSEWHERE) from None
             notes.append(f"services.{build.service} is not built: {why}")
-        else:
-            possible.append(build)
-    built = [(build, _build(model["name"], build)) for build in possible]
-    for build, image in built:
+    built = [(build, _build(model["name"], build)) for build, _ in possible]
+    for (build, image), (_, agents) in zip(built, possible, strict=True):
         notes += build.notes
         if not dry_run:
-            notes += _send(build, image, [Keeper(access, *each) for each in keepers(image, instances)])
+            notes += _send(build, image, agents)
     return with_images(model, built), notes
 
 
-def _no_context(build: Build) -> str:
-    is_there = is_remote(build.context) or os.path.isdir(build.context)  # noqa: PTH112  (never raises)
-    return "" if is_there else f"there is no directory {printable(build.context)}"
+def _require_context(build: Build) -> None:
+    if not (is_remote(build.context) or os.path.isdir(build.context)):  # noqa: PTH112  (never raises)
+        raise ImageError(f"there is no directory {printable(build.context)}")
 
 
-def _agents(
-    api: KeyTarget, folder: Path, identity: Path | None, cluster: str
-) -> tuple[Access | None, list[tuple[str, ContainerInstance]]]:
-    """Return as whom to ask agents, and those that can keep an image. Raises ``ImageError``."""
-    listed = os.environ.get("SYNOD_ENDPOINTS")
+def _agents(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
+    """Return the agents that can keep a service's image. Raises ``ImageError``."""
     try:
-        if not listed and not _is_of(folder, api):
-            raise ImageError("that takes SYNOD_ENDPOINTS and an operator's identity, not only an access key")
-        target = find_target(
-            parse_endpoints(listed) if listed else None, folder, None, api.timeout_s, False, identity
-        )
-        views = list(load_state(target).instances(cluster))
-    except (CommandFailed, ValueError) as error:
-        raise ImageError(str(error)) from None
-    instances = [
-        (view.id, view.record) for view in views if view.connected and KEEPS_IMAGES in view.attributes
-    ]
-    if not keepers("", instances):
-        raise ImageError(
-            f"cluster {cluster} has no connected agent of this version with Docker and a port (--logs)"
-        )
-    return target.access(), instances
-
-
-def _is_of(folder: Path, api: KeyTarget) -> bool:
-    """Say whether an API is that of the cluster in ``folder``: its agents are no other cluster's."""
-    try:
-        own, given = urlsplit(local_url(folder) or ""), urlsplit(api.url)
-    except CommandFailed:
-        return False
-    return own.port == given.port and given.hostname in (own.hostname, *LOOPBACK)
+        if agents := image_keepers(api, cluster, family):
+            return agents
+        why = f"cluster {cluster} has no connected agent of this version with Docker and a port (--logs)"
+    except ImageError as error:
+        why = printable(str(error))
+    raise ImageError(f"a built image cannot be sent: {why}")
 
 
 def _build(project: str, build: Build) -> str:

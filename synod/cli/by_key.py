@@ -1,4 +1,4 @@
-"""Requests to the API that are signed with an access key: commands' calls, ``exec`` and ``logs``."""
+"""Requests to the API that are signed with an access key: commands' calls, ``exec``, ``logs`` and images."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -22,7 +23,7 @@ from botocore.credentials import Credentials
 
 from api.aws.errors import UNKNOWN
 from api.commands import PATH, QUERY_CHARACTERS_MAX, READS
-from api.core.settings import EXEC_PATH, LOGS_PATH, REGION_DEFAULT
+from api.core.settings import EXEC_PATH, IMAGE_PATH, LOGS_PATH, REGION_DEFAULT
 from synod.cli.api_client import KeyTarget
 from synod.cli.common import GRACE_S
 from synod.cli.failures import (
@@ -38,6 +39,7 @@ from synod.cli.reader import check_read
 
 if TYPE_CHECKING:
     from agent.client.follow import Selection
+    from agent.images.client import Keeper
     from agent.sessions.command import Wanted
 
 ENDED_EARLY = "ended the response early: it stopped, or your permissions changed"
@@ -125,25 +127,14 @@ async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
     """Run a command with this process's input and output; return its exit code."""
     from agent.client.sessions import session_on
     from agent.client.terminal import sit_at
-    from agent.net.keepalive import notice_loss
     from agent.sessions.command import CannotRun, Command
 
-    url, trust = urlsplit(api.url), _trust(api)
     query = {"cluster": cluster, "id": wanted.task, "container": wanted.container or None}
     path, headers = _signed(api, "POST", EXEC_PATH, query, wanted.pack())
 
     @asynccontextmanager
     async def start(wanted: Wanted) -> AsyncIterator[Command]:
-        stream: trio.abc.Stream
-        try:
-            with trio.fail_after(api.timeout_s):
-                port = url.port or (443 if url.scheme == "https" else 80)
-                stream = await trio.open_tcp_stream(url.hostname or "", port)
-        except (OSError, trio.TooSlowError) as error:
-            raise _away(api, error) from None
-        notice_loss(stream)
-        if url.scheme == "https":
-            stream = trio.SSLStream(stream, trust, server_hostname=url.hostname, https_compatible=True)
+        stream = await _connect(api)
         try:
             yield await session_on(stream, wanted, f"the API at {api.url}", path, headers)
         finally:
@@ -153,6 +144,46 @@ async def run_command(api: KeyTarget, cluster: str, wanted: Wanted) -> int:
         return await sit_at(start, wanted)
     except CannotRun as error:
         raise _refused(str(error)) from None
+
+
+async def _connect(api: KeyTarget) -> trio.abc.Stream:
+    """Open a connection that is to be upgraded."""
+    from agent.net.keepalive import notice_loss
+
+    url, trust = urlsplit(api.url), _trust(api)
+    try:
+        with trio.fail_after(api.timeout_s):
+            port = url.port or (443 if url.scheme == "https" else 80)
+            stream = await trio.open_tcp_stream(url.hostname or "", port)
+    except (OSError, trio.TooSlowError) as error:
+        raise _away(api, error) from None
+    notice_loss(stream)
+    if url.scheme == "https":
+        return trio.SSLStream(stream, trust, server_hostname=url.hostname, https_compatible=True)
+    return stream
+
+
+def image_keepers(api: KeyTarget, cluster: str, family: str) -> list[Keeper]:
+    """Return the agents that can keep a service's built image, in order, as reached through the API.
+
+    Raises ``ImageError`` if the API refuses.
+    """
+    from agent.images.archive import ImageError
+    from agent.images.client import Keeper
+
+    query, text = {"cluster": cluster, "family": family}, ""
+    with _request(api, "GET", IMAGE_PATH, query, b"", api.timeout_s + GRACE_S) as reply:
+        text = reply.read().decode("utf-8", "replace")
+    if (
+        reply.status_code >= httpx.codes.INTERNAL_SERVER_ERROR
+        or reply.status_code == httpx.codes.TOO_MANY_REQUESTS
+    ):
+        raise _away(api, _refused(text))
+    target = partial(_signed, api, "POST", IMAGE_PATH, query)
+    try:
+        return [Keeper(each, partial(_connect, api), target) for each in json.loads(text)["instances"]]
+    except (ValueError, TypeError, KeyError):
+        raise ImageError(str(_refused(text))) from None
 
 
 def print_logs(api: KeyTarget, cluster: str, name: str, selection: Selection) -> None:

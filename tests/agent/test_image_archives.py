@@ -11,10 +11,14 @@ import tarfile
 from contextlib import suppress
 
 import pytest
+import trio.testing
 
 from agent.images.archive import LAYERS_MAX, ImageError, checked
 from agent.images.serve import Operation, why_not
 from agent.images.store import BUILDS_KEPT, outdated
+from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
+from agent.volumes.channel import Channel
+from api.console.images import read_up_to
 from cluster.demands import BUILT_IMAGES, demands_of
 from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, keepers
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
@@ -146,12 +150,28 @@ def test_a_name_ignores_what_engines_write_differently():
     assert not any(map(is_built, ("postgres:17", IMAGE + "0", IMAGE.replace("shop", "../shop"))))
 
 
-def test_only_operators_add_images_and_agents_read_them():
+def test_only_operators_and_the_api_add_images_and_agents_read_them():
     allowed = {(role, each) for role in (*Role, None) for each in Operation if not why_not(role, each)}
     assert allowed == {(Role.OPERATOR, each) for each in Operation} | {
+        (Role.API, Operation.RENEW),
+        (Role.API, Operation.IMPORT),
         (Role.AGENT, Operation.FIND),
         (Role.AGENT, Operation.EXPORT),
     }
+
+
+async def test_the_api_stops_an_upload_at_its_limit():
+    user, api = trio.testing.memory_stream_pair()
+    passed = []
+
+    async def send(piece):
+        await trio.lowlevel.checkpoint()
+        passed.append(piece)
+
+    await Channel(user, FROM_AGENT).send_frames(*(Frame(Kind.INPUT, it) for it in (b"ab", b"cd", b"e", b"")))
+    with pytest.raises(ImageError, match="push it to a registry"):
+        await read_up_to(Channel(api, TO_AGENT), 4, send)
+    assert passed == [b"ab", b"cd"]
 
 
 def test_the_latest_builds_of_each_service_stay_and_those_in_use():

@@ -49,6 +49,7 @@ OTHERWISE = {
     ".*/synod/GetSecret": WRITERS,
     ".*/synod/Wait(Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
+    "/_synod/image": WRITERS,
     RESET: {"admin"},
 }
 FILTERED = r".*/(events|session|teams)|/v1/(stream/.*|tasks|instances|environments)"
@@ -157,7 +158,7 @@ async def test_every_route_by_everybody_and_planted_holes(tmp_path, autojump_clo
         hub = Hub(api.journal, EcsArns(api.settings.region, api.settings.account), api.log)
         nursery.start_soon(hub.run)
         app = replace(guarded((ecs.SERVICE,)), api=api, routes=routes(api, feed, Stream(hub), nursery))
-        about = f"cluster={CLUSTER}&id={task}&ids={task}&terminal=x"
+        about = f"cluster={CLUSTER}&id={task}&ids={task}&terminal=x&family={CLUSTER}-x"
         asked = [
             (app.respond, method, route.path, "after=0" if route.path.endswith("/events") else about)
             for route in app.routes

@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
 from agent.images.archive import ImageError
-from agent.images.client import Keeper
+from agent.images.client import at_agent
 from agent.images.store import BUILDS_KEPT, ImageStore
 from cluster.images import built_name, is_built
 from journal.security.access import find_access
+from synod.cli.api_client import api_target
+from synod.cli.by_key import image_keepers
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
 from tests.dockerd import IMAGE, Dockerd, dockerd
@@ -110,6 +113,35 @@ def test_an_image_is_built_sent_and_fetched_by_a_machine_that_takes_over(site: M
     site.must("instance", "activate", site.instances[0])
 
 
+def test_an_access_key_sends_the_images_of_what_it_may_deploy(
+    site: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
+        monkeypatch.setenv(name, str(site.folder / name))
+    site.must("user", "create", "ann", "--team", "default")
+    site.must("user", "create", "bob", "--team", "shop")
+    monkeypatch.setenv("SYNOD_DIR", str(site.folder / "none"))
+    done = site.apply_web("--profile", "ann", "-p", "default", "--wait", scale=0)
+    assert done.code == 0 and "sending default-web" in done.err, done
+    [image] = (each for each in built(site.engines[0]) if "default-web" in each)
+    for user in ("ann", "bob"):  # not her family, and not his cluster
+        refused = site.apply_web("--profile", user)
+        assert refused.code == 64 and "is not authorized" in refused.err and "a registry" in refused.err
+
+    keeper = image_keepers(api_target(None, site.folder, None, "ann", 30), "default", "default-web")[0]
+    with pytest.raises(ImageError, match="expected renew or import"):
+        trio.run(keeper.has, image)
+    with pytest.raises(ImageError, match="An image of default-web is named"):
+        trio.run(partial(keeper.has, image.replace("default", "shop"), renew=True))
+
+    monkeypatch.setenv("SYNOD_DIR", str(site.cluster.folder))
+    site.must("quota", "set", "shop")
+    try:
+        assert "only have a share of cluster default" in site.apply_web("--profile", "bob").err
+    finally:
+        site.must("quota", "rm", "shop")
+
+
 def test_a_task_whose_image_no_agent_has_says_so(site: Machines) -> None:
     container = {"name": "lost", "image": built_name("shop", "lost", "0" * 64), "memory": 16}
     site.ecs.register_task_definition(family="lost", networkMode="none", containerDefinitions=[container])
@@ -126,14 +158,14 @@ def test_an_agent_cannot_give_another_an_image(site: Machines) -> None:
     image = built_name("shop", "other", "0" * 64)
     state = load_state(find_target(None, site.cluster.folder, None, 30, False))
     instance = state.instance("default", site.instances[0])
-    keeper = Keeper(find_access(site.cluster.identity("agent-1"), None), instance.id, instance.record.logs)
+    keeper = at_agent(find_access(site.cluster.identity("agent-1"), None), instance.id, instance.record.logs)
 
     async def nothing() -> bytes:
         await trio.lowlevel.checkpoint()
         return b""
 
     assert trio.run(keeper.has, image) is False
-    with pytest.raises(ImageError, match="added by the role operator"):
+    with pytest.raises(ImageError, match="added by the roles operator and api"):
         trio.run(keeper.upload, image, nothing)
 
 
