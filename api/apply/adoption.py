@@ -117,5 +117,18 @@ def anonymous_data(
     return pins, notes
 
 
+def image_data_notes(
+    state: ClusterState, views: Sequence[ServiceView], wanted: Mapping[str, TaskDefinition]
+) -> list[str]:
+    """Return a warning if earlier services are replaced: their tasks' image volumes were never kept."""
+    running = [it.name for it in views if not it.service.project and unstopped(state, it.cluster, it.name)]
+    if not (running and any(map(needs_container, wanted.values()))):
+        return []
+    return [
+        f"data that {', '.join(running)} wrote to an image's VOLUME with nothing mounted there is not carried"
+        " over; `docker cp` reaches it as long as the stopped containers are kept (3 hours)"
+    ]
+
+
 def _containers(definition: TaskDefinition) -> set[str]:
     return {each.name for each in definition.container_definitions}

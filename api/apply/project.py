@@ -113,6 +113,7 @@ class _Planning:
         self._choose_team()
         moves = handover(self._state, self._views, self._wanted)
         self._plan.hands_over = bool(moves.awaited)
+        self._plan.notes += adoption.image_data_notes(self._state, self._views, self._wanted)
         for name, member in self._members.items():
             with _about(name):
                 definition = await self._definition(member)

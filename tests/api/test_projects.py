@@ -290,6 +290,16 @@ async def test_a_merged_service_is_split_and_never_fallen_back_on(tmp_path, auto
         assert it.said["notes"] == ["service shop-web was exposed: its routes now lead nowhere"]
 
 
+async def test_moving_over_warns_of_the_data_in_an_images_volume(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.merged("shop-db", ("db", ["/data"], {}))
+        db = member("db", writes=["/data"], dockerLabels={"io.synod.runtime": "container"})
+        await it.apply(db, settle=False)
+        assert any("shop-db wrote to an image's VOLUME" in note for note in it.said["notes"])
+        await it.apply(db, settle=False)
+        assert not any("VOLUME" in note for note in it.said["notes"])
+
+
 async def test_a_split_that_fails_does_not_bring_the_merged_task_back(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         await it.merged("shop-web", ("web", [], {}), ("db", ["/data"], {}))

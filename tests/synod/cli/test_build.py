@@ -137,7 +137,9 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
     monkeypatch.setenv("SYNOD_DIR", str(site.cluster.folder))
     site.must("quota", "set", "shop")
     try:
-        assert "only have a share of cluster default" in site.apply_web("--profile", "bob").err
+        assert (
+            "only have a share of cluster default" in site.apply_web("--profile", "bob", "-p", "shop-own").err
+        )
     finally:
         site.must("quota", "rm", "shop")
 
