@@ -61,8 +61,6 @@ class Member:
     """Its health check fails, which its grace period excuses still."""
     ill_in: str = ""
     """The ARN of a target group in which it is unhealthy."""
-    has_data: bool = False
-    """It mounts the volumes that are kept for its images, which replicas that were added later do not."""
 
     @property
     def active(self) -> bool:
@@ -251,7 +249,7 @@ def _stand_in(members: Sequence[Member], goal: Goal, need: int | None = None) ->
 
 def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count: int) -> list[Member]:
     """Choose ``count`` of the candidates: those that are ailing or leaving, then from the most crowded zone,
-    then from the most crowded instance, then the newest. One that has the data comes last."""
+    then from the most crowded instance, then the newest."""
     left = list(candidates)
     zones = Counter(member.zone for member in among)
     instances = Counter(member.instance for member in among)
@@ -259,15 +257,7 @@ def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count:
     while left and len(chosen) < count:
         best = max(
             left,
-            key=lambda m: (
-                not m.has_data,
-                m.ailing,
-                m.leaving,
-                zones[m.zone],
-                instances[m.instance],
-                m.created_at,
-                m.id,
-            ),
+            key=lambda m: (m.ailing, m.leaving, zones[m.zone], instances[m.instance], m.created_at, m.id),
         )
         left.remove(best)
         chosen.append(best)

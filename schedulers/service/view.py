@@ -108,8 +108,6 @@ def tasks_of(
                 ailing=bool(ill_in)
                 or (view.status is not None and view.status.health_status is HealthStatus.UNHEALTHY),
                 ill_in=ill_in,
-                has_data=bool(view.task.image_volumes_of)
-                and any(it.of_image for it in volumes_of_task(state, view)),
             )
         )
     return Tasks(members=tuple(members), lost=tuple(gone), views=views, changes_at=min(changes, default=None))
