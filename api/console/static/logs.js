@@ -63,7 +63,7 @@ async function readStream(where, stream, query, wanted, signal) {
 /** @param {Task[]} tasks @param {string} container @param {Controls} controls @param {Log | undefined} before @param {AbortSignal} signal */
 async function readOn(tasks, container, { query, wanted }, before, signal) {
   const where = { container, until: until(), at: pastRevision() };
-  const of = JSON.stringify([where.until, query]);
+  const of = String(where.until);
   const old = before?.of === of ? before : undefined;
   if (old?.wanted === wanted && performance.now() < old.readAt + POLL_MS) return old;
   /** @type {Log} */
@@ -182,8 +182,11 @@ export function logs(key, all, container = "") {
     saving: "",
     trouble: "",
   }));
-  const { value: log } = repeated(name, TICK_MS, (/** @type {Log | undefined} */ before, signal) =>
-    readOn(tasks, container, controls, before, signal),
+  // Another query ends the search that is under way, and shows none of its lines.
+  const { value: log } = repeated(
+    `${name} ${controls.query}`,
+    TICK_MS,
+    (/** @type {Log | undefined} */ before, signal) => readOn(tasks, container, controls, before, signal),
   );
   const { lines, hasOlder } = merged(log);
   const sticking = stickToEnd(key);
@@ -221,7 +224,7 @@ export function logs(key, all, container = "") {
           runs.map(styled),
         ),
       ),
-      log && note(log.trouble || (!lines.length && none)),
+      note(log ? log.trouble || (!lines.length && none) : controls.query && "Searching…"),
     ),
   );
 }

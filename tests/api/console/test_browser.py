@@ -212,6 +212,13 @@ def test_a_long_log_is_paged_searched_and_downloaded_without_its_escapes(me, sta
     check_fit_and_axe(me, 1280)
     me.page.get_by_label("Search the log").fill("LINE 100.")
     expect(lines).to_have_text([re.compile(r"line 100\.")])
+    held = []
+    me.page.route("**/logs?*bulk=1*", lambda route: held.append(route))
+    me.page.get_by_label("Search the log").fill("line 200.")
+    expect(log).to_have_text("Searching…")  # and not the lines of the last search
+    me.page.unroute("**/logs?*bulk=1*")
+    me.page.get_by_label("Search the log").fill("line 300.")
+    expect(lines).to_have_text([re.compile(r"line 300\.")])
     height = log.bounding_box()["height"]
     me.the("button", "Full height").click()
     expect(log).not_to_have_css("height", f"{height:g}px")
@@ -364,6 +371,12 @@ def test_a_job_is_drawn_as_a_graph_and_a_timeline_beside_its_teams_share(me, sta
     me.page.go_back()
     me.does("Cancel", "synod job cancel nightly")
     expect(me.the("button", "Retry")).to_be_visible()
+
+
+def test_a_page_that_lost_a_file_loads_again(guest, stage):
+    guest.page.route("**/dom.js", lambda route: route.abort(), times=1)
+    guest.page.goto(stage.url)
+    expect(guest.the("button", "Sign in")).to_be_visible()
 
 
 def test_what_does_not_exist_is_named(me):
