@@ -24,6 +24,7 @@ from journal.rpc.errors import unpack_error
 from journal.rpc.pb import journal_pb2 as pb
 from journal.security.access import find_access
 from journal.types import Revision
+from journal.witness import Pin, find_witness
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -48,6 +49,13 @@ _LEVELS = {
 }
 
 
+def _expecting(cluster: str | None) -> tuple[tuple[str, str], ...]:
+    """Return the metadata for a cluster's id, or for a history."""
+    if cluster is None:
+        return ()
+    return Pin(cluster).metadata if find_witness(cluster) else ((methods.MD_CLUSTER, cluster),)
+
+
 def statuses(
     endpoints: Sequence[str], cluster: str | None, timeout_s: float, access: Access | None = None
 ) -> dict[str, NodeStatus | str]:
@@ -57,7 +65,7 @@ def statuses(
     """
     from journal.rpc.client.replies import status_of
 
-    metadata = ((methods.MD_CLUSTER, cluster),) if cluster is not None else ()
+    metadata = _expecting(cluster)
     answers: dict[str, NodeStatus | str] = {}
 
     def status(endpoint: str) -> None:
@@ -93,9 +101,7 @@ class Once:
         self._access = find_access(identity, tls)
         self._ask = ask if self._access is None else partial(ask, access=self._access)
         self._ring = random.sample(endpoints, len(endpoints))
-        self._metadata: tuple[tuple[str, str], ...] = (
-            ((methods.MD_CLUSTER, cluster),) if cluster is not None else ()
-        )
+        self._metadata = _expecting(cluster)
         self._timeout_s = timeout_s
 
     def get_many(
@@ -114,7 +120,6 @@ class Once:
     def offer(self, offer: Offer) -> Verdict | JournalError:
         """Return an offer's verdict: as ``Journal.offer_many`` tells it, or why there is none."""
         from journal.offers import Expired, pack_batch, pack_offer, unpack_verdicts
-        from journal.witness import Pin
 
         client = self._new_client()
         tries = _Tries(self._ring, self._timeout_s)

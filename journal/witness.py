@@ -11,6 +11,12 @@ cluster that it is in. Where it knows nodes by the same numbers, and each with a
 is of another cluster. Where one folder is the same, it is of this one, whatever became of the others: nodes
 lose their folders, and are replaced. Where no number is the same nothing speaks against it.
 
+That is not enough for a restore that keeps the cluster's id and certificates: its nodes have new numbers. So
+it gives its history a *mark*: its time, and a random number. Every folder of that history is created with the
+mark, and peers and witnesses must have the same; a history that was never restored so has none. Of two marks
+the greater is the later. In the text a mark has the form of a folder, with a number that no node can have:
+clients from before there were marks keep it and send it back, and are refused like any other.
+
 A client follows the first cluster that it meets, and never another one (``Pin``): what it has seen, and what
 it has under way, is of one cluster only. Behind an address there may be another one from one moment to the
 next. So every connection says to its node whom the client follows, and a node of another one refuses. It is
@@ -21,6 +27,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from time import gmtime, strftime
 from typing import NamedTuple
 
 from journal.errors import InvalidRequest, WrongCluster
@@ -32,7 +39,9 @@ MD_HISTORY = "synod-history"
 """The metadata with which it says of which history it is."""
 
 FOLDERS_MAX = 9
-"""So many are told: those of the highest numbers, which were given last."""
+"""So many are told: those of the highest numbers, which were given last. A mark counts as one."""
+_MARKS_FROM = 5_000_000_000
+"""A mark's number is this, plus the seconds since 1970. Nodes' numbers are below 2**32."""
 _TOLD_BYTES = 4
 """Of each incarnation so much is told."""
 
@@ -47,14 +56,17 @@ class Witness(NamedTuple):
     cluster: str
     folders: Mapping[NodeId, str]
     """By node, the beginning of its incarnation, in hex."""
+    mark: str = ""
 
     def __str__(self) -> str:
-        return f"{self.cluster}/{','.join(f'{node}.{folder}' for node, folder in self.folders.items())}"
+        parts = (*(f"{node}.{folder}" for node, folder in self.folders.items()), self.mark)
+        return f"{self.cluster}/{','.join(filter(None, parts))}"
 
     def check(self, other: Witness) -> None:
         """Raise ``WrongCluster`` where what ``other`` bears witness to is not of this one's history."""
         if self.cluster != other.cluster:
             raise WrongCluster(f"this is cluster {self.cluster}, not {other.cluster}")
+        check_mark(self.cluster, self.mark, other.mark)
         common = self.folders.keys() & other.folders.keys()
         if common and all(self.folders[node] != other.folders[node] for node in common):
             node = min(common)
@@ -65,12 +77,46 @@ class Witness(NamedTuple):
             )
 
 
-def witness_of(cluster: str, incarnations: Iterable[tuple[NodeId, bytes]]) -> Witness:
+def new_mark(at_s: int, random: bytes) -> str:
+    """Return the mark of a restore at ``at_s``, in seconds since 1970."""
+    return f"{_MARKS_FROM + at_s}.{random[:_TOLD_BYTES].hex()}"
+
+
+def is_mark(text: str) -> bool:
+    return re.fullmatch(_FOLDER, text) is not None and marked_at(text) >= 0
+
+
+def marked_at(mark: str) -> int:
+    """Return the time of a mark's restore; 0 for no mark."""
+    return int(mark.partition(".")[0]) - _MARKS_FROM if mark else 0
+
+
+def mark_of(history: str) -> str:
+    """Return the mark in a witness's text; empty if there is none."""
+    witness = find_witness(history)
+    return witness.mark if witness else ""
+
+
+def describe_mark(mark: str) -> str:
+    if not mark:
+        return "the original history"
+    return strftime(f"the history restored at %F %T UTC ({mark.partition('.')[2]})", gmtime(marked_at(mark)))
+
+
+def check_mark(cluster: str, here: str, there: str) -> None:
+    """Raise ``WrongCluster`` unless two marks are of one history."""
+    if here != there:
+        raise WrongCluster(
+            f"cluster {cluster} was restored from a backup: this is {describe_mark(here)}, not"
+            f" {describe_mark(there)}"
+        )
+
+
+def witness_of(cluster: str, incarnations: Iterable[tuple[NodeId, bytes]], mark: str = "") -> Witness:
     """Return the witness that a node is which knows these folders; those without an incarnation count not."""
     known = sorted((node, incarnation) for node, incarnation in incarnations if incarnation)
-    return Witness(
-        cluster, {node: incarnation[:_TOLD_BYTES].hex() for node, incarnation in known[-FOLDERS_MAX:]}
-    )
+    told = known[bool(mark) - FOLDERS_MAX :]
+    return Witness(cluster, {node: incarnation[:_TOLD_BYTES].hex() for node, incarnation in told}, mark)
 
 
 def find_witness(text: str) -> Witness | None:
@@ -78,8 +124,10 @@ def find_witness(text: str) -> Witness | None:
     found = _FORM.fullmatch(text)
     if found is None:
         return None
-    pairs = (folder.split(".") for folder in found[2].split(","))
-    return Witness(found[1], {NodeId(int(node)): folder for node, folder in pairs})
+    parts = found[2].split(",")
+    mark = parts.pop() if int(parts[-1].partition(".")[0]) >= _MARKS_FROM else ""
+    pairs = (folder.split(".") for folder in parts)
+    return Witness(found[1], {NodeId(int(node)): folder for node, folder in pairs}, mark)
 
 
 def read_witness(text: str) -> Witness:

@@ -5,6 +5,9 @@ they are, says so, and looks now and then whether an operator has said, once for
 journal itself, that this one takes the place of the old one (``synod agent adopt``). Then it moves, with its
 container instance and its tasks: what both histories know runs on under the same processes. What the new one
 does not know is stopped, as every task that the journal has forgotten, or taken in.
+
+Where the id stays (``synod machine restore``), that word is in every later backup, and old nodes may still
+have it. So there the agent moves only forwards: to a history with a later mark (``journal.witness``).
 """
 
 from __future__ import annotations
@@ -23,7 +26,9 @@ from cluster.records import Succession, UnknownTasks
 from journal.client import Journal, OfferRejected, connect
 from journal.connection import NotTrusted
 from journal.errors import JournalError, WrongCluster
+from journal.once import statuses
 from journal.security.access import Access, terms
+from journal.witness import mark_of
 
 LOOK_S = 2.0
 """How often an agent that waits looks whether its journal has a successor."""
@@ -31,9 +36,15 @@ SAY_S = 60.0
 """How often it says that it waits."""
 
 
-async def find_successor(journal: Journal, followed: str) -> Succession | None:
-    """Return the word that ``journal`` takes the place of ``followed``, directly or by way of others."""
-    present = (await journal.status()).cluster
+async def find_successor(journal: Journal, followed: str, history: str = "") -> Succession | None:
+    """Return the word that ``journal`` takes the place of ``followed``, directly or by way of others.
+
+    ``history``: what the agent last heard of the one that it followed.
+    """
+    status = await journal.status()
+    present, mark = status.cluster, mark_of(history)
+    if present == followed and mark and mark_of(status.history) <= mark:
+        return None
     passed: set[str] = set()
     while followed not in passed:
         passed.add(followed)
@@ -75,13 +86,14 @@ async def succeed(
 
     ``waits``: return only once it does. Raises ``FolderError``.
     """
-    followed = folder.identity.journal
+    followed, history = folder.identity.journal, folder.identity.history
     say_at = trio.current_time()
     while True:
         found = "no node responds"
         try:
-            async with connect(endpoints, **terms(access)) as journal:
-                said = await find_successor(journal, followed)
+            latest = await _latest(endpoints, access)
+            async with connect(endpoints, cluster=latest, **terms(access)) as journal:
+                said = await find_successor(journal, followed, history)
                 found = str(journal.cluster)
                 if said is not None:
                     await move(journal, folder, said)
@@ -100,6 +112,13 @@ async def succeed(
             log.error("agent.waits", reason=adoptable(followed, found), tasks="they keep running")
             say_at = trio.current_time() + SAY_S
         await trio.sleep(LOOK_S)
+
+
+async def _latest(endpoints: tuple[str, ...], access: Access | None) -> str | None:
+    """Return the history with the latest mark at ``endpoints``, if one has a mark: old nodes may answer too."""
+    asked = await trio.to_thread.run_sync(statuses, endpoints, None, LOOK_S, access)
+    histories = [each.history for each in asked.values() if not isinstance(each, str)]
+    return max(filter(mark_of, histories), key=mark_of, default=None)
 
 
 async def until_adopted(
@@ -125,7 +144,7 @@ async def until_adopted(
                 continue
             with suppress(JournalError):
                 async with connect([endpoint], **terms(access)) as other:
-                    if await find_successor(other, followed) is not None:
+                    if await find_successor(other, followed, folder.identity.history) is not None:
                         return endpoint
                     if trio.current_time() >= say_at:
                         reason = adoptable(followed, other.cluster)

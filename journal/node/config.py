@@ -23,6 +23,8 @@ class NodeConfig:
     node: NodeId
     cluster: str
     """The cluster's id: peers and clients of another cluster are refused."""
+    mark: str = ""
+    """Of its history, as the folder has it (``journal.witness``)."""
     endpoint: str
     """Where clients and peers reach this node, ``host:port``."""
     paxos: PaxosConfig

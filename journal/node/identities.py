@@ -95,10 +95,10 @@ class Identities:
         else:
             reply(peer)
 
-    def witness(self, cluster: str) -> Witness:
+    def witness(self, cluster: str, mark: str) -> Witness:
         """Return who can bear witness to what this node of ``cluster`` tells: itself, and whom it has met."""
         if self._witness is None:
-            self._witness = witness_of(cluster, [*self._known.items(), (self._node, self.incarnation)])
+            self._witness = witness_of(cluster, [*self._known.items(), (self._node, self.incarnation)], mark)
         return self._witness
 
     def disown(self, reason: str) -> None:

@@ -51,7 +51,7 @@ from journal.status import NodeStatus as NodeStatus
 from journal.storage import Storage
 from journal.storage.usage import Disk
 from journal.types import NodeId, Revision
-from journal.witness import Witness
+from journal.witness import Witness, check_mark
 
 
 class Node(Turns):
@@ -153,16 +153,19 @@ class Node(Turns):
 
     @property
     def history(self) -> str:
-        """Of which history its revisions are (``journal.witness``). Empty as long as no leader was known
-        since the start: its peers may not take it for itself."""
-        if not self.counters.leader_changes or not self.incarnation or self.disowned:
+        """Of which history its revisions are (``journal.witness``). Empty while it has none and has known no
+        leader since the start: its peers may not take it for itself."""
+        if not (self.counters.leader_changes or self.space.revision) or not self.incarnation or self.disowned:
             return ""
-        return str(self._identities.witness(self.config.cluster))
+        return str(self._identities.witness(self.config.cluster, self.config.mark))
 
     def check_history(self, witness: Witness) -> None:
         """Raise ``WrongCluster`` where what ``witness`` is for is of another history than this node's."""
-        if not self.disowned:  # else it says so itself: the history is none the worse for that
-            self._identities.witness(self.config.cluster).check(witness)
+        cluster, mark = self.config.cluster, self.config.mark
+        if self.disowned:  # its folder bears no witness, and the history is none the worse for that
+            check_mark(cluster, mark, witness.mark)
+        else:
+            self._identities.witness(cluster, mark).check(witness)
 
     @property
     def member_endpoint(self) -> str:

@@ -198,6 +198,7 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
         joins=True,
         stands_for=done.node,
         to_vote=done.voted,
+        mark=await others.mark(),
     )
     storage.close()
     finish(options.dir)
@@ -217,6 +218,9 @@ async def _run_and_rebuild(options: NodeOptions, log: FilteringBoundLogger) -> N
 
 
 async def _open(options: NodeOptions) -> LevelDBStorage:
+    mark = ""
+    if options.join and not (options.dir / "CURRENT").exists():
+        mark = await Others(list(options.contacts().values()), options.cluster, options.access(options.node)).mark()
     return await open_folder(
         options.dir,
         cluster=options.cluster,
@@ -225,6 +229,7 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
         first=options.membership(),
         joins=options.join,
         stands_for=NodeId(options.node) if options.rejoin else None,
+        mark=mark,
     )
 
 
@@ -262,7 +267,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             log = logs.get_logger(node=identity.node, place=config.node)
             config = replace(config, node=identity.node, paxos=replace(config.paxos, node=identity.node))
         limits = fitted(config.limits, storage.capacity_bytes())
-        config = replace(config, limits=limits, relocation=read_relocation(options.dir))
+        config = replace(config, limits=limits, relocation=read_relocation(options.dir), mark=identity.mark)
         membership = _first_membership(identity, options, log)
         await _rebuild(storage, config.limits, log)
         await make_room_to_install(storage, storage, config.limits)
@@ -275,6 +280,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
             queue_bytes_max=config.limits.peer_queue_bytes_max,
             log=log,
             access=access,
+            mark=identity.mark,
         )
         node = Node(
             config,

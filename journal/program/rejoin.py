@@ -18,6 +18,7 @@ from journal.client.members import is_made
 from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
 from journal.files import sync_path, write_synced
 from journal.node import Node
+from journal.once import statuses
 from journal.paxos.changes import AddLearner, MemberChange, Promote
 from journal.program.process import on_signal
 from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
@@ -25,6 +26,7 @@ from journal.program.secure import IDENTITY
 from journal.security.access import Access, terms
 from journal.security.audit import PLACE
 from journal.types import NodeId
+from journal.witness import mark_of
 
 NOTE = "rejoin.json"
 LOST = "lost"
@@ -45,6 +47,12 @@ class Others(NamedTuple):
     def connect(self) -> AbstractAsyncContextManager[Journal]:
         config = ClientConfig(timeout_s=CALL_TIMEOUT_S)
         return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
+
+    async def mark(self) -> str:
+        """Return the mark for a new folder: the latest that the others have. If none answers that is none,
+        and a restored cluster refuses the folder."""
+        asked = await trio.to_thread.run_sync(statuses, self.endpoints, self.cluster, RETRY_S, self.access)
+        return max((mark_of(each.history) for each in asked.values() if not isinstance(each, str)), default="")
 
 
 def is_under_way(folder: Path) -> bool:

@@ -20,10 +20,15 @@ the old history that came after the backup would soon be revisions of the new on
 revision may be *raised*: the new history begins above all that the old one can have come to. A tail from
 before is told that its revision is compacted, an offer whose fate is open that it is expired, and no number
 means two things.
+
+**The same id.** A restore that keeps the id keeps every certificate valid. Its history is told from all
+others by a mark (``journal.witness``), and begins at a revision that grows with the mark's time: above the
+lost history, and above whatever an earlier restore has come to since.
 """
 
 from __future__ import annotations
 
+import secrets
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import sha256
@@ -58,11 +63,14 @@ from journal.storage.records import (
 )
 from journal.storage.state import State, read_state
 from journal.types import NodeId, Revision
+from journal.witness import marked_at, new_mark
 
 BATCH_RECORDS = 2_000
 RESTORED_LEASE_TTL_MS = 60_000
 RAISE_BY = 1_000_000_000
 """More than a journal comes to between two backups: eleven days of a thousand offers a second."""
+REVISIONS_A_SECOND = 100_000
+"""More than a journal keeps up. Times the seconds since 1970, it is still exact as a float."""
 
 _PAGE_KEYS = 1_000
 
@@ -78,15 +86,17 @@ async def restore(
     on_progress: Callable[[str], None] = lambda _text: None,
     check: Callable[[Space], None] | None = None,
     is_presence: Callable[[bytes], bool] | None = None,
-    keeps_id: bool = False,
+    mark: str = "",
+    puts: Mapping[bytes, bytes] | None = None,
 ) -> Header:
     """Make ``folders``, by node, of a new ``cluster`` with the space of ``file``; return its header.
 
     ``at``: as it was at that revision. ``raise_by``: the new history begins so much above that. Each folder
     is there whole or not at all. ``check`` sees the restored space before any folder is there, and refuses it
     by raising. ``is_presence`` picks the keys that say that a program is connected: none is to the new
-    cluster, so their leases expire as soon as it has a leader. ``keeps_id``: the caller knows that the old
-    cluster is gone, and its certificates stay valid. Raises ``SnapshotDamaged``,
+    cluster, so their leases expire as soon as it has a leader. ``mark``: from ``next_mark``; the id may
+    then be the old one, and ``raise_by`` is set by it. ``puts``: keys that a raised history has from its first
+    revision. Raises ``SnapshotDamaged``,
     ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture`` or ``OSError``.
     """
     for path in folders.values():
@@ -94,7 +104,7 @@ async def restore(
             raise DataFolderError(f"{path} is not empty: restore into a new directory")
     with reading(file) as reader:
         header = reader.header
-    if cluster == header.cluster and not keeps_id:
+    if cluster == header.cluster and not mark:
         raise DataFolderError(
             f"the snapshot is of cluster {cluster!r}: a restored cluster needs an id of its own, because the"
             " old one may still be running"
@@ -103,6 +113,11 @@ async def restore(
         raise RevisionInFuture(at, header.revision)
     if at is not None and at < header.compacted:
         raise RevisionCompacted(at, header.compacted)
+    then = header.revision if at is None else at
+    if mark:
+        raise_by = marked_at(mark) * REVISIONS_A_SECOND - then
+        assert raise_by > 0
+    assert raise_by or not puts
     first = Membership(tuple(Member(NodeId(node), endpoint) for node, endpoint in sorted(endpoints.items())))
     for node, path in sorted(folders.items()):
         on_progress(f"node {node}: {path}")
@@ -111,21 +126,21 @@ async def restore(
             shutil.rmtree(partial)
         partial.parent.mkdir(parents=True, exist_ok=True)
         try:
-            storage = await open_folder(partial, cluster=cluster, node=NodeId(node), create=True, first=first)
+            storage = await open_folder(partial, cluster=cluster, node=NodeId(node), create=True, first=first, mark=mark)
             try:
-                then = header.revision if at is None else at
                 if then == header.revision and not raise_by:
                     await _copy(file, storage)
                 else:
                     scratch = partial.with_name(f".{path.name}.scratch")
                     await _copy_past(file, storage, then, raise_by, scratch)
+                    await _put(storage, puts or {}, Revision(then + raise_by))
                 if is_presence is not None:
                     await _expire(storage, is_presence)
                 if check is not None and node == min(folders):
                     check(Space.load(storage))
             finally:
                 storage.close()
-            if not keeps_id:
+            if not mark:
                 write_origin(partial, Origin(header.cluster, then))
             if path.exists():
                 path.rmdir()
@@ -134,6 +149,20 @@ async def restore(
         finally:
             shutil.rmtree(partial, ignore_errors=True)
     return header
+
+
+def next_mark(header: Header, known: str, now: float) -> str:
+    """Return the mark for a restore of a snapshot. Even with a slow clock it is later than the snapshot's own,
+    and than ``known``."""
+    at_s = max(int(now), header.revision // REVISIONS_A_SECOND + 1, marked_at(known) + 1)
+    return new_mark(at_s, secrets.token_bytes(8))
+
+
+async def _put(storage: Storage, puts: Mapping[bytes, bytes], revision: Revision) -> None:
+    """Create keys at the first revision, in the place of any without a lease that have their names."""
+    for key, value in puts.items():
+        made = succeed(ABSENT, revision, revision, 1, 0, value, revision)
+        await storage.write([(CURRENT + key, seal(CURRENT + key, made[4]))], sync=True)
 
 
 async def _copy(file: Path, storage: Storage) -> None:

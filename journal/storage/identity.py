@@ -5,6 +5,7 @@
   its folder. A node that comes up on an empty one has lost them, and would vote as if it had
   promised nothing; so an empty folder is refused unless the caller says that the node is new,
   and the peers notice by the incarnation where that was said wrongly (``journal.node.identities``).
+* **The mark** of its history, if that began with a restore under the old id (``journal.witness``).
 * **The first membership**: which nodes agree on the slots before any membership entry. It is
   history, so what a later start is told about the members does not change it.
 """
@@ -51,6 +52,7 @@ class Identity:
     still have."""
     to_vote: bool = False
     """Whom it stands for had a vote."""
+    mark: str = ""
 
 
 async def open_folder(
@@ -63,12 +65,13 @@ async def open_folder(
     joins: bool = False,
     stands_for: NodeId | None = None,
     to_vote: bool = False,
+    mark: str = "",
 ) -> LevelDBStorage:
     """Open the data folder of ``node`` of ``cluster`` and lock it.
 
     With ``create``, a folder that is missing or empty is made this node's, with ``first``, ``joins``,
-    ``stands_for`` and ``to_vote`` as ``Identity`` has them; one that already is this node's is opened as it
-    is, so that a first start that was interrupted can be repeated.
+    ``stands_for``, ``to_vote`` and ``mark`` as ``Identity`` has them; one that already is this node's is
+    opened as it is, so that a first start that was interrupted can be repeated.
     Raises ``DataFolderError``, ``RecordDamaged`` or ``StorageFailed``.
     """
     path = Path(path)
@@ -93,6 +96,7 @@ async def open_folder(
             joins=joins,
             stands_for=stands_for,
             to_vote=to_vote,
+            mark=mark,
         )
     except BaseException:
         storage.close()
@@ -111,6 +115,7 @@ async def claim(
     joins: bool = False,
     stands_for: NodeId | None = None,
     to_vote: bool = False,
+    mark: str = "",
 ) -> Identity:
     """Check that ``storage`` is that of ``node`` of ``cluster``; make it so if it is empty and
     ``create`` is true. ``name`` is what errors call it. Without ``create``, ``stands_for`` says that
@@ -122,7 +127,7 @@ async def claim(
         if not create:
             raise DataLost(f"{name} is empty: node {node} has lost its data, or was never created")
         fresh = secrets.token_bytes(INCARNATION_BYTES)
-        identity = Identity(cluster, node, fresh, first, joins, stands_for, to_vote)
+        identity = Identity(cluster, node, fresh, first, joins, stands_for, to_vote, mark)
         await _write(storage, identity)
         return identity
     if identity.cluster != cluster:
@@ -157,6 +162,7 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
             said.get("joined", False),
             said.get("stands_for"),
             said.get("to_vote", False),
+            said.get("mark", ""),
         )
     except (ValueError, TypeError, KeyError, ProtocolViolation) as error:
         raise RecordDamaged(IDENTITY, f"{name}: the identity does not decode: {error}") from error
@@ -177,6 +183,8 @@ def identity_write(identity: Identity) -> Write:
     }
     if identity.stands_for:
         said |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
+    if identity.mark:
+        said["mark"] = identity.mark
     if identity.first is not None:
         said["first"] = identity.first.pack()
     return IDENTITY, seal(IDENTITY, msgpack.packb(said))

@@ -44,6 +44,7 @@ from journal.security.policy import NOBODY, Caller
 from journal.status import LinkStatus
 from journal.storage.peers import INCARNATION_BYTES
 from journal.types import NodeId
+from journal.witness import check_mark, is_mark
 
 _PACKED_KEPT_MAX = 4
 """Accepts whose bytes are kept for the other peers; one to each is on its way at about the same time."""
@@ -88,7 +89,7 @@ class Registry(Protocol):
 class GrpcTransport:
     """``journal.ports.Transport`` over gRPC. ``serve`` hands it the streams of its peers.
 
-    ``cluster``, ``node`` and ``window_slots_max`` are what both sides of a stream must agree on.
+    ``cluster``, ``mark``, ``node`` and ``window_slots_max`` are what both sides of a stream must agree on.
     """
 
     def __init__(
@@ -100,10 +101,12 @@ class GrpcTransport:
         queue_bytes_max: int,
         log: FilteringBoundLogger,
         access: Access | None = None,
+        mark: str = "",
     ) -> None:
         """``access``: by which identity peers are called; None: they are called plain."""
         self.cluster = cluster
         self.access = access
+        self._mark = mark
         self._node = node
         self._window = window_slots_max
         self._queue_bytes_max = queue_bytes_max
@@ -229,10 +232,11 @@ class GrpcTransport:
 
     @property
     def own_incarnation(self) -> tuple[tuple[str, str], ...]:
-        """The metadata by which this node says which one it is."""
+        """The metadata by which this node says which one it is, and of which history."""
+        mark = ((methods.MD_MARK, self._mark),) if self._mark else ()
         if self._registry is None:
-            return ()
-        return ((methods.MD_INCARNATION, self._registry.incarnation.hex()),)
+            return mark
+        return ((methods.MD_INCARNATION, self._registry.incarnation.hex()), *mark)
 
     @property
     def own_endpoint(self) -> tuple[tuple[str, str], ...]:
@@ -252,6 +256,11 @@ class GrpcTransport:
         Raises ``Disowned`` or ``WrongCluster`` with the reason where it is not, and ``Unavailable``
         where this node stops.
         """
+        # First: what a node of another history knows of this one's number must not disown it.
+        mark = str(metadata.get(methods.MD_MARK, ""))
+        if mark and not is_mark(mark):
+            raise WrongCluster(f"{methods.MD_MARK}: {mark[:40]!r} is not the mark of a history")
+        check_mark(self.cluster, self._mark, mark)
         registry = self._registry
         if registry is None:
             return
