@@ -42,8 +42,8 @@ async def find_successor(journal: Journal, followed: str, history: str = "") -> 
     ``history``: what the agent last heard of the one that it followed.
     """
     status = await journal.status()
-    present, mark = status.cluster, mark_of(history)
-    if present == followed and mark and mark_of(status.history) <= mark:
+    present = status.cluster
+    if present == followed and _is_behind(status.history, history):
         return None
     passed: set[str] = set()
     while followed not in passed:
@@ -59,6 +59,11 @@ async def find_successor(journal: Journal, followed: str, history: str = "") -> 
             return said
         followed = said.successor
     return None
+
+
+def _is_behind(found: str, followed: str) -> bool:
+    """Whether a history cannot succeed another of the same id, by their marks."""
+    return bool(mark_of(followed)) and mark_of(found) <= mark_of(followed)
 
 
 async def move(journal: Journal, folder: AgentFolder, said: Succession) -> None:
@@ -115,7 +120,7 @@ async def succeed(
 
 
 async def _latest(endpoints: tuple[str, ...], access: Access | None) -> str | None:
-    """Return the history with the latest mark at ``endpoints``, if one has a mark: old nodes may answer too."""
+    """Return the latest of the marked histories at ``endpoints``, if any: old nodes may answer too."""
     asked = await trio.to_thread.run_sync(statuses, endpoints, None, LOOK_S, access)
     histories = [each.history for each in asked.values() if not isinstance(each, str)]
     return max(filter(mark_of, histories), key=mark_of, default=None)
@@ -148,6 +153,8 @@ async def until_adopted(
                         return endpoint
                     if trio.current_time() >= say_at:
                         reason = adoptable(followed, other.cluster)
+                        if other.cluster == followed and _is_behind(other.history, folder.identity.history):
+                            reason = f"the node at {endpoint} is from before a restore, and is ignored"
                         log.error("agent.waits", reason=reason, tasks="they keep running")
                         say_at = trio.current_time() + SAY_S
 

@@ -220,7 +220,9 @@ async def _run_and_rebuild(options: NodeOptions, log: FilteringBoundLogger) -> N
 async def _open(options: NodeOptions) -> LevelDBStorage:
     mark = ""
     if options.join and not (options.dir / "CURRENT").exists():
-        mark = await Others(list(options.contacts().values()), options.cluster, options.access(options.node)).mark()
+        mark = await Others(
+            list(options.contacts().values()), options.cluster, options.access(options.node)
+        ).mark()
     return await open_folder(
         options.dir,
         cluster=options.cluster,

@@ -52,7 +52,9 @@ class Others(NamedTuple):
         """Return the mark for a new folder: the latest that the others have. If none answers that is none,
         and a restored cluster refuses the folder."""
         asked = await trio.to_thread.run_sync(statuses, self.endpoints, self.cluster, RETRY_S, self.access)
-        return max((mark_of(each.history) for each in asked.values() if not isinstance(each, str)), default="")
+        return max(
+            (mark_of(each.history) for each in asked.values() if not isinstance(each, str)), default=""
+        )
 
 
 def is_under_way(folder: Path) -> bool:

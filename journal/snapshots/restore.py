@@ -95,9 +95,9 @@ async def restore(
     is there whole or not at all. ``check`` sees the restored space before any folder is there, and refuses it
     by raising. ``is_presence`` picks the keys that say that a program is connected: none is to the new
     cluster, so their leases expire as soon as it has a leader. ``mark``: from ``next_mark``; the id may
-    then be the old one, and ``raise_by`` is set by it. ``puts``: keys that a raised history has from its first
-    revision. Raises ``SnapshotDamaged``,
-    ``DataFolderError``, ``RevisionCompacted``, ``RevisionInFuture`` or ``OSError``.
+    then be the old one, and ``raise_by`` is set by it. ``puts``: keys that a raised history has from its
+    first revision. Raises ``SnapshotDamaged``, ``DataFolderError``, ``RevisionCompacted``,
+    ``RevisionInFuture`` or ``OSError``.
     """
     for path in folders.values():
         if path.exists() and any(path.iterdir()):
@@ -126,7 +126,9 @@ async def restore(
             shutil.rmtree(partial)
         partial.parent.mkdir(parents=True, exist_ok=True)
         try:
-            storage = await open_folder(partial, cluster=cluster, node=NodeId(node), create=True, first=first, mark=mark)
+            storage = await open_folder(
+                partial, cluster=cluster, node=NodeId(node), create=True, first=first, mark=mark
+            )
             try:
                 if then == header.revision and not raise_by:
                     await _copy(file, storage)
@@ -152,8 +154,7 @@ async def restore(
 
 
 def next_mark(header: Header, known: str, now: float) -> str:
-    """Return the mark for a restore of a snapshot. Even with a slow clock it is later than the snapshot's own,
-    and than ``known``."""
+    """Return a mark for a restore: later than the snapshot's own and than ``known``, whatever the clock."""
     at_s = max(int(now), header.revision // REVISIONS_A_SECOND + 1, marked_at(known) + 1)
     return new_mark(at_s, secrets.token_bytes(8))
 

@@ -104,6 +104,8 @@ def find_target(
     tls: str | None = None,
 ) -> Target:
     """Return the target: the named endpoints, else the cluster in ``folder``, else this machine's."""
+    if endpoints is None and (here := machine_here(folder)) and (it := here.read()).mark:
+        cluster = it.history if cluster in (None, it.cluster) else cluster
     endpoints, identity = or_machine(endpoints, folder, identity)
     if endpoints is not None:
         return Target(endpoints, cluster, timeout_s, as_json, None, identity, tls)

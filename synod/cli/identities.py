@@ -22,6 +22,7 @@ from journal.rpc.pb.identity_pb2 import RotateRequest
 from journal.rpc.pb.journal_pb2 import StatusRequest
 from journal.security.credentials import Credentials
 from journal.security.tokens import LIFE_S
+from journal.witness import Pin
 from synod.admin import enrolment
 from synod.admin.enrolment import IDENTITY, OPERATOR, found, keys_of
 from synod.admin.identities import all_identities
@@ -234,7 +235,7 @@ def credentials_of(target: Target) -> Credentials:
     if access is None:
         raise misuse("an identity is needed", "Name its directory with --identity or SYNOD_IDENTITY.")
     who = access.credentials.identity
-    if target.cluster not in (None, who.cluster):
+    if Pin(target.cluster).cluster not in (None, who.cluster):
         raise CommandFailed(f"{who.short} is an identity of cluster {who.cluster}, not {target.cluster}")
     return access.credentials
 

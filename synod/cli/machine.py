@@ -19,13 +19,14 @@ from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
 from synod.cli.common import Target, target_options, with_journal
 from synod.cli.failures import CommandFailed
+from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
-from synod.cli.options import DIRECTORY, FILE, Hours, Number, examples, machine_options, option, roles_option
+from synod.cli.options import DIRECTORY, Hours, Number, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table
 from synod.machine import backups, enrol, host, leaving, roster, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
-from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine, options_of
+from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine
 from synod.machine.tokens import MACHINES_MAX
 
 
@@ -246,7 +247,8 @@ def _server() -> MachineFolder:
 @option("--to", "place", type=DIRECTORY, help="Directory for this and later backups.")
 @option("--hours", "every_s", type=Hours(0.1, 8760), help="Time between backups.  [at first: 6]")
 @option("--keep", type=click.IntRange(1), help="Number of backups to keep.  [at first: 4]")
-def backup(place: Path | None, every_s: float | None, keep: int | None) -> None:
+@option("--keys", "keys_dir", type=DIRECTORY, help="Directory for a copy of the cluster's secret keys.")
+def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir: Path | None) -> None:
     """Take a backup on this server now.
 
     The options also apply to its scheduled backups.
@@ -254,6 +256,9 @@ def backup(place: Path | None, every_s: float | None, keep: int | None) -> None:
     folder = _server()
     with folder.locked():
         it = folder.read()
+        if keys_dir is not None:
+            backups.check_keys_place(folder, keys_dir)
+            it = it._replace(keys_dir=str(keys_dir.absolute()))
         if place is not None:
             place.mkdir(mode=0o700, parents=True, exist_ok=True)
             it = it._replace(backup_dir=str(place.absolute()))
@@ -263,53 +268,20 @@ def backup(place: Path | None, every_s: float | None, keep: int | None) -> None:
         click.echo(f"saved and verified {backups.back_up(folder)}")
 
 
-@machine.command(
-    epilog=examples(
-        "sudo synod machine restore /mnt/backups/db1-3f2a-20260301T020000Z.synod     on one server",
-        "sudo synod machine restore                                                  then on each other",
-    )
-)
-@click.argument("file", type=FILE, required=False)
-@option("--force", is_flag=True, help="Restore FILE although a node still runs, and may have newer data.")
-def restore(file: Path | None, force: bool) -> None:
-    """Bring back a server whose journal is lost.
-
-    Without FILE its node joins the running cluster as a new member. With FILE the journal starts again from
-    that backup, on this server alone, and later writes are lost. All processes keep their identities.
-    """
-    folder = _server()
-    with changing(folder, folder.read) as manager:
-        it, nodes = folder.read(), backups.answering(folder)
-        leading = next((status for status in nodes if status.leader), None)
-        if leading is not None and file is not None:
-            raise MachineError(f"cluster {it.cluster} has a leader", "Without FILE this server rejoins it.")
-        if leading is not None:
-            backups.rejoin(folder, manager, leading)
-        elif file is None:
-            newest = "".join(f" The newest here is {each}" for each in backups.saved(folder, it)[-1:])
-            hint = f"If a majority of its disks is lost, name a backup, on one server only.{newest}"
-            raise MachineError(f"no node of cluster {it.cluster} that has a leader answers", hint)
-        elif nodes and not force:
-            hint = "Its data may be newer: docs/backup-and-recovery.md. --force restores the file anyway."
-            raise MachineError(f"node {nodes[0].node} still runs, at revision {nodes[0].revision}", hint)
-        else:
-            backups.restore_node(folder, manager, file, say)
-            manager.start("node", options_of(folder.read(), "node", str(folder.path)))
-            running.wait_ready(folder, manager, "node", say)
-        roster.on_journal(folder, backups.adopt_agents)
-        bring_up(folder, manager)
+machine.add_command(restore)
 
 
 @machine.command(epilog=examples("sudo synod machine tend"))
 def tend() -> None:
     """Do this machine's upkeep, as it does by itself every minute.
 
-    Notes the journal's current members. A server also promotes learners, renews its operator's certificate
-    and takes a backup if one is due.
+    Notes the journal's current members, and follows a restore. A server also promotes learners, renews its
+    operator's certificate and takes a backup if one is due.
     """
     folder = MachineFolder()
     it = folder.read()
     host.require_root()
+    follow_restore(folder)
     running.look_after(folder)
     if SERVER in it.roles:
         running.renew_operator(folder)

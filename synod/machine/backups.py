@@ -1,39 +1,22 @@
-"""A server's scheduled snapshots, and how a cluster comes back from one."""
+"""A server's scheduled snapshots, and its copy of the cluster's keys."""
 
 from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
-import trio
-
-from cluster import offers
-from cluster.records import Succession, UnknownTasks
 from journal.client import Journal
-from journal.once import statuses
-from journal.paxos.changes import Remove
-from journal.security.access import find_access
-from journal.security.identity import Role, identity
+from journal.security.keyring import Keyring
 from journal.security.registrar import Registrar
-from journal.snapshots.file import reading
-from journal.snapshots.restore import RAISE_BY, restore
-from journal.space import Space
-from journal.status import NodeStatus
-from synod.admin.members import ensure, settled, statuses_of
-from synod.admin.restored_keys import mismatch
-from synod.admin.snapshots import is_agent_alive, save
+from journal.security.vault import Vault
+from synod.admin.snapshots import save
 from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
-from synod.machine.managers import Manager
-from synod.machine.plan import NODE_PORT, Machine
+from synod.machine.plan import Machine
 
 SPARE_BYTES = 512 << 20
 """What a backup leaves free, beyond the size of the journal: the node may share the disk."""
-NUMBERS_APART = 100
-"""A restored cluster's nodes are numbered from the next hundred, so no old node is taken for one of them."""
 
 
 def saved(folder: MachineFolder, machine: Machine) -> list[Path]:
@@ -59,6 +42,8 @@ def back_up(folder: MachineFolder) -> Path:
             hint = "Make room, or choose another place with `synod machine backup --to DIR`."
             raise MachineError(f"{place} has {free >> 20} MiB free; a backup needs {needed >> 20}", hint)
         await save(journal, file)
+        if machine.keys_dir:  # after the snapshot, so that they open all of it
+            copy_keys(folder, Path(machine.keys_dir))
         if server := (await roster.servers(journal)).get(machine.name):
             now = server._replace(backup_every_s=machine.backup_every_s, backup_due_since=time.time())
             await roster.note(journal, machine.name, now)
@@ -74,83 +59,21 @@ def _place(folder: MachineFolder, machine: Machine) -> Path:
     return Path(machine.backup_dir or folder.path / "backups")
 
 
-def answering(folder: MachineFolder) -> list[NodeStatus]:
-    """Return what the nodes of this machine's cluster say, of those that it knows."""
-    access = find_access(folder.identity("operator"), "require")
-    answers = statuses(folder.endpoints(), folder.read().cluster, 5.0, access).values()
-    return [each for each in answers if not isinstance(each, str)]
+def check_keys_place(folder: MachineFolder, place: Path) -> None:
+    """Refuse a directory for the keys unless it is empty, or has a copy of this cluster's."""
+    if place.resolve().is_relative_to(folder.path.resolve()):
+        raise MachineError(f"{place} is inside {folder.path}, and would be lost with it")
+    copy, own = Keyring(place), Keyring(folder.identity("node")).authorities()
+    if disk.entries(place) and not (copy.is_there and own.keys() & copy.authorities().keys()):
+        hint = "Name an empty directory, apart from the backups."
+        raise MachineError(f"{place} holds something other than this cluster's keys", hint)
 
 
-def restore_node(folder: MachineFolder, manager: Manager, file: Path, say: Callable[[str], None]) -> None:
-    """Make this server the only node of a journal with the content of a backup.
-
-    The cluster keeps its id and its CA, so every certificate stays valid. Its history is a new one.
-    """
-    machine, keys = folder.read(), folder.identity("node")
-    with reading(file) as reader:
-        if reader.header.cluster != machine.cluster:
-            raise MachineError(f"{file} is a backup of {reader.header.cluster}, not of {machine.cluster}")
-
-    def check(space: Space) -> None:
-        if why := mismatch(space, machine.cluster, keys):
-            raise MachineError(why, "Nothing was restored.")
-
-    node, home = (machine.node // NUMBERS_APART + 1) * NUMBERS_APART + 1, folder.path / "node"
-    disk.require_there(home)
-    fresh = home / disk.RESTORED
-    shutil.rmtree(fresh, ignore_errors=True)
-    header = trio.run(
-        partial(
-            restore,
-            file,
-            {node: fresh},
-            cluster=machine.cluster,
-            endpoints={node: machine.at(NODE_PORT)},
-            raise_by=RAISE_BY * (node // NUMBERS_APART),
-            check=check,
-            is_presence=is_agent_alive,
-            keeps_id=True,
-        )
-    )
-    set_node_aside(folder, manager)
-    Registrar(keys).write(identity(machine.cluster, Role.NODE, str(node)), [machine.address], keys)
-    folder.write(machine._replace(node=node, is_node_made=True))
-    disk.take_restored(home)
-    folder.set_endpoints([machine.at(NODE_PORT)])
-    say(f"restored revision {header.revision} from {file}")
-
-
-def rejoin(folder: MachineFolder, manager: Manager, leading: NodeStatus) -> None:
-    """Prepare this server to join its cluster as a new member, unless its node works."""
-    machine = folder.read()
-    disk.require_there(folder.path / "node")
-    folder.set_endpoints(member.endpoint for member in leading.members)  # others may have the old history
-
-    async def remove_old(journal: Journal) -> bool:
-        own = [each for each in await journal.members() if each.endpoint == machine.at(NODE_PORT)]
-        for member, status in await statuses_of(journal, own, 5.0):
-            if not isinstance(status, str) and status.leader:
-                return False
-            await ensure(journal, Remove(member.node))
-            await settled(journal, Remove(member.node))
-        return True
-
-    if roster.on_journal(folder, remove_old):
-        set_node_aside(folder, manager)
-        folder.write(machine._replace(node=0, is_founder=False, is_node_made=False))
-
-
-def set_node_aside(folder: MachineFolder, manager: Manager) -> None:
-    """Stop a server's programs. What is left of its journal is kept, but never used again."""
-    for program in ("api", "scheduler", "node"):
-        manager.remove(program)
-    disk.set_aside(folder.path / "node")
-
-
-async def adopt_agents(journal: Journal) -> None:
-    """Tell the agents that this history replaces the one that they know. They keep their tasks."""
-    if max(member.node for member in await journal.members()) < NUMBERS_APART:
-        return  # it was never restored
-    cluster = (await journal.status()).cluster
-    said = Succession(successor=cluster, unknown_tasks=UnknownTasks.KEEP, said_at=time.time())
-    await journal.offer(offers.succeed(cluster, said))
+def copy_keys(folder: MachineFolder, place: Path) -> None:
+    """Bring a copy of the CA's keys and the sealing keys up to date. It keeps every sealing key."""
+    own = Registrar(folder.identity("node"))
+    authorities, sealing = own.node_keys()
+    place.mkdir(mode=0o700, parents=True, exist_ok=True)
+    Keyring(place).take_in(authorities)
+    Keyring(place).forget_before(own.trusted(None)[0])
+    Vault.install(place, sealing)

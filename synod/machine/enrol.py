@@ -7,6 +7,7 @@ import shutil
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
+from pathlib import Path
 
 import trio
 from cryptography import x509
@@ -14,9 +15,11 @@ from cryptography.hazmat.primitives import hashes
 
 from journal.client import Journal
 from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied
+from journal.once import statuses
 from journal.paxos.changes import AddLearner
 from journal.program.options import membership_of
 from journal.rpc.client.identity import join
+from journal.security.access import find_access
 from journal.security.authority import LIFE
 from journal.security.credentials import TRUSTED, CredentialsUnusable
 from journal.security.identity import Role
@@ -24,6 +27,7 @@ from journal.security.records import Token
 from journal.security.tokens import SECRET_BYTES
 from journal.storage.identity import open_folder
 from journal.types import NodeId
+from journal.witness import mark_of
 from synod.admin.enrolment import make_authority
 from synod.admin.identities import create_token, keep_tokens, signing_fingerprint
 from synod.admin.members import LOOK_INTERVAL_S, ensure, settled
@@ -32,6 +36,7 @@ from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.plan import NODE_PORT, SERVER, Machine
 from synod.machine.tokens import ADMITS, MachineToken
 
+ASK_S = 5.0
 NEW_TOKEN = "Get a new token with `synod machine token` on a server."
 
 
@@ -90,7 +95,18 @@ def redeem(folder: MachineFolder, machine: Machine, token: MachineToken, role: s
             refusal = f"it has admitted all the {role}s that it is for ({token.machines})"
     if not folder.has_identity(program):
         raise MachineError(f"the token was refused: {refusal}", NEW_TOKEN)
+    if not machine.roles:
+        machine = machine._replace(mark=_mark_at(token, folder.identity(program)))
     return folder.write(machine.with_roles(role))
+
+
+def _mark_at(token: MachineToken, identity: Path) -> str:
+    """Return the mark of the history that has just admitted this machine."""
+    answers = statuses(token.endpoints, token.cluster, ASK_S, find_access(identity, "require")).values()
+    marks = [mark_of(each.history) for each in answers if not isinstance(each, str)]
+    if not marks:
+        raise MachineError(f"no node of cluster {token.cluster} answers", "Run this command again.")
+    return max(marks)
 
 
 def admit(folder: MachineFolder, machine: Machine, program: str) -> None:
@@ -152,7 +168,13 @@ def _make_node(
     async def make() -> None:
         node, first = NodeId(machine.node), membership_of(members)
         storage = await open_folder(
-            folder.path / "node", cluster=machine.cluster, node=node, create=True, first=first, joins=joins
+            folder.path / "node",
+            cluster=machine.cluster,
+            node=node,
+            create=True,
+            first=first,
+            joins=joins,
+            mark=machine.mark,
         )
         storage.close()
 

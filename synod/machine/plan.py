@@ -39,6 +39,17 @@ class Machine(NamedTuple):
     """Empty: ``backups`` in the machine's directory."""
     backup_every_s: float = 6 * 3600.0
     backups_kept: int = 4
+    keys_dir: str = ""
+    """Where each backup puts a copy of the cluster's keys. Empty: nowhere."""
+    mark: str = ""
+    """Of the history that it follows (``journal.witness``). Empty: the cluster was never restored."""
+    restoring: str = ""
+    """The backup of a restore that has not finished."""
+
+    @property
+    def history(self) -> str:
+        """What its clients expect of a node."""
+        return f"{self.cluster}/{self.mark}" if self.mark else self.cluster
 
     @property
     def programs(self) -> list[str]:
@@ -72,5 +83,7 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
             own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
+    if machine.mark and program not in ("node", "agent"):  # those have it in their directories
+        own += ["--cluster", machine.history]
     identity = f"{folder}/identity/{program}"
     return [*own, "--identity", identity, "--http-listen", machine.at(PROBE_PORTS[program])]

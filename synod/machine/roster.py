@@ -41,7 +41,7 @@ def on_journal(folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) ->
     async def main() -> T:
         config, identity = ClientConfig(timeout_s=CALL_S), folder.speaker(machine)
         async with connect(
-            folder.endpoints(), cluster=machine.cluster, config=config, identity=identity, tls="require"
+            folder.endpoints(), cluster=machine.history, config=config, identity=identity, tls="require"
         ) as journal:
             result = await use(journal)
         return result  # noqa: RET504  (mypy takes the block for one that may swallow errors)

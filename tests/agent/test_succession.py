@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import product
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -13,6 +16,7 @@ from agent.host.folder import AgentFolder
 from cluster import keys, offers
 from cluster.records import Succession, UnknownTasks
 from cluster.state import ClusterState
+from journal.client import Journal
 from journal.offers import Offer, Put
 from journal.types import Revision
 
@@ -37,6 +41,21 @@ async def test_a_successor_is_found_by_way_of_others(autojump_clock: MockClock, 
         assert await find_successor(journal, "prod") is None, "round in a circle"
         await journal.offer(Offer((Put(keys.succession("odd"), b"?"),)))
         assert await find_successor(journal, "odd") is None
+
+
+async def test_under_one_id_an_agent_moves_only_to_a_later_restore(
+    autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An old node still has the word by which its own history once took the agents over."""
+    histories = ["test/1.01020304", "test/101.01020304,6800000000.ffffffff", "test/6800000001.00000000"]
+    async with world(tmp_path) as here:
+        await here.journal.offer(offers.succeed("test", Succession(successor="test")))
+        status = await here.journal.status()
+        for (at, followed), (to, found) in product(enumerate(histories), repeat=2):
+            monkeypatch.setattr(Journal, "status", AsyncMock(return_value=replace(status, history=found)))
+            is_created_again = at == to == 0
+            said = await find_successor(here.journal, "test", followed)
+            assert (said is not None) == (to > at or is_created_again), (followed, found)
 
 
 @pytest.mark.parametrize("unknown", list(UnknownTasks))

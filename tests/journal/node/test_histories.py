@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
+import re
+from itertools import permutations
+
 import pytest
 from trio.testing import MockClock
 
-from journal.errors import InvalidRequest, RevisionInFuture, WrongCluster
+from journal.errors import Disowned, InvalidRequest, RevisionInFuture, WrongCluster
 from journal.offers import Offer, Put, pack_batch, pack_offer
 from journal.types import NodeId
-from journal.witness import MD_CLUSTER, MD_HISTORY, Pin, Witness, find_witness, read_witness, witness_of
+from journal.witness import (
+    MD_CLUSTER,
+    MD_HISTORY,
+    Pin,
+    Witness,
+    find_witness,
+    new_mark,
+    read_witness,
+    witness_of,
+)
 
 from .cluster import running
 from .test_identities import TWO, admit
@@ -50,6 +62,45 @@ async def test_a_base_from_the_future_is_of_another_history(autojump_clock: Mock
             await call(leader.submit, batch(2, 7))
         assert leader.space.revision == 1
         assert await call(leader.submit, batch(2, 1)) == [2]
+
+
+MARKS = (
+    "",
+    new_mark(1_800_000_000, b"aaaa"),
+    new_mark(1_800_000_000, b"bbbb"),
+    new_mark(1_800_000_001, b"aaaa"),
+)
+
+
+def test_a_mark_tells_histories_apart_whatever_their_folders() -> None:
+    assert sorted(MARKS) == list(MARKS)
+    for here, there in permutations(MARKS, 2):
+        for node in (1, 101):
+            kept = Pin(str(witness_of("prod", [(NodeId(1), TWO)], there)))
+            with pytest.raises(WrongCluster, match="cluster prod was restored from a backup: this is the "):
+                kept.meet("prod", str(witness_of("prod", [(NodeId(node), TWO)], here)))
+    Pin(f"prod/{MARKS[1]}").meet("prod", str(witness_of("prod", [(NodeId(101), TWO)], MARKS[1])))
+
+
+def test_a_client_of_45a87bd_keeps_the_mark_and_sends_it_back() -> None:
+    folder = r"[1-9][0-9]{0,9}\.[0-9a-f]{8}"  # it ignores a text of any other form, and is then not pinned
+    for count in (1, 8, 12):
+        witness = witness_of("prod", [(NodeId(node + 1), TWO) for node in range(count)], MARKS[1])
+        assert re.fullmatch(rf"prod/{folder}(,{folder}){{0,8}}", str(witness))
+        assert read_witness(str(witness)) == witness and count in witness.folders
+
+
+async def test_a_node_without_a_leader_says_whose_revisions_it_has(autojump_clock: MockClock) -> None:
+    """It may be all that is left of a cluster that was restored elsewhere."""
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
+        before = leader.history
+        leader.counters.leader_changes = 0  # as after a start
+        assert leader.history == before != ""
+        leader.peer_refused(NodeId(2), Disowned("it has another folder"))
+        with pytest.raises(WrongCluster, match="this is the original history, not the history restored at"):
+            leader.check_history(read_witness(f"test/{MARKS[1]}"))
 
 
 def test_a_pin_is_of_whoever_is_met_first() -> None:

@@ -140,6 +140,7 @@ def make_transport(
     queue: int = 1 << 20,
     log: Log | None = None,
     access: Access | None = None,
+    mark: str = "",
 ) -> GrpcTransport:
     return GrpcTransport(
         cluster=cluster,
@@ -148,6 +149,7 @@ def make_transport(
         queue_bytes_max=queue,
         log=(log or Log()).logger,
         access=access,
+        mark=mark,
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -200,11 +201,14 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     assert f"alarm: machine {name} has taken no backup" in m3.ok("synod status").err
     assert "has a leader" in m2.run(f"synod machine restore {backup}").err
     before = tasks(m2)
+    m2.ok("synod run --detach -- sleep 600")
+    [late_task] = until(lambda: tasks(m2) - before)
+    copy = shutil.copy(m2.data / "backups" / Path(backup).name, m3.folder)
     keys = {file: file.read_bytes() for file in m4.data.glob("identity/*/identity.pem")}
     m3.ok(f"kill -9 $(cat /run/systemd/synod-node.service); rm {DATA}/node/CURRENT")
     assert "node 3" in m2.run("synod machine upgrade").err
     assert "node 2 still runs" in until(
-        lambda: (said := m3.run("synod machine restore none").err) and "has a leader" not in said and said
+        lambda: (said := m3.run(f"synod machine restore {copy}").err) and "has a leader" not in said and said
     )
     assert m2.interrupt() == 0
     m2.ok(f"rm {DATA}/node/CURRENT")
@@ -214,7 +218,12 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     assert m3.ok("synod get after").out.strip() == "loss"
     until(lambda: [it["health"] for it in machines(m3).values()] == ["ok"] * 3)
     assert [it["node"] for it in machines(m3).values()] == ["101 (voter)", "102 (learner)", None]
-    assert tasks(m2) == before and serves(m4, m3)
+    assert until(lambda: late_task in (now := tasks(m2)) and now) == {*before, late_task}
+    m2.ok(f"synod stop {late_task}")
+    until(lambda: serves(m4, m3))
+    mark = json.loads((m2.data / "machine.json").read_text())["mark"]
+    until(lambda: m4.run("synod machine tend").code == 0)
+    assert mark and all(mark in (host.data / "machine.json").read_text() for host in (m3, m4))
     for host in (m2, m3):
         host.ok(f"ls {DISK}/CURRENT {DISK}/lost-*/MANIFEST-*")
     assert keys and all(file.read_bytes() == key for file, key in keys.items())

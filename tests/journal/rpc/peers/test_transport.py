@@ -503,6 +503,35 @@ async def test_a_stream_without_an_incarnation_is_refused(told: str | None) -> N
         await transport.admit(NodeId(1), {} if told is None else {methods.MD_INCARNATION: told})
 
 
+MARK, LATER_MARK = "6800000000.0a0a0a0a", "6800000000.0b0b0b0b"
+
+
+@guest
+@pytest.mark.parametrize(("here", "there"), [(MARK, ""), ("", MARK), (MARK, LATER_MARK), (MARK, MARK)])
+async def test_peers_of_two_histories_take_nothing_from_each_other(here: str, there: str) -> None:
+    async with peer(1, mark=here) as one, peer(2, mark=there) as two:
+        first, second = Known(b"11111111"), Known(b"22222222")
+        one.transport.identify(first)
+        two.transport.identify(second)
+        one.transport.set_peers({NodeId(2): two.endpoint})
+        send(one.transport, 2, learn(1))
+        await eventually(lambda: two.got or one.log.named("peer.refused"))
+        assert bool(two.got) == bool(second.asked) == (here == there)
+        assert here == there or "was restored from a backup" in one.transport.links()[NodeId(2)].why
+
+
+@guest
+@pytest.mark.parametrize("told", [None, LATER_MARK, "1.0a0a0a0a", "9" * 99])
+async def test_what_another_history_knows_of_a_number_disowns_nobody(told: str | None) -> None:
+    """This is also what meets the response of an earlier release, which accepts every mark."""
+    transport, known = make_transport(2, mark=MARK), Known()
+    transport.identify(known)
+    metadata = {methods.MD_INCARNATION: "11" * 8, MD_REACHED: "a.7"}
+    with pytest.raises(WrongCluster, match=r"was restored|is not the mark"):
+        await transport.admit(NodeId(1), metadata | ({methods.MD_MARK: told} if told else {}))
+    assert (known.told, known.asked) == ([], [])
+
+
 @guest
 async def test_who_becomes_a_member_opens_a_new_stream_to_be_recorded() -> None:
     async with known_pair() as (one, _first, two, second):
