@@ -270,6 +270,8 @@ class NodeStatus:
     """Key prefixes that are tailed by clients which predate heartbeats."""
     restored_from: str = ""
     """The cluster from whose snapshot its folder was restored; empty: none, or it is not known."""
+    history: str = ""
+    """Of which history its revisions are (``journal.witness``); empty: it has none yet, or does not say."""
 
 
 def alarms_of(

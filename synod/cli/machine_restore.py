@@ -139,8 +139,9 @@ def _go_over(folder: MachineFolder, manager: Manager, more: Sequence[str], force
         raise MachineError(f"no node of cluster {it.cluster} that has a leader answers", hint)
     if mark_of(leading.history) != it.mark:
         restoring.follow(folder, manager, leading)
+    folder.set_endpoints(member.endpoint for member in leading.members)
     if SERVER in it.roles:
-        restoring.rejoin(folder, manager, leading)
+        restoring.rejoin(folder, manager)
 
 
 def _finish(folder: MachineFolder, manager: Manager) -> None:

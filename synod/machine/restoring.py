@@ -121,10 +121,9 @@ def restart_clients(folder: MachineFolder, manager: Manager, machine: Machine) -
             manager.restart(program, options_of(machine, program, str(folder.path)))
 
 
-def rejoin(folder: MachineFolder, manager: Manager, leading: NodeStatus) -> None:
+def rejoin(folder: MachineFolder, manager: Manager) -> None:
     """Prepare this server to join the history that it follows as a new member, unless its node works."""
     machine = folder.read()
-    folder.set_endpoints(member.endpoint for member in leading.members)
 
     async def remove_old(journal: Journal) -> bool:
         own = [each for each in await journal.members() if each.endpoint == machine.at(NODE_PORT)]

@@ -201,7 +201,7 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     assert f"alarm: machine {name} has taken no backup" in m3.ok("synod status").err
     assert "has a leader" in m2.run(f"synod machine restore {backup}").err
     before = tasks(m2)
-    m2.ok("synod run --detach -- sleep 600")
+    m2.ok("synod run -- sleep 600")
     [late_task] = until(lambda: tasks(m2) - before)
     copy = shutil.copy(m2.data / "backups" / Path(backup).name, m3.folder)
     keys = {file: file.read_bytes() for file in m4.data.glob("identity/*/identity.pem")}
@@ -224,6 +224,7 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
     mark = json.loads((m2.data / "machine.json").read_text())["mark"]
     until(lambda: m4.run("synod machine tend").code == 0)
     assert mark and all(mark in (host.data / "machine.json").read_text() for host in (m3, m4))
+    until(lambda: machines(m3)["m4"]["health"] == "ok")
     for host in (m2, m3):
         host.ok(f"ls {DISK}/CURRENT {DISK}/lost-*/MANIFEST-*")
     assert keys and all(file.read_bytes() == key for file, key in keys.items())

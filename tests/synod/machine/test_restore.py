@@ -50,7 +50,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         [token] = re.findall(r"sudo synod join (\S+)", created)
         saved = old.ok(f"{SYNOD} machine backup --to {folder}/backups --keys {folder}/keys")
         worker.said(worker.start(f"{SYNOD} join {token} --roles worker"))
-        old.ok(f"{SYNOD} run --detach -- sleep 987")
+        old.ok(f"{SYNOD} run -- sleep 987")
         until(lambda: worker.ok(PIDS).out)
         yield Site(old, worker, new, saved.out.split()[-1], folder / "keys")
 
@@ -70,7 +70,7 @@ def test_a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site: Site
 def test_a_worker_that_joined_after_the_backup_comes_with_its_task(site: Site) -> None:
     _, worker, new, *_ = site
     pids, agent = worker.ok(PIDS).out, (worker.data / "agent/agent.json")
-    instance = json.loads(agent.read_text())["instance"]
+    instance = json.loads((worker.data / "machine.json").read_text())["instance"]
     assert (
         "is part of cluster main: worker" in worker.ok(f"{SYNOD} machine restore --server {new.address}").out
     )

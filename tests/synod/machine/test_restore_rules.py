@@ -1,0 +1,189 @@
+"""What a restore leaves on a machine's disk, and which history a machine follows. No cluster runs."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from cluster import keys
+from cluster.records import Succession, UnknownTasks
+from journal.offers import Offer, Put
+from journal.security.authority import LIFE
+from journal.security.credentials import Credentials
+from journal.security.vault import Vault
+from journal.snapshots.restore import REVISIONS_A_SECOND, next_mark
+from journal.space import Space
+from journal.storage.identity import read_identity
+from journal.storage.leveldb import LevelDBStorage
+from journal.types import Revision
+from journal.witness import marked_at, new_mark
+from synod.admin.enrolment import make_authority
+from synod.machine import backups, restoring
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.plan import Machine, options_of
+from tests.journal.space.world import World
+from tests.support.journal.snapshots import save
+from tests.synod.cli.conftest import synod_alone
+
+EARLY, LATE = new_mark(1_800_000_000, b"zzzz"), new_mark(1_800_000_001, b"aaaa")
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MachineFolder:
+    """The first server of cluster ``old``, with what is left of a journal."""
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path / "machine"))
+    folder = MachineFolder()
+    (folder.path / "node").mkdir(parents=True)
+    (folder.path / "node/CURRENT").write_text("precious")
+    machine = Machine("old", "db-1a2b", "127.0.0.1", "1a2b", True, node=1, is_founder=True, is_node_made=True)
+    folder.write(machine.with_roles("server"))
+    folder.set_endpoints(["127.0.0.1:7401"])
+    make_authority("old", 1, "127.0.0.1", folder.identity("node"), "db", folder.identity("operator"), LIFE)
+    return folder
+
+
+@pytest.fixture
+def backup(tmp_path: Path) -> restoring.Backup:
+    """It has the word of an earlier adoption, which would stop tasks."""
+    world, word = World(), Succession(successor="old", unknown_tasks=UnknownTasks.STOP)
+    world.offer(Offer((Put(b"k", b"v"), Put(keys.succession("old"), word.pack()))))
+    world.flush()
+    save(world.storage, tmp_path / "backup")
+    return restoring.read_backup(tmp_path / "backup")
+
+
+def restore(folder: MachineFolder, backup: restoring.Backup) -> None:
+    restoring.restore_node(folder, Mock(), backup, folder.identity("node"), UnknownTasks.KEEP)
+
+
+def restored(folder: MachineFolder) -> Revision:
+    """Check that the journal, the certificate and the machine's record agree; return the revision."""
+    machine, storage = folder.read(), LevelDBStorage(folder.path / "node")
+    try:
+        identity, space = read_identity(storage, "node"), Space.load(storage)
+        assert identity and machine.mark and (identity.node, identity.mark) == (machine.node, machine.mark)
+        assert Credentials(folder.identity("node")).identity.name == str(machine.node)
+        kept, word = space.get(b"k"), space.get(keys.succession("old"))
+        assert kept and word and Succession.unpack(word.value).unknown_tasks is UnknownTasks.KEEP
+        return space.revision
+    finally:
+        storage.close()
+
+
+def test_two_restores_of_one_file_share_no_mark_and_no_revision(
+    server: MachineFolder, backup: restoring.Backup
+) -> None:
+    restore(server, backup)
+    first, began = server.read(), restored(server)
+    restore(server, backup)
+    assert (first.node, server.read().node) == (101, 201) and first.mark < server.read().mark
+    assert time.time() - 600 < began / REVISIONS_A_SECOND <= restored(server) / REVISIONS_A_SECOND - 1 < 2**53
+    assert f"old/{server.read().mark}" in options_of(server.read(), "balancer", "")
+
+
+def test_a_mark_is_new_and_later_whatever_the_clock(backup: restoring.Backup) -> None:
+    assert next_mark(backup.header, "", 5.0) != next_mark(backup.header, "", 5.0)
+    assert next_mark(backup.header, LATE, 5.0) > LATE
+    of_restored = backup.header._replace(revision=Revision(marked_at(LATE) * REVISIONS_A_SECOND))
+    assert marked_at(next_mark(of_restored, "", 5.0)) > marked_at(LATE)
+
+
+def test_a_restore_that_is_cut_off_at_any_step_can_be_run_again(
+    server: MachineFolder, backup: restoring.Backup, tmp_path: Path
+) -> None:
+    before, left = shutil.copytree(server.path, tmp_path / "before"), 0
+
+    def cut(rename: Callable[..., None]) -> Callable[..., None]:
+        def counted(*paths: Any) -> None:
+            nonlocal left
+            if (left := left - 1) < 0:
+                raise OSError("cut off")
+            rename(*paths)
+
+        return counted
+
+    for steps in count():
+        shutil.rmtree(server.path)
+        shutil.copytree(before, server.path)
+        with pytest.MonkeyPatch.context() as patch:
+            left = steps
+            patch.setattr(os, "rename", cut(os.rename))
+            patch.setattr(os, "replace", cut(os.replace))
+            try:
+                restore(server, backup)
+                break
+            except OSError:
+                pass
+        assert server.read().is_node_made or not server.read().is_founder, "a start would make a new CA"
+        if not restoring.is_half_done(server, backup):
+            restore(server, backup)
+        restored(server)
+        assert b"precious" in [file.read_bytes() for file in server.path.glob("node/lost-*/CURRENT")]
+    assert steps > 8 and restoring.is_half_done(server, backup)
+
+
+def node(mark: str, *, leader: int | None) -> Any:
+    members = [SimpleNamespace(endpoint="127.0.0.2:7401")]
+    return SimpleNamespace(
+        node=1, leader=leader, history=f"old/1.01020304,{mark}".strip(","), members=members
+    )
+
+
+def test_a_machine_follows_only_a_later_history_and_leaves_no_working_one(server: MachineFolder) -> None:
+    machine = server.read()._replace(mark=EARLY)
+    original, own, later = (node(mark, leader=1) for mark in ("", EARLY, LATE))
+    assert restoring.choose(machine, [original], force=True) is None
+    assert restoring.choose(machine, [original, own, node(LATE, leader=None)]) is own
+    assert restoring.choose(machine, [later, original, node(EARLY, leader=None)]) is later
+    with pytest.raises(MachineError, match="cluster old runs twice"):
+        restoring.choose(machine, [later, own])
+    assert restoring.choose(machine, [later, own], force=True) is later
+
+
+def test_a_server_that_follows_a_restore_never_starts_its_old_node_again(server: MachineFolder) -> None:
+    manager = Mock()
+    restoring.follow(server, manager, node(LATE, leader=1))
+    manager.remove.assert_called_once_with("node")
+    assert (server.read().mark, server.read().is_node_made, server.read().is_founder) == (LATE, False, False)
+    assert [file.parent.name[:5] for file in server.path.glob("node/**/CURRENT")] == ["lost-"]
+
+
+def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
+    server: MachineFolder, tmp_path: Path
+) -> None:
+    copy, other, vault = tmp_path / "keys", tmp_path / "other", Vault(server.identity("node"))
+    for _ in range(2):
+        vault.use(vault.add_key())
+        backups.check_keys_place(server, copy)
+        backups.copy_keys(server, copy)
+        assert Vault(copy).open(b"name", vault.seal(b"name", b"secret")) == b"secret"
+    assert not [file for file in (copy, *copy.rglob("*")) if file.stat().st_mode & 0o077]
+    make_authority("old", 1, "127.0.0.1", other, "db", tmp_path / "operator", LIFE)
+    for place in (other, tmp_path, server.path / "keys"):
+        with pytest.raises(MachineError, match=r"other than this cluster's keys|would be lost with it"):
+            backups.check_keys_place(server, place)
+
+
+def test_bad_input_changes_nothing(server: MachineFolder, backup: restoring.Backup, tmp_path: Path) -> None:
+    (tmp_path / "cut").write_bytes(backup.file.read_bytes()[:-9])
+    before = server.write(server.read()._replace(cluster="prod"))
+    for words, why in (
+        ([tmp_path / "none"], "No such file"),
+        ([tmp_path / "cut"], "cut"),
+        ([backup.file], "is a backup of old, not of prod"),
+        ([backup.file, "--keys", tmp_path], "holds no keys"),
+        (["--keys", tmp_path], "without FILE"),
+        (["--server", "a b"], "is not an address"),
+    ):
+        done = synod_alone("machine", "restore", *map(str, words))
+        assert done.code and why in done.err and "Traceback" not in done.err, done
+    assert server.read() == before
