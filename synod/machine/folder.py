@@ -20,6 +20,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from journal.endpoints import is_endpoint
+from journal.witness import is_mark
 from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
@@ -52,6 +53,8 @@ class MachineFolder:
             ):
                 if type(value) is not type(like) and (type(value), type(like)) != (int, float):
                     raise TypeError(f"{name} cannot be {value!r}")
+            if machine.mark and not is_mark(machine.mark):
+                raise ValueError(f"mark cannot be {machine.mark!r}")
             return machine
         except FileNotFoundError:
             hint = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."

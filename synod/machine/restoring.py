@@ -21,6 +21,7 @@ import trio
 from cluster import keys
 from cluster.records import Succession, UnknownTasks
 from journal.client import Journal
+from journal.errors import SnapshotDamaged
 from journal.once import statuses
 from journal.paxos.changes import Remove
 from journal.security.access import find_access
@@ -62,8 +63,11 @@ def read_backup(file: Path) -> Backup:
     """Raises ``SnapshotDamaged`` or ``OSError``."""
     with reading(file) as reader:
         header = reader.header
-    with file.open("rb") as opened:
-        _first_slot, members = read_end(opened).memberships[-1]
+    try:
+        with file.open("rb") as opened:
+            _first_slot, members = read_end(opened).memberships[-1]
+    except SnapshotDamaged as damage:
+        raise SnapshotDamaged(damage.position, damage.why, str(file)) from None
     return Backup(file, header, max((*members.nodes, *members.retired)), tuple(members.endpoints().values()))
 
 

@@ -110,7 +110,8 @@ def test_a_machines_files_may_be_edited(tmp_path: Path, monkeypatch: pytest.Monk
     folder.environment.write_text("10.0.0.1")
     with pytest.raises(MachineError, match="expected SYNOD_ENDPOINTS="):
         folder.endpoints()
-    for damaged in ("", "[]", '{"cluster": 1}', folder.file.read_text().replace("4\n", '"4"')):
+    edited = [folder.file.read_text().replace(*it) for it in ((": 4", ': "4"'), ('mark": "', 'mark": "x'))]
+    for damaged in ("", "[]", '{"cluster": 1}', *edited):
         folder.file.write_text(damaged)
         with pytest.raises(MachineError, match="is damaged"):
             folder.read()
