@@ -27,7 +27,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from time import gmtime, strftime
 from typing import NamedTuple
 
 from journal.errors import InvalidRequest, WrongCluster
@@ -100,7 +99,10 @@ def mark_of(history: str) -> str:
 def describe_mark(mark: str) -> str:
     if not mark:
         return "the original history"
-    return strftime(f"the history restored at %F %T UTC ({mark.partition('.')[2]})", gmtime(marked_at(mark)))
+    from datetime import UTC, datetime  # every command imports this module
+
+    at = datetime.fromtimestamp(marked_at(mark), UTC)
+    return f"the history restored at {at:%F %T} UTC ({mark.partition('.')[2]})"
 
 
 def check_mark(cluster: str, here: str, there: str) -> None:
