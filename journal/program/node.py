@@ -221,7 +221,7 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
     mark = ""
     if options.join and not (options.dir / "CURRENT").exists():
         mark = await Others(
-            list(options.contacts().values()), options.cluster, options.access(options.node)
+            list(options.contacts().values()), options.cluster, options.access(NodeId(options.node))
         ).mark()
     return await open_folder(
         options.dir,

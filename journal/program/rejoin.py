@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +18,6 @@ from journal.client.members import is_made
 from journal.errors import DataFolderError, InvalidRequest, JournalError, StorageFailed
 from journal.files import sync_path, write_synced
 from journal.node import Node
-from journal.once import statuses
 from journal.paxos.changes import AddLearner, MemberChange, Promote
 from journal.program.process import on_signal
 from journal.program.rejoin_plan import NotExpected, Plan, begin, next_step, taken
@@ -49,12 +48,13 @@ class Others(NamedTuple):
         return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
 
     async def mark(self) -> str:
-        """Return the mark for a new folder: the latest that the others have. If none answers that is none,
-        and a restored cluster refuses the folder."""
-        asked = await trio.to_thread.run_sync(statuses, self.endpoints, self.cluster, RETRY_S, self.access)
-        return max(
-            (mark_of(each.history) for each in asked.values() if not isinstance(each, str)), default=""
-        )
+        """Return the others' mark, for a new folder. If none answers there is none, and a restored cluster
+        refuses the folder."""
+        with suppress(JournalError):
+            async with self.connect() as journal:
+                await journal.statuses(timeout_s=RETRY_S)
+                return mark_of(journal.history)
+        return ""
 
 
 def is_under_way(folder: Path) -> bool:
