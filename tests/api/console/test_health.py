@@ -62,7 +62,7 @@ def test_failing_health_checks_show_on_task_tile_and_service_and_in_the_past(me,
     (tmp_path / "ill").touch()
     shows(me, stage, "checked", "unhealthy", "the health check of container main fails")
     past = me.page.get_by_role("link", name="revision").get_attribute("href")
-    assert re.search("unhealthy +the health check of container main fails", stage.synod("ps"))
+    until(lambda: re.search("unhealthy +the health check of container main fails", stage.synod("ps")))
     me.open("tasks?q=unhealthy")
     expect(me.the("table", "tasks").locator(".badge.bad").first).to_have_text("unhealthy")
     me.open("cluster")

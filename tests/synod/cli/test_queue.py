@@ -80,7 +80,7 @@ def test_a_run_waits_for_capacity_is_shown_and_gets_it(synod: Synod) -> None:
 def test_what_is_due_runs_and_says_how_it_ended(synod):
     _, added = schedule_soon(synod, "--name", "once", "--cpu", "10", "--", "sh", "-c", "exit 3")
     assert "schedule once" in added.out, added
-    nightly = ("cron", "add", "30 2 * * *", "--timezone", "Europe/Berlin", "--name", "nightly", "--json")
+    nightly = ("cron", "add", "30 2 29 2 *", "--timezone", "Europe/Berlin", "--name", "nightly", "--json")
     assert synod(*nightly, "--definition", "run-sh").json["next"]
     until(lambda: "exit code 3" in synod("cron", "list", "--json").out)
     [task] = [each for each in synod("ps", "--all", "--json").json["tasks"] if each["exit_code"] == 3]
