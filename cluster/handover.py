@@ -49,6 +49,13 @@ def uses_of(definition: TaskDefinition) -> set[Use]:
     return found
 
 
+def overlaps(data: str, others: Iterable[str]) -> bool:
+    """Say whether data is one of the others, or a host path that is inside or around one of them."""
+    own = f"{data.rstrip('/')}/"
+    folders = (f"{other.rstrip('/')}/" for other in others)
+    return any(own.startswith(other) or other.startswith(own) for other in folders)
+
+
 def uses_in(state: ClusterState, definitions: Iterable[str]) -> set[Use]:
     found = (state.definition(name) for name in set(definitions))
     return {use for at in found if at for use in uses_of(at.record)}
@@ -87,7 +94,7 @@ def handover(
     for taker, uses in after.items():
         taken = {use.data for use in uses - running.get(taker, set())}
         for giver in left:
-            if moved := {use for use in left[giver] if use.data in taken}:
+            if moved := {use for use in left[giver] if overlaps(use.data, taken)}:
                 given_up.setdefault(giver, set()).update(moved)
                 for name in (taker, giver):
                     if any(not use.data.startswith(_CONTAINER) for use in after.get(name, ())):
@@ -105,7 +112,7 @@ def takes_back(state: ClusterState, view: ServiceView, definition: str) -> str:
         tasks = unstopped(state, other.cluster, other.name)
         theirs = _deployed(state, other) | uses_in(state, (task.task.task_definition for task in tasks))
         held = {use.data for use in theirs}
-        for use in sorted(each for each in new if each.data in held):
+        for use in sorted(each for each in new if overlaps(each.data, held)):
             if not use.data.startswith(_CONTAINER):
                 return f"would write to {use.data}, as service {other.name} does"
             if other.name == f"{project}-{use.container}".replace(".", "-"):

@@ -56,6 +56,8 @@ def service_progress(state: ClusterState, view: ServiceView, desired: int) -> st
     if len(new) < len(tasks):
         parts.append(f"{len(tasks) - len(new)} old")
     health = service_health(state, view, desired)
+    if not tasks and health.state in (State.FINISHED, State.EXITED):
+        return f"{view.name}: {health.reason or health.state}"
     is_blocked = health.state is State.WAITING and not health.reason.endswith("not placed yet")
     if is_blocked or health.state in (State.FAILING, State.UNHEALTHY, State.DEGRADED):
         parts.append(health.reason)

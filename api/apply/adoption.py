@@ -6,16 +6,16 @@ depended on another or shared a volume with it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from api.apply.steps import PlanInvalid
-from cluster.handover import unstopped, uses_in, uses_of
-from cluster.projects import is_active, service_name
+from cluster.handover import overlaps, unstopped, uses_in, uses_of
+from cluster.projects import is_active, service_name, services_of
 from cluster.records import TaskDefinition
 from cluster.records.pins import COMPOSE_MEMORY_MIB, has_own_volume, pinned_volumes, shared_volumes
-from cluster.runtimes import needs_container
+from cluster.runtimes import PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
 from cluster.state import ClusterState, ServiceView
 from cluster.volumes import Whereabouts
 from journal.offers import Offer
@@ -23,8 +23,14 @@ from journal.offers import Offer
 _BY_CONTAINER = ("loadBalancers", "serviceRegistries")
 
 
-def earlier_services(state: ClusterState, cluster: str, project: str) -> Iterator[ServiceView]:
-    """Yield the services that have the names and the defaults which those releases gave to a project's."""
+def earlier_services(
+    state: ClusterState, cluster: str, project: str, start_first: Collection[str] = ()
+) -> Iterator[ServiceView]:
+    """Yield the services that have the names and the defaults which those releases gave to a project's.
+
+    One with ``order: start-first`` and memory limits has no such default. It is known by the file, whose
+    services ``start_first`` say the same.
+    """
     for view in state.services(cluster):
         service = view.service
         at = state.definition(service.task_definition)
@@ -39,8 +45,33 @@ def earlier_services(state: ClusterState, cluster: str, project: str) -> Iterato
             service.deployment_configuration.maximum_percent == 100
             or any(it.memory is None and it.memory_reservation == COMPOSE_MEMORY_MIB for it in containers)
             or any(volume.name.startswith(f"{project}_") for volume in shared_volumes(definition))
+            or _containers(definition).intersection(start_first)
         ):
             yield view
+
+
+def runs_as_processes(
+    state: ClusterState, cluster: str, project: str, names: Collection[str], start_first: Collection[str]
+) -> bool:
+    """Say whether a project has services, and all their tasks are processes or would be. ``names``: the
+    services of its file."""
+
+    def is_process(view: ServiceView) -> bool:
+        at = state.definition(view.service.task_definition)
+        if at is None or needs_container(at.record):
+            return False
+        hosts = (state.instance(cluster, task.instance) for task in unstopped(state, cluster, view.name))
+        kinds = {runtimes_of(it.attributes) for it in hosts if it} or kinds_in(state, cluster)
+        return bool(view.service.project) or {runtime_for(at.record, it) for it in kinds} == {PROCESS}
+
+    views = services_of(state, cluster, project)
+    for view in earlier_services(state, cluster, project, start_first):
+        if (at := state.definition(view.service.task_definition)) and _containers(at.record).intersection(
+            names
+        ):
+            views.append(view)
+    active = list(filter(is_active, views))
+    return bool(active) and all(map(is_process, active))
 
 
 def is_succeeded(state: ClusterState, view: ServiceView, wanted: Mapping[str, TaskDefinition]) -> bool:
@@ -50,7 +81,7 @@ def is_succeeded(state: ClusterState, view: ServiceView, wanted: Mapping[str, Ta
     """
     data = {use.data for definition in wanted.values() for use in uses_of(definition)}
     names = [view.service.task_definition, *(each.task_definition for each in view.service.deployments)]
-    return view.name in wanted or any(use.data in data for use in uses_in(state, names))
+    return view.name in wanted or any(overlaps(use.data, data) for use in uses_in(state, names))
 
 
 def holders(state: ClusterState, views: Sequence[ServiceView], wanted: TaskDefinition) -> list[ServiceView]:

@@ -17,10 +17,11 @@ from api.apply.rehearsal import Rehearsal
 from api.apply.steps import CREATE, KEEP, REMOVE, UPDATE, PlanInvalid, Step
 from api.auth.policy.charging import check_service_change, denied, shown_families
 from api.aws.errors import ApiError
-from api.compose.project import Member, ProjectSpec
+from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
 from api.ecs.definitions import checked_definition
 from api.ecs.find import require_cluster
 from cluster import keys, offers
+from cluster.confinement import owner_of
 from cluster.handover import Handover, handover, lingering, unstopped, uses_in
 from cluster.keys import Kind, check_name
 from cluster.lifecycle import progress_of
@@ -39,6 +40,7 @@ _DEFAULTS: Mapping[str, Any] = {
     "desiredCount": 1,
     "placementConstraints": [],
     "placementStrategy": [],
+    GRACE: 0,
 }
 _CONFIGURATION = "deploymentConfiguration"
 _CONFIGURATION_DEFAULTS: Mapping[str, Any] = {
@@ -47,6 +49,7 @@ _CONFIGURATION_DEFAULTS: Mapping[str, Any] = {
     "deploymentCircuitBreaker": {"enable": False, "rollback": False},
 }
 """What a parameter returns to when the file no longer has it."""
+_OWN_GRACES = (None, 0, GRACE_S)
 
 
 @dataclass(slots=True)
@@ -109,6 +112,7 @@ class _Planning:
                 self._do.check("RegisterTaskDefinition", member.definition)
                 self._do.check("CreateService", member.service)
                 self._wanted[name] = checked_definition(replace(self._do.call, params=member.definition))
+        self._check_name()
         await self._find_services()
         self._choose_team()
         moves = handover(self._state, self._views, self._wanted)
@@ -127,6 +131,12 @@ class _Planning:
         self._plan.offer = await self._offer()
         return self._plan
 
+    def _check_name(self) -> None:
+        """Its services' names do not tell: those of project ``a`` may all begin with ``a-b-``."""
+        name, own = self._spec.name, self._do.call.who.tenant_of(self._cluster)
+        if own and owner_of(name, self._state.shares(self._cluster)) not in own:
+            raise denied(f"In a shared cluster, the project {name} must be named {own[0]} or {own[0]}-*.")
+
     def _find_services_of_file(self) -> Iterator[ServiceView]:
         project = self._spec.name
         inactive = {*self._spec.inactive, *(service_name(project, each) for each in self._spec.inactive)}
@@ -135,7 +145,7 @@ class _Planning:
                 self._idle.append(view)
             else:
                 yield view
-        for view in adoption.earlier_services(self._state, self._cluster, project):
+        for view in adoption.earlier_services(self._state, self._cluster, project, self._spec.start_first):
             if adoption.is_succeeded(self._state, view, self._wanted):
                 yield view
             elif is_active(view) and view.name not in inactive and self._may_see(view):
@@ -199,6 +209,8 @@ class _Planning:
         elif view is not None and is_active(view):
             params["schedulingStrategy"] = "REPLICA"
         params |= member.service
+        if view and is_active(view) and view.service.health_check_grace_period_seconds not in _OWN_GRACES:
+            params.pop(GRACE, None)
         if reset := {key: value for key, value in _CONFIGURATION_DEFAULTS.items() if key in stated}:
             params[_CONFIGURATION] = reset | params.get(_CONFIGURATION, {})
         return params

@@ -40,8 +40,11 @@ OPERATIONS = {
             "WaitDeployment",
         ),
         "deploy": ("CreateService", "EditService"),
-        "apps": ("ApplyApps",),
-        "projects": ("ApplyProject", "ApplyCompose", "WaitProject", "ListProjects", "DeleteProject"),
+        "apps": ("ApplyApps", "WaitApps"),
+        "projects": (
+            *("ApplyProject", "ApplyCompose", "WaitProject", "ListProjects", "DeleteProject"),
+            "DescribeProjectRuntime",
+        ),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": (
             *("ListSchedules", "ListRuns", "PutSchedule", "PutJobSchedule", "EnableSchedule"),

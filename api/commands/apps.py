@@ -6,7 +6,9 @@ import json
 from collections.abc import Mapping
 
 from api.aws.errors import ApiError
+from api.commands.services import progress_lines
 from api.commands.session import Json, Misused, Session, validating
+from api.commands.waiting import wait_showing
 from api.marathon import ids
 from api.marathon.calls import catalog_of, deploy, divided
 from api.marathon.catalog import Catalog
@@ -14,7 +16,11 @@ from api.marathon.change import Change
 from api.marathon.fields import Fields
 from api.marathon.requests import put_app, put_group
 from api.marathon.spec import app_id
+from cluster.health import service_health
 from cluster.keys import check_name
+from cluster.projects import failure_of, is_up
+from cluster.state import ClusterState
+from schedulers.marathon.steps import deployments_of, service_of
 
 
 async def apply_apps(
@@ -65,6 +71,35 @@ async def apply_apps(
     plan = await deploy(call, cluster, ask, session.permissions.require_all, parts)
     await session.warn_no_scheduler()
     return {"described": described, "deployment": plan.id}
+
+
+async def wait_apps(session: Session, *, cluster: str, names: tuple[str, ...]) -> Json:
+    """Return once the apps with these ids are deployed and healthy, or as soon as one has a ``failure``."""
+    services = {ids.service_name(id): id for id in names}
+    for name in services:
+        await session.permissions.require("ecs:DescribeServices", f"service/{cluster}/{name}", cluster)
+    await session.send({"resume": ("WaitApps", {"cluster": cluster, "names": names})})
+    state = await wait_showing(
+        session,
+        lambda state: _outcome(state, cluster, services) is not None,
+        lambda state: progress_lines(state, cluster, services),
+    )
+    return {"cluster": cluster, "failure": _outcome(state, cluster, services) or ""}
+
+
+def _outcome(state: ClusterState, cluster: str, services: Mapping[str, str]) -> str | None:
+    """Return why an app will not be up; "" if all are up; None until either is known."""
+    deployments = [at.record for at in deployments_of(state, cluster).values()]
+    pending = {action.service for each in deployments for action in each.pending}
+    is_ready = not any(action.service in services for each in deployments for action in each.actions)
+    for name in sorted(services.keys() - pending):  # those still have their old version
+        if (view := service_of(state, cluster, name)) is None:
+            return f"app {services[name]} is not up: it was deleted"
+        health = service_health(state, view, view.service.desired_count)
+        if failure := failure_of(state, view, health):
+            return f"app {services[name]} is not up: {failure}"
+        is_ready &= is_up(health, is_one_shot=False)
+    return "" if is_ready else None
 
 
 def _entry(kind: str, id: str, before: Json | None, after: Json | None, change: Change) -> Json:

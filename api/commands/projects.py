@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 
-from api.apply.adoption import earlier_services
-from api.apply.project import Plan, check_spec, plan_project
+import trio
+
+from api.apply.adoption import earlier_services, runs_as_processes
+from api.apply.project import MEMBERS_MAX, Plan, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
 from api.commands.services import progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
@@ -18,7 +21,7 @@ from cluster.keys import Kind, check_name
 from cluster.offers.common import delete_if
 from cluster.ops import ProjectNotFound, near
 from cluster.processes import may_have_older_scheduler
-from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, services_of
+from cluster.projects import failure_of, is_active, is_up, one_shots, projects_of, service_name, services_of
 from cluster.records import ServiceStatus
 from cluster.records.projects import Project
 from cluster.runtimes import needs_container, no_docker
@@ -29,7 +32,9 @@ from schedulers.service.placing import desired_count
 
 UNCHANGED = "Nothing was changed."
 PASTED_BYTES_MAX, PASTED_VALUES_MAX = 64 * 1024, 3000
-"""It is parsed between other requests. With YAML's aliases, few bytes stand for many values."""
+"""With YAML's aliases, few bytes stand for many values."""
+_off_loop = partial(trio.to_thread.run_sync, limiter=trio.CapacityLimiter(1))
+"""Pasted files take turns in one thread, so that other requests keep their share of the processor."""
 UP, STARTING, FAILED = "up", "starting", "failed"
 
 
@@ -60,9 +65,23 @@ async def apply_compose(
     if len(files[0].data) > PASTED_BYTES_MAX:
         raise Misused(f"the file has more than {PASTED_BYTES_MAX >> 10} KiB", "Use `synod apply`.")
     with validating():
-        made = project_of(files, load(files, Source(name=name, values_max=PASTED_VALUES_MAX)))
+        source = Source(name=name, values_max=PASTED_VALUES_MAX)
+        made = await _off_loop(lambda: project_of(files, load(files, source)))
     result = await _apply(session, cluster, made.spec, team, dry_run)
     return result | {"notes": [*made.notes, *result["notes"]]}
+
+
+async def describe_project_runtime(
+    session: Session, *, cluster: str, name: str, names: tuple[str, ...], start_first: tuple[str, ...] = ()
+) -> Json:
+    """Say whether a project runs as ``processes``. ``names``: the services of its file."""
+    if not 0 < len(names) <= MEMBERS_MAX:
+        raise Misused(f"a project has 1 to {MEMBERS_MAX} services, not {len(names)}")
+    for each in names:
+        resource = f"service/{cluster}/{service_name(name, each)}"
+        await session.permissions.require("ecs:DescribeServices", resource, cluster)
+    state = (await session.feed()).state
+    return {"processes": runs_as_processes(state, cluster, name, names, start_first)}
 
 
 async def _apply(session: Session, cluster: str, spec: ProjectSpec, team: str, dry_run: bool) -> Json:
@@ -222,6 +241,7 @@ def _row(state: ClusterState, cluster: str, project: Project) -> Json:
         "project": project.name,
         "state": FAILED if own else UP if is_ready else STARTING,
         "failure": f"{own['name']}: {own['failure']}" if own else "",
+        "failed_service": own["service"] if own else "",
         "team": project.team,
         "members": members,
         "created_at": project.created_at,

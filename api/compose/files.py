@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from api.compose.load import File, Loaded
 from api.compose.load.source import naming
@@ -15,4 +16,10 @@ def project_of(files: Sequence[File], loaded: Loaded, *, processes: bool = False
     with naming(", ".join(file.name for file in files)):
         made = translate(loaded.model, processes)
     spec = replace(made.spec, inactive=loaded.inactive, former_names=loaded.former_names)
+    spec = replace(spec, start_first=start_first(loaded.model))
     return Translated(spec, (*loaded.notes, *made.notes))
+
+
+def start_first(model: Mapping[str, Any]) -> tuple[str, ...]:
+    updates = {name: it.get("deploy", {}).get("update_config", {}) for name, it in model["services"].items()}
+    return tuple(name for name, update in updates.items() if update.get("order") == "start-first")

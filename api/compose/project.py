@@ -9,6 +9,10 @@ from typing import Any
 from cluster.codec import Record
 from cluster.records.services import Dependency, Restart
 
+GRACE, GRACE_S = "healthCheckGracePeriodSeconds", 600
+"""Compose never stops an unhealthy container, so many files have a check that gives up before their program
+has started. Such a task would be replaced again and again. A value that was set by hand goes first."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member(Record):
@@ -37,3 +41,5 @@ class ProjectSpec(Record):
     """Services that the file has in profiles that are not active. As in Compose, they are left alone."""
     former_names: tuple[str, ...] = ()
     """Other names that release 0.2.0 gave to these files' projects. None if the user named the project."""
+    start_first: tuple[str, ...] = ()
+    """Services of the file that have ``order: start-first``, whether or not that can hold."""

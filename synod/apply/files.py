@@ -7,6 +7,7 @@ has is refused, for it is most likely misspelled.
 
 from __future__ import annotations
 
+import difflib
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -23,7 +24,7 @@ from api.ecs.errors import invalid
 from api.ecs.expressions import check_constraint
 from api.files.json_text import InputInvalid
 from api.files.read import read
-from api.files.shape import Unfit, as_map, integer, join, said, structure, text
+from api.files.shape import Unfit, as_map, integer, join, said, structure, text, unknown
 from cluster.codec import RecordInvalid
 from cluster.keys import DEFAULT_CLUSTER, NameInvalid, check_name
 from journal.text import printable
@@ -99,6 +100,14 @@ def _is_compose(document: Any) -> bool:
     return bool(document) and all(key in _OF_COMPOSE or key.startswith("x-") for key in document)
 
 
+def _is_compose_service(value: Any) -> bool:
+    return isinstance(value, dict) and bool(value.keys() & {"image", "build"})
+
+
+def _is_like_services(key: str) -> bool:
+    return key != "services" and bool(difflib.get_close_matches(key[:60].lower(), ["services"], cutoff=0.8))
+
+
 def _name_in(document: Mapping[str, Any]) -> str:
     return name if isinstance(name := document.get("name"), str) else ""
 
@@ -157,6 +166,8 @@ class _Found:
                     self._service(each, f"{join(where, 'services')}[{number}]")
                 if value.get("failures") or not services:
                     raise Unfit(f"{join(where, 'services')}: DescribeServices did not find all of them")
+            case {"service": dict(inner)} if any(map(_is_compose_service, inner.values())):
+                raise unknown("service", _OF_COMPOSE, where)
             case {"service": dict(inner)}:
                 self._service(inner, join(where, "service"))
             case {"serviceName": _} | {"service": str()}:
@@ -168,6 +179,10 @@ class _Found:
                 self.apps.append((self._source + where, inner))
             case {"id": _} | {"apps": list()} | {"groups": list()}:
                 self.apps.append((self._source + where, value))
+            case _ if value and all(map(_is_compose_service, value.values())):
+                raise Unfit(f"{where}{where and ': '}a Compose file has its services under `services:`")
+            case _ if wrong := next(filter(_is_like_services, value), None):
+                raise unknown(wrong, _OF_COMPOSE, where)
             case _:
                 names = ", ".join(printable(name[:60]) for name in [*value][:5]) or "no fields"
                 raise Unfit(f"{where}{where and ': '}expected {UNDERSTOOD}, got a mapping with {names}")

@@ -54,8 +54,17 @@ DESCRIBED_MAX = 10
     )
 )
 @click.argument("files", nargs=-1, metavar="[FILE]…", type=click.Path(allow_dash=True, dir_okay=False))
+@option(
+    "--file",
+    "-f",
+    "more_files",
+    multiple=True,
+    type=click.Path(allow_dash=True, dir_okay=False),
+    metavar="FILE",
+    help="The same as the argument FILE; repeatable.",
+)
 @option("--dry-run", is_flag=True, help="Show what would change, without changing it.")
-@option("--wait", is_flag=True, help="Wait until projects and services are up; exit code 1 if one fails.")
+@option("--wait", is_flag=True, help="Wait until all is up; exit code 1 if one fails.")
 @option(
     "--project-name",
     "-p",
@@ -65,7 +74,12 @@ DESCRIBED_MAX = 10
 )
 @option("--env-file", "env_files", multiple=True, metavar="FILE", help="Read in place of .env; repeatable.")
 @option("--compose-profile", "profiles", multiple=True, metavar="NAME", help="Compose profile; repeatable.")
-@option("--processes", is_flag=True, help="Run a Compose file's commands as processes, without their images.")
+@option(
+    "--processes/--containers",
+    default=None,
+    help="Run a Compose file's commands as processes, without their images, or in containers."
+    "  [default: as the project runs now; a new one in containers]",
+)
 @option(
     "--cluster-name", metavar="NAME", help="ECS cluster of the services.  [default: the file's, or default]"
 )
@@ -83,12 +97,13 @@ DESCRIBED_MAX = 10
 @json_option
 def apply(
     files: Sequence[str],
+    more_files: Sequence[str],
     dry_run: bool,
     wait: bool,
     project_name: str,
     env_files: Sequence[str],
     profiles: Sequence[str],
-    processes: bool,
+    processes: bool | None,
     cluster_name: str | None,
     team: str,
     endpoint_url: str | None,
@@ -105,23 +120,39 @@ def apply(
     merged. Prints what changed. Applying the same files again changes nothing.
     """
     cluster = cluster_name or DEFAULT_CLUSTER
+    if files and more_files:  # their order counts
+        raise click.UsageError("give all files as arguments, or all with -f")
+    files = files or more_files
+
+    def find_api() -> KeyTarget:
+        try:
+            return api_target(endpoint_url, folder, identity, profile, timeout_s)._replace(as_json=as_json)
+        except CommandFailed as error:
+            if profile and described.compose and not error.hint:
+                error.hint = "--profile is AWS's. For one of the Compose file, use --compose-profile."
+            raise
+
+    def as_now(model: Mapping[str, Any]) -> bool:
+        return compose.runs_as_processes(find_api(), cluster, model)
 
     def build(model: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
         from synod.cli.apply_images import with_built_images
 
-        api = api_target(endpoint_url, folder, identity, profile, timeout_s)
-        return with_built_images(model, api, cluster, dry_run=dry_run)
+        return with_built_images(model, find_api(), cluster, dry_run=dry_run)
 
     with validating(hint=UNCHANGED):
         source = compose.source_of(project_name, env_files, profiles)
         described = together([_describe(file) for file in files or compose.usual_files(source)], cluster_name)
-        if not described.compose and (project_name or env_files or profiles or processes):
-            raise InputInvalid("-p, --env-file, --compose-profile and --processes need a Compose file")
-        projects = compose.projects_in(described.compose, source, processes=processes, build=build)
+        if not described.compose and (project_name or env_files or profiles or processes is not None):
+            raise InputInvalid(
+                "-p, --env-file, --compose-profile, --processes and --containers need a Compose file"
+            )
+        runtime = as_now if processes is None else processes
+        projects = compose.projects_in(described.compose, source, processes=runtime, build=build)
         _check_distinct(described, projects, cluster)
     report = Report(dry_run, as_json)
     report.note(note for project in projects for note in project.notes)
-    target = api_target(endpoint_url, folder, identity, profile, timeout_s)._replace(as_json=as_json)
+    target = find_api()
     apply_apps = partial(_apply_apps, target, described, cluster, team)
     with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
@@ -148,13 +179,15 @@ def apply(
         report.add(step, step.name)
     if not as_json and not report.has_changed:
         click.echo("nothing to change")
-    if wait and described.apps:
-        report.warn("--wait does not wait for Marathon's apps: `synod service list` shows how far they are")
+    apps = [step.name for step in of_apps if step.kind == "app"]
+    failures = _failures(target, described, projects, apps, cluster) if wait and not dry_run else iter(())
     with report.failing("The files were applied."):
-        failure = next(_failures(target, described, projects, cluster), "") if wait and not dry_run else ""
+        failure, service = next(failures, ("", ""))
     emit(as_json, report.document | ({"failure": failure} if wait else {}))
     if failure:
         warn(printable(failure))
+    if service:
+        click.echo(f"  `synod logs --service {service}` shows its output.", err=True)
     return FAILED if failure else DONE
 
 
@@ -260,14 +293,19 @@ def _apply_apps(
 
 
 def _failures(
-    target: KeyTarget, described: Described, projects: Sequence[compose.Project], cluster: str
-) -> Iterator[str]:
-    """Wait for each project and service in turn; yield why it is not up."""
+    target: KeyTarget,
+    described: Described,
+    projects: Sequence[compose.Project],
+    apps: Sequence[str],
+    cluster: str,
+) -> Iterator[tuple[str, str]]:
+    """Wait for each project and service in turn, then for the apps; yield why one is not up, and the service
+    of a project that is the cause."""
     for project in projects:
         name = project.spec.name
         result = call(target, SERVICE, "WaitProject", {"cluster": cluster, "name": name}, waits=True)
         if result["failure"]:
-            yield f"project {name} is not up: {result['failure']}"
+            yield f"project {name} is not up: {result['failure']}", result["project"]["failed_service"]
         elif not target.as_json:
             click.echo(f"project {name}: up")
     for service in described.services:
@@ -275,4 +313,7 @@ def _failures(
         for primary in call(target, SERVICE, "DescribeService", params)["deployments"][:1]:
             params |= {"deployment": primary["deployment"], "quiet": True, "fail_fast": True}
             if failure := call(target, SERVICE, "WaitDeployment", params, waits=True)["failure"]:
-                yield f"service {service.name} is not up: {failure}"
+                yield f"service {service.name} is not up: {failure}", ""
+    params = {"cluster": cluster, "names": apps}
+    if apps and (failure := call(target, SERVICE, "WaitApps", params, waits=True)["failure"]):
+        yield failure, ""

@@ -47,7 +47,8 @@ class Report:
         what = _DONE[step.action] if not self._dry_run or step.action == KEEP else f"to {step.action}"
         click.echo(f"{step.kind} {printable(name)}: {what}")
         for change in changes if self._dry_run or not step.is_new else ():
-            click.echo(f"  {change}")
+            if not (change.before is None and change.place.endswith(f"[{change.after}].name")):
+                click.echo(f"  {change}")
 
     @contextmanager
     def failing(self, hint: str = "") -> Iterator[None]:

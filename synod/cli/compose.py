@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,8 @@ from api.apply.difference import Change
 from api.apply.steps import Step
 from api.commands import SERVICE
 from api.compose.builds import builds_of, with_images
-from api.compose.files import project_of
-from api.compose.load import Source, default_files, load
+from api.compose.files import project_of, start_first
+from api.compose.load import File, Loaded, Source, default_files, load, project_name
 from api.compose.load.source import naming
 from api.compose.project import ProjectSpec
 from api.files.json_text import InputInvalid
@@ -24,7 +24,7 @@ from synod.apply.projects import ComposeFile, by_project
 from synod.cli.api_client import KeyTarget
 from synod.cli.client import call
 from synod.cli.common import read_input, shown_path
-from synod.cli.failures import misuse
+from synod.cli.failures import CommandFailed, misuse
 
 Builder = Callable[[Mapping[str, Any]], tuple[dict[str, Any], list[str]]]
 """Returns a model with the images that it has built, and notes."""
@@ -54,10 +54,22 @@ def usual_files(source: Source) -> list[str]:
     return [shown_path(Path(path)) for path in default_files(source)]
 
 
+def usual_project() -> str:
+    """Return the name of the project that ``synod apply`` would apply here. Raises ``InputInvalid``."""
+    source = source_of("", (), ())
+    paths = default_files(source)
+    files = [File(name, data) for data, name in (read_input(path, FILE_BYTES_MAX + 1) for path in paths)]
+    return project_name(files, replace(source, folder=str(Path(paths[0]).parent)))
+
+
 def projects_in(
-    files: Sequence[ComposeFile], source: Source, *, processes: bool, build: Builder | None = None
+    files: Sequence[ComposeFile],
+    source: Source,
+    *,
+    processes: bool | Callable[[Mapping[str, Any]], bool],
+    build: Builder | None = None,
 ) -> list[Project]:
-    """Raises ``InputInvalid``."""
+    """``processes``: may be a function of a project's model. Raises ``InputInvalid``."""
 
     def stands_alone(file: ComposeFile) -> bool:
         try:
@@ -71,17 +83,43 @@ def projects_in(
         written = [each.file for each in own]
         loaded = load(written, replace(source, folder=own[0].folder))
         names = ", ".join(each.name for each in written)
-        with naming(names):
-            builds = builds_of(loaded.model) if build and not processes else []
-        if build and builds:  # which take long: an error in the file comes first
-            project_of(
-                written, replace(loaded, model=with_images(loaded.model, [(it, it.tag) for it in builds]))
-            )
+        try:
+            is_processes = processes(loaded.model) if callable(processes) else processes
+        except CommandFailed:
+            _check(written, loaded)  # a file can be checked without a cluster
+            raise
+        if is_processes and callable(processes):
+            stays = "the project runs as processes, and stays so; with --containers it gets its images"
+            loaded = replace(loaded, notes=(*loaded.notes, stays))
+        if build and not is_processes and any("build" in it for it in loaded.model["services"].values()):
+            _check(written, loaded)  # builds take long
             model, notes = build(loaded.model)
             loaded = replace(loaded, model=model, notes=(*loaded.notes, *notes))
-        made = project_of(written, loaded, processes=processes)
-        found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in made.notes)))
+        made = project_of(written, loaded, processes=is_processes)
+        notes = [*made.notes, *_absent_files(loaded.model)]
+        found.append(Project(made.spec, names, tuple(f"{names}: {note}" for note in notes)))
     return found
+
+
+def _check(files: Sequence[File], loaded: Loaded) -> None:
+    """Raise ``InputInvalid`` where a project would be refused once its images are built."""
+    with naming(", ".join(each.name for each in files)):
+        builds = builds_of(loaded.model)
+    project_of(files, replace(loaded, model=with_images(loaded.model, [(it, it.tag) for it in builds])))
+
+
+def _absent_files(model: Mapping[str, Any]) -> Iterator[str]:
+    """Compose would refuse these. Here the file may be on the agents' machines only."""
+    for kind in ("secrets", "configs"):
+        for name, given in model.get(kind, {}).items():
+            if "file" in given and not os.path.exists(given["file"]):  # noqa: PTH110  (never raises)
+                yield f"{kind}.{name}: there is no file {given['file']} on this machine"
+
+
+def runs_as_processes(target: KeyTarget, cluster: str, model: Mapping[str, Any]) -> bool:
+    params = {"cluster": cluster, "name": model["name"], "names": list(model["services"])}
+    params["start_first"] = list(start_first(model))
+    return bool(call(target, SERVICE, "DescribeProjectRuntime", params)["processes"])
 
 
 def apply_project(

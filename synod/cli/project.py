@@ -9,6 +9,7 @@ import click
 
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
+from synod.cli.failures import validating
 from synod.cli.options import examples, option
 from synod.cli.output import clock, emit, emit_table, table
 
@@ -36,11 +37,13 @@ def list_(target: AnyTarget, cluster_name: str) -> None:
 
 @project.command(epilog=examples("synod project show shop"))
 @workload_options
-@click.argument("name")
-def show(target: AnyTarget, name: str, cluster_name: str) -> None:
-    """Show a project's services, and what each is doing."""
-    if not name:
-        raise click.UsageError("NAME is empty")
+@click.argument("name", required=False)
+def show(target: AnyTarget, name: str | None, cluster_name: str) -> None:
+    """Show a project's services, and what each is doing.
+
+    Without NAME: the project of this folder's Compose file.
+    """
+    name = _named(name)
     [found] = call(target, "synod", "ListProjects", {"cluster": cluster_name, "name": name})["projects"]
     _show(target, found, [found])
     if not target.as_json:
@@ -52,17 +55,30 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
 
 @project.command(epilog=examples("synod project down shop"))
 @workload_options
-@click.argument("name")
+@click.argument("name", required=False)
 @option("--wait/--no-wait", default=True, help="Wait until its tasks have stopped.")
-def down(target: AnyTarget, name: str, wait: bool, cluster_name: str) -> None:
+def down(target: AnyTarget, name: str | None, wait: bool, cluster_name: str) -> None:
     """Delete a project and its services.
 
-    Its volumes stay: applying the file again finds the data.
+    Its volumes stay: applying the file again finds the data. Without NAME: the project of this folder's
+    Compose file.
     """
+    name = _named(name)
     params = {"cluster": cluster_name, "name": name, "wait": wait}
     result = call(target, "synod", "DeleteProject", params, waits=wait)
     removed = [f"service {each}: removed" for each in result["services"]]
     emit(target.as_json, result, "\n".join([*removed, f"project {name}: removed; its volumes stay"]))
+
+
+def _named(name: str | None) -> str:
+    if name == "":
+        raise click.UsageError("NAME is empty")
+    if name is not None:
+        return name
+    from synod.cli.compose import usual_project
+
+    with validating(hint="Name the project; `synod project list` lists them."):
+        return usual_project()
 
 
 def _show(target: AnyTarget, document: Json, projects: Sequence[Json]) -> None:

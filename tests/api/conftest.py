@@ -89,3 +89,14 @@ def fails(ecs: Ecs) -> Callable[..., Any]:
         return str(answer["Error"]["Message"])
 
     return check
+
+
+@pytest.fixture(autouse=True)
+def _no_thread_on_virtual_time(request, monkeypatch):
+    """The clock would run on while the thread works."""
+
+    async def at_once(function):
+        return function()
+
+    if "autojump_clock" in request.fixturenames:
+        monkeypatch.setattr("api.commands.projects._off_loop", at_once)

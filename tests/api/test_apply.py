@@ -34,9 +34,13 @@ def test_files_are_applied_once(
 
     said = run("--dry-run", str(file))
     assert "service shop-web: to create" in said and "\\x1b[31mred" in said and "\x1b" not in said
+    assert "[NAME].value" in said and "[NAME].name" not in said
     assert ecs.describe_services(cluster="applied", services=["shop-web"])["services"] == []
     assert "task definition shop-web:1: registered\nservice shop-web: created" in run(str(file))
-    assert run(str(file)).endswith("unchanged\nnothing to change\n")
+    assert run("-f", str(file)).endswith("unchanged\nnothing to change\n")
+    with pytest.raises(CommandFailed, match="debug") as raised:
+        run(str(file), "--profile", "debug")
+    assert "--compose-profile" in raised.value.hint
 
     # What the API answers is such a file, too.
     answers = [
@@ -76,13 +80,3 @@ def test_a_protection_that_is_not_enforced_is_a_warning(
     apply.main(["--endpoint-url", f"http://{served.endpoints[0]}", str(file)], standalone_mode=False)
     parameter = "volumes[0].efsVolumeConfiguration.transitEncryption"
     assert f"warning: task definition encrypted: {parameter} is not enforced" in capsys.readouterr().err
-
-
-def test_wait_says_that_it_does_not_wait_for_apps(
-    served: Served, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    file = tmp_path / "app.json"
-    file.write_text(json.dumps({"id": "/unawaited", "cmd": "true", "instances": 0}))
-    options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--wait", "--dry-run"]
-    apply.main([*options, str(file)], standalone_mode=False)
-    assert "--wait does not wait for Marathon's apps" in capsys.readouterr().err

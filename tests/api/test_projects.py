@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from api.auth.policy.principals import Attached
+from api.commands.projects import apply_compose
 from api.commands.services import progress_lines
+from api.commands.session import Misused
+from api.compose.project import GRACE, GRACE_S
 from cluster.confinement import CONFINES
 from cluster.lifecycle import awaited
 from cluster.records import HealthStatus, ServiceStatus
@@ -19,6 +24,7 @@ from tests.support.api.tenants import Refused, allowing, shared_cluster
 ONCE = {"retries": 0}
 SETTLED_S = 6
 OTHERS = {
+    "lake": [Attached(name="team", clusters=("data-lake",))],
     "looker": [allowing("ecs:Describe*", "ecs:List*")],
     "maker": [allowing("ecs:Describe*", "ecs:List*", "ecs:Register*", "ecs:Create*", "ecs:Update*")],
 }
@@ -149,6 +155,7 @@ async def test_waiting_ends_when_all_is_up_or_one_has_failed(tmp_path, autojump_
         await it.end("seed", 0)
         assert (await it.command("admin", "WaitProject", name="shop"))["project"]["state"] == "up"
         assert await it.apply(*members) == {} and len(it.running()) == 1
+        assert progress_lines(it.shared.state, CLUSTER, ["shop-seed"]) == ["shop-seed: finished"]
         await it.aws("admin", "DeleteService", service="shop-web", force=True)
         assert (await it.row())["failure"] == "web: it was deleted"
 
@@ -318,6 +325,67 @@ async def test_a_database_that_was_scaled_away_for_a_merge_runs_again(tmp_path, 
         assert it.writers("/data") == ["shop-db/db"] and len(it.running()) == 1
 
 
+async def test_a_host_path_inside_another_is_the_same_data(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("a", writes=["/data"]), member("b"), member("c"))
+        moved = member("a"), member("b", writes=["/data/db"]), member("c", writes=["/database"])
+        await it.apply(*moved, settle=False)
+        assert [each.service for each in it.service("shop-b").starts_after] == ["shop-a"]
+        assert not it.service("shop-c").starts_after
+        with pytest.raises(Refused, match="would write to /data, as service shop-b does"):
+            await it.aws("admin", "UpdateService", service="shop-a", taskDefinition="shop-a:1")
+        await it.merged("shop-old", ("old", ["/database/x"], {}))
+        assert await it.apply(*moved) == {"shop-old": "remove"}
+
+
+async def test_an_earlier_service_without_any_default_is_known_by_its_start_first(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.merged("shop-web", ("web", [], {}), deploymentConfiguration={})
+        await it.command("admin", "ApplyProject", spec=spec("shop", member("web"), startFirst=["web"]))
+        assert it.service("shop-web").project == "shop"
+
+
+async def test_a_tenant_cannot_take_a_name_that_only_its_services_own(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.command("admin", "PutQuota", team="data-lake")
+        with pytest.raises(Refused, match="the project data must be named data-lake or data-lake-"):
+            await it.apply(member("lake-a"), name="data", by="lake")
+
+
+async def test_a_slow_start_is_not_cut_short_and_a_grace_set_by_hand_stays(tmp_path, autojump_clock):
+    checked = {"healthCheck": {"command": ["CMD", "true"]}}
+    slow = member("web", more={GRACE: GRACE_S}, **checked)
+    async with site(tmp_path) as it:
+        await it.apply(slow)
+        [task] = it.running()
+        for health in (HealthStatus.UNHEALTHY, HealthStatus.HEALTHY):
+            it.runtimes[task.instance].set_health(task.id, "web", health)
+            await trio.sleep(SETTLED_S)
+        assert [each.id for each in it.running()] == [task.id] and (await it.row())["state"] == "up"
+        await it.apply(member("web", **checked), settle=False)
+        assert not it.service("shop-web").health_check_grace_period_seconds
+        await it.aws("admin", "UpdateService", service="shop-web", **{GRACE: 7})
+        await it.apply(slow, settle=False)
+        assert it.service("shop-web").health_check_grace_period_seconds == 7
+
+
+async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_path, autojump_clock):
+    check = {"protocol": "COMMAND", "command": {"value": "true"}}
+    small = {"cmd": "x", "cpus": 0.01, "mem": 8, "ports": [], "constraints": [["here", "LIKE", ".*"]]}
+    apps = [{"id": "db", "healthChecks": [check], **small}, {"id": "web", "dependencies": ["db"], **small}]
+    async with site(tmp_path) as it:
+        await it.command("admin", "ApplyApps", documents={"f": json.dumps({"id": "/g", "apps": apps})})
+        await trio.sleep(SETTLED_S)
+        assert "failure" not in await it.command("admin", "WaitApps", names=["/g/web"])
+        [task] = it.running()
+        for health, failure in ((HealthStatus.HEALTHY, ""), (HealthStatus.UNHEALTHY, "app /g/db is not up")):
+            for _ in range(10):
+                it.runtimes[task.instance].set_health(task.id, task.status.containers[0].name, health)
+                await trio.sleep(SETTLED_S if failure == "" else 0.1)
+            said = await it.command("admin", "WaitApps", names=["/g/db", "/g/web"])
+            assert said["failure"].partition(":")[0] == failure
+
+
 async def test_a_pasted_file(tmp_path, autojump_clock):
     text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
     async with site(tmp_path) as it:
@@ -334,6 +402,15 @@ async def test_a_pasted_file(tmp_path, autojump_clock):
         ):
             with pytest.raises(Refused, match=words):
                 await it.command("admin", "ApplyCompose", **params)
+
+
+async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
+    def load(*_):
+        raise ValueError(f"on the loop: {trio.lowlevel.in_trio_task()}")
+
+    monkeypatch.setattr("api.compose.load.load", load)
+    with pytest.raises(Misused, match="on the loop: False"):
+        await apply_compose(AsyncMock(), cluster=CLUSTER, text="")
 
 
 async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock):

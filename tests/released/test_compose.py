@@ -72,6 +72,12 @@ def served(wanted):
     until(lambda: get() == wanted)
 
 
+def apply_with(source, cluster):
+    url = f"http://{cluster.api_endpoint}"
+    command = [sys.executable, "-m", "synod", "apply", "--endpoint-url", url, Path("compose.yaml").absolute()]
+    subprocess.run(command, cwd=source, env={**os.environ, "PYTHONPATH": str(source)}, check=True)
+
+
 def data(running, name):
     [volume] = (running[1].folder / "data" / "volumes").glob(name)
     return rows(volume / "_data")
@@ -109,17 +115,16 @@ def test_a_project_from_up_to_down(site, running, monkeypatch):
     )
     done = site.synod("apply", "--wait", "compose.yaml", "compose.override.yaml", "more.yaml")
     assert done.code == 1 and "project shop is not up: bad: 1 task exited with code 7" in done.err
+    assert "`synod logs --service shop-bad` shows its output" in done.err
     site.must("apply", "--wait", "compose.yaml")
     until(lambda: data(running, "shop_data") == ["1", "2", "2"])
-    site.must("project", "down", "shop")
+    assert "project shop: removed" in site.must("project", "down").out
 
 
 def test_what_the_second_release_merged_moves_over_with_its_data(site, running, second, monkeypatch):
     text = SHOP % "wiki" + WEB + "    depends_on: [db]" + DB % "db"
     Path("compose.yaml").write_text(text)
-    source, url = second.source(), f"http://{site.cluster.api_endpoint}"
-    command = [sys.executable, "-m", "synod", "apply", "--endpoint-url", url, Path("compose.yaml").absolute()]
-    subprocess.run(command, cwd=source, env={**os.environ, "PYTHONPATH": str(source)}, check=True)
+    apply_with(source := second.source(), site.cluster)
     served(["1"])
     assert [it["service"] for it in site.must("service", "list", "--json").json["services"]] == ["wiki-web"]
 
@@ -136,3 +141,16 @@ def test_what_the_second_release_merged_moves_over_with_its_data(site, running, 
     back = site.synod("service", "rollback", "wiki-web")
     assert back.code and "now runs as service wiki-db" in back.err
     site.must("project", "down", "wiki")
+
+
+def test_what_the_second_release_ran_as_processes_stays_so(synod, second, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_DIR", str(tmp_path / "c"))
+    Path("compose.yaml").write_text("name: tool\nservices: {a: {image: Unused, command: sleep 900}}")
+    with local_cluster(tmp_path / "c", [None], "off") as cluster:
+        site = Site(cluster, synod)
+        assert "image: expected NAME" in site.synod("apply").err
+        apply_with(second.source(), cluster)
+        for _ in ("as that release left it", "moved over"):
+            assert "runs as processes, and stays so" in site.must("apply", "--wait").err
+        assert "image: expected NAME" in site.synod("apply", "--containers").err

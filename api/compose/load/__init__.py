@@ -12,7 +12,7 @@ paths, no inactive services, no unused volumes or networks. It differs in three 
 * ``model``: profiles, what is implicit, and consistency.
 """
 
-from api.compose.load.model import Loaded, load
+from api.compose.load.model import Loaded, load, project_name
 from api.compose.load.source import File, Source, default_files
 
-__all__ = ["File", "Loaded", "Source", "default_files", "load"]
+__all__ = ["File", "Loaded", "Source", "default_files", "load", "project_name"]

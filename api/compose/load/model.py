@@ -60,6 +60,12 @@ def load(files: Sequence[File], source: Source) -> Loaded:
     return Loaded(model, tuple(dict.fromkeys([*notes, *reading.notes])), tuple(inactive), former)
 
 
+def project_name(files: Sequence[File], source: Source) -> str:
+    """Return the name that ``load`` would give, even if the rest of the files is wrong."""
+    reading = Reading(source)
+    return _project_name(documents(files), reading.variables(), reading)
+
+
 def _project_name(written: Sequence[Document], variables: Mapping[str, str], reading: Reading) -> str:
     """Return the first there is of ``-p``, COMPOSE_PROJECT_NAME, the last ``name:``, and the directory's."""
     if given := reading.source.name or variables.get("COMPOSE_PROJECT_NAME"):

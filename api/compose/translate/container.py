@@ -11,6 +11,12 @@ from cluster.records.container_options import LOG_DRIVERS, CheckTimes
 from cluster.records.health_checks import ECS_RANGES
 
 STOP_MS_DEFAULT = 10_000
+IMAGE_CHARACTERS_MAX = 1000
+_PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
+_REGISTRY = r"(?:[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])(?::[0-9]+)?"
+_IMAGE = re.compile(
+    rf"(?:{_REGISTRY}/)?{_PART}(?:/{_PART})*(?::\w[\w.-]{{0,127}})?(?:@\w+:[0-9A-Fa-f]{{32,}})?", re.ASCII
+)
 _OWN_LABELS = "io.synod."
 _LOG_DRIVERS = (
     *("json-file", "syslog", "journald", "gelf", "fluentd", "awslogs", "splunk"),
@@ -25,6 +31,11 @@ def describe(draft: Draft) -> None:
         step(draft)
 
 
+def _is_image(text: str) -> bool:
+    """Say whether an engine could have such an image. An update would stop the old task to find out."""
+    return len(text) <= IMAGE_CHARACTERS_MAX and _IMAGE.fullmatch(text) is not None
+
+
 def _image(draft: Draft) -> None:
     given = draft.given
     is_built = given.get("build") is not None
@@ -33,7 +44,10 @@ def _image(draft: Draft) -> None:
         raise given.refuse("image", f"missing{hint}")
     if is_built:
         given.note("build", f"ignored: the image {given.text('image')} is pulled")
-    draft.set(name=draft.name, image=given.text("image"))
+    if not draft.is_process and not _is_image(given.text("image")):
+        expected = "expected NAME, NAME:TAG or NAME@DIGEST, with a name in lowercase"
+        raise given.refuse("image", f"{expected}, got {said(given.text('image'))}")
+    draft.set(name=draft.container_name, image=given.text("image"))
     if given.text("pull_policy") not in ("", "missing", "if_not_present", "build"):
         given.note("pull_policy", "ignored: each agent's --pull decides when images are pulled")
     if platform := given.text("platform"):
@@ -144,8 +158,12 @@ def _health(draft: Draft) -> None:
 
 def rely_on_health(draft: Draft) -> bool:
     """Make a service's health known, by its image's check if it has no other. False: it cannot be."""
+    if "healthCheck" not in draft.container and not draft.is_process:
+        draft.set_option(draft.given, "healthcheck", health=draft.options.health or CheckTimes())
+    return is_checked(draft)
+
+
+def is_checked(draft: Draft) -> bool:
     if "healthCheck" in draft.container:
         return bool(draft.container["healthCheck"]["command"] != ["NONE"])
-    if not draft.is_process:
-        draft.set_option(draft.given, "healthcheck", health=draft.options.health or CheckTimes())
-    return not draft.is_process
+    return draft.options.health is not None

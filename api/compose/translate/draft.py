@@ -10,6 +10,11 @@ from api.files.shape import said
 from cluster.records.container_options import NO_OPTIONS, ContainerOptions
 
 
+def container_name(service: str) -> str:
+    """ECS allows no dot. The service's name in its networks keeps it."""
+    return service.replace(".", "-")
+
+
 @dataclass(slots=True)
 class Draft:
     name: str
@@ -39,6 +44,10 @@ class Draft:
             self.options = replace(self.options, **given)
             if problem := self.options.problem():
                 raise where.refuse(key, problem)
+
+    @property
+    def container_name(self) -> str:
+        return container_name(self.name)
 
     @property
     def deploy(self) -> Section:

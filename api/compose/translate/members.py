@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from api.compose.project import Member, ProjectSpec
+from api.compose.project import GRACE, GRACE_S, Member, ProjectSpec
 from api.compose.translate import container, network, resources, volumes
-from api.compose.translate.draft import Draft, Drafts
+from api.compose.translate.draft import Draft, Drafts, container_name
 from api.compose.translate.lifecycle import Need, needs_of, restart_of, service_of
-from api.compose.translate.section import Section
+from api.compose.translate.section import Section, listed
 from api.files.shape import Unfit
 from cluster.codec import RecordInvalid
 from cluster.projects import service_name
@@ -47,6 +47,7 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         for describe in (container.describe, resources.describe, network.describe):
             describe(draft)
     network.name_all(drafts, top, project)
+    network.note_shared_ports(drafts)
     volumes.Volumes(drafts, top, project).mount_all()
     needs = {name: list(needs_of(draft, drafts)) for name, draft in drafts.items()}
     hosts = {name: network.host_of(draft, drafts).name for name, draft in drafts.items()}
@@ -60,7 +61,7 @@ def translate(model: Mapping[str, Any], processes: bool = False) -> Translated:
         name for name, it in drafts.items() if it.container.get("memoryReservation") == resources.MEMORY_MIB
     ]
     if silent:
-        notes.append(f"{resources.MEMORY_MIB} MiB of memory are reserved for {', '.join(silent)}")
+        notes.append(f"{resources.MEMORY_MIB} MiB of memory are reserved for {listed(silent)}")
     if processes and len(drafts) > 1:
         notes.append("the services run as processes, so they do not find each other by name")
     return Translated(ProjectSpec(name=project, members=_ordered(members)), tuple(map(printable, notes)))
@@ -87,13 +88,15 @@ def _member(
     service = service_of(main, name)
     for guest in guests:
         _join(guest, main, needs)
+    if any(map(container.is_checked, group)) and not main.deploy.part("update_config").text("failure_action"):
+        service[GRACE] = GRACE_S
     after: dict[tuple[str, Condition], bool] = {}
     restarts_with = set()
     for draft in group:
-        within = {} if draft is main else {main.name: "START"}
+        within = {} if draft is main else {main.container_name: "START"}
         for need in needs[draft.name]:
             if hosts[need.other] == main.name and guests:
-                within[need.other] = _IN_TASK[need.condition]
+                within[container_name(need.other)] = _IN_TASK[need.condition]
                 continue
             if need.condition is Condition.SUCCEEDED and hosts[need.other] != need.other:
                 raise need.given.refuse("", f"it runs in the task of {hosts[need.other]}, which goes on")
@@ -142,7 +145,7 @@ def _join(guest: Draft, main: Draft, needs: Mapping[str, list[Need]]) -> None:
     guest.container["essential"] = is_essential
     end = "the task ends when it does" if is_essential else "it is not restarted alone"
     given.note("network_mode", f"it runs in the task of {main.name}, and is updated with it; {end}")
-    guest.set_option(given, "network_mode", network_of=main.name)
+    guest.set_option(given, "network_mode", network_of=main.container_name)
     names = {name: volumes.add(main.volumes, volume) for name, volume in guest.volumes.items()}
     for point in guest.container.get("mountPoints", ()):
         point["sourceVolume"] = names[point["sourceVolume"]]

@@ -74,6 +74,19 @@ def _ports(draft: Draft) -> None:
         draft.given.note("ports", "host addresses are ignored: a process listens where it chooses")
 
 
+def note_shared_ports(drafts: Drafts) -> None:
+    """Compose could not start the second of two services that publish one port."""
+    first: dict[tuple[int, str], str] = {}
+    for draft in drafts.values():
+        ports = [(it["hostPort"], it["protocol"]) for it in draft.container.get("portMappings", ())]
+        for port in (it for it in ports if it[0]):
+            if (other := first.setdefault(port, draft.name)) != draft.name:
+                draft.given.note(
+                    "ports", f"{other} publishes port {port[0]} too, so each needs its own machine"
+                )
+                break
+
+
 def name_all(drafts: Drafts, model: Section, project: str) -> None:
     """Give each container that is in networks the label with its names there."""
     names = {name: _names(draft, model, project) for name, draft in drafts.items()}

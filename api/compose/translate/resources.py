@@ -8,6 +8,7 @@ from api.files.shape import said
 
 MEMORY_MIB = 256
 """Reserved for a container that says nothing of its memory: placement needs a number."""
+MEMORY_MIB_MIN = 6
 CPU_UNITS_A_CORE = 1024
 CPU_PERIOD_US_DEFAULT = 100_000
 _PERMISSIONS = {"r": "read", "w": "write", "m": "mknod"}
@@ -37,6 +38,9 @@ def _memory(draft: Draft, limits: Section, reserved: Section) -> None:
     given = draft.given
     older_limit, older_least = given.mib("mem_limit"), given.mib("mem_reservation")
     limit, least = limits.mib("memory") or older_limit, reserved.mib("memory") or older_least
+    if 0 < limit < MEMORY_MIB_MIN and not draft.is_process:
+        where, key = (limits, "memory") if limits.mib("memory") else (given, "mem_limit")
+        raise where.refuse(key, f"Docker needs at least {MEMORY_MIB_MIN}M; a number without a unit is bytes")
     draft.set(memory=limit, memoryReservation=least or (0 if limit else MEMORY_MIB))
     draft.set_linux(sharedMemorySize=given.mib("shm_size") or None)
     draft.set_option(given, "oom_score_adj", oom_score_adj=given.integer("oom_score_adj", -1000))

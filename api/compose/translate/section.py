@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from api.compose.translate.unheld import IGNORED, NEEDLESS, REFUSED
@@ -13,6 +13,7 @@ from api.files.shape import Unfit, as_map, join, said
 
 AMOUNT_CHARACTERS_MAX = 40
 """Of a time or a size: with more digits, no float might hold it."""
+LISTED_MAX = 8
 
 _MILLISECONDS = {"h": 3_600_000, "ms": 1, "m": 60_000, "s": 1000, "us": 1e-3, "µs": 1e-3, "ns": 1e-6}
 _TIME = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_MILLISECONDS)})")
@@ -39,6 +40,10 @@ class Section:
     def note(self, key: str, effect: str) -> None:
         if (line := f"{self.at(key)}: {effect}") not in self._notes:
             self._notes.append(line)
+
+    def remark(self, line: str) -> None:
+        """Add a note that is about no single place."""
+        self._notes.append(line)
 
     def refuse(self, key: str, why: str) -> Unfit:
         return Unfit(f"{self.at(key)}: {why}")
@@ -133,6 +138,13 @@ class Section:
                 self.note(key, f"ignored: {IGNORED[path]}")
         for part in self._parts.values():
             part.account()
+
+
+def listed(names: Iterable[str]) -> str:
+    """Return names for a note: the first few, and how many more there are."""
+    known = sorted(set(names))
+    more = f" and {len(known) - LISTED_MAX} more" if len(known) > LISTED_MAX else ""
+    return ", ".join(known[:LISTED_MAX]) + more
 
 
 def mib(value: str, where: str) -> int:

@@ -12,7 +12,7 @@ from typing import Any
 
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.network import host_of
-from api.compose.translate.section import Section, mib
+from api.compose.translate.section import Section, listed, mib
 from api.files.shape import said
 from cluster.records.container_options import File
 from cluster.records.definitions import EXCLUSIVE, NO, PINNED, YES
@@ -27,6 +27,10 @@ from cluster.records.pins import (
 
 TMPFS_MIB = 64
 """Of a tmpfs without a size: a definition needs one."""
+INHERITED_MAX = 2000
+"""Mounts that a project's ``volumes_from`` stand for: along a chain, each service has all before it."""
+_OF_THE_SYSTEM = ("/dev/", "/proc/", "/run/", "/sys/", "/var/run/", "/lib/modules/", "/etc/localtime/")
+"""Each machine has its own, and none holds a service's data."""
 _FILES = {"secrets": "/run/secrets", "configs": "/"}
 _DATABASES = {
     "postgres": "/var/lib/postgresql",
@@ -47,6 +51,8 @@ class _Mount:
     target: str
     read_only: bool
     options: tuple[str, ...] = ()
+    is_unpinned: bool = False
+    """The file says that every machine reaches its data."""
 
     @property
     def configuration(self) -> dict[str, Any]:
@@ -56,11 +62,18 @@ class _Mount:
     def host_path(self) -> str:
         """Return where on a machine its data is, unless a pin knows that or every machine reaches it."""
         options = self.configuration.get("driverOpts", {})
-        if "bind" in options.get("o", "").split(","):
-            return str(options.get("device", ""))
+        if device := _device(options):
+            return device
         if options.get("type") == "tmpfs":
             return f"tmpfs:{self.volume['name']}"
         return str(self.volume.get("host", {}).get("sourcePath", ""))
+
+    @property
+    def writes_data(self) -> bool:
+        """Whether it writes to a machine's path what the service's next task must find."""
+        path = _as_folder(self.host_path)
+        is_data = self.host_path.startswith("/") and not path.startswith(_OF_THE_SYSTEM)
+        return is_data and not self.read_only and not self.is_unpinned
 
 
 class Volumes:
@@ -72,6 +85,7 @@ class Volumes:
             it.partition(":")[0] for d in drafts.values() for it in d.given.texts("volumes_from")
         }
         self._mounts: dict[str, dict[str, _Mount]] = {}
+        self._inherited = 0
 
     def mount_all(self) -> None:
         for draft in self._drafts.values():
@@ -84,6 +98,7 @@ class Volumes:
             is_kept = draft.is_process or host_of(draft, self._drafts).is_single
             if path and not is_kept and not any(_overlap(path, it.target) for it in mounts):
                 draft.given.note("", f"each replica has its own {path}, and loses it when it is replaced")
+        self._note_host_paths()
         self._pin_host_paths()
         self._keep_together()
 
@@ -102,6 +117,11 @@ class Volumes:
             other = self._drafts.named_by(given, "volumes_from", name)
             given.note("volumes_from", f"it gets the volumes that {name} lists, but no VOLUME of its image")
             for target, mount in self._of(other, (*asking, draft.name)).items():
+                self._inherited += 1
+                if self._inherited > INHERITED_MAX:
+                    raise given.refuse(
+                        "volumes_from", f"the project inherits more than {INHERITED_MAX} mounts"
+                    )
                 if mount.volume.get("host") == {}:
                     raise given.refuse("volumes_from", f"each replica of {name} has its own {target}")
                 found[target] = replace(mount, read_only=mount.read_only or how == "ro")
@@ -121,7 +141,13 @@ class Volumes:
             volume = _bind(source, given)
         else:
             volume = self._named(source, given) if source else self._anonymous(draft, target, given)
-        return _Mount(volume, target, bool(given.flag("read_only")), tuple(filter(None, options)))
+        is_named = bool(source) and "host" not in volume
+        is_unpinned = (
+            is_named and self._model.entry("volumes", source, given).settings("labels").get(PINNED) == NO
+        )
+        return _Mount(
+            volume, target, bool(given.flag("read_only")), tuple(filter(None, options)), is_unpinned
+        )
 
     def _named(self, name: str, user: Section) -> dict[str, Any]:
         """Return a volume that outlives its tasks, under the name that Compose gives it."""
@@ -139,7 +165,7 @@ class Volumes:
                 why = "it has a driver or options, so its data is assumed to be reachable from every machine"
             elif any(self._mounts_globally(draft, name) for draft in self._drafts.values()):
                 why = "a global service mounts it, so each machine has its own"
-            if why:
+            if why and not _device(options):
                 given.note("", f"not pinned to one machine: {why}")
             labels[PINNED] = NO if why else YES
         configuration["labels"] = {**labels, COMPOSE_PROJECT: self._project, COMPOSE_VOLUME: name}
@@ -158,7 +184,7 @@ class Volumes:
             return {"name": own, "host": {}}
         pinned = YES if draft.name in self._lenders else EXCLUSIVE
         return self._pinned(
-            anonymous_name(self._project, draft.name, target), {PINNED: pinned, REPLACES: own}
+            anonymous_name(self._project, draft.container_name, target), {PINNED: pinned, REPLACES: own}
         )
 
     def _pinned(self, name: str, labels: dict[str, str]) -> dict[str, Any]:
@@ -169,18 +195,22 @@ class Volumes:
         }
 
     def _pin_host_paths(self) -> None:
-        """Services that share a machine's path, which one of them writes, get an empty pinned volume.
+        """Services whose data is in a machine's path get an empty pinned volume: those that share a path
+        which one of them writes, and one that writes there alone. Elsewhere it would start on an empty one.
 
-        Nothing mounts it, but all that have it run at its home.
+        Nothing mounts the volume, but all that have it run at its home.
         """
         users: dict[str, set[str]] = {}
         written: set[str] = set()
+        kept: set[str] = set()
         for draft in self._drafts.values():
             for mount in () if draft.is_global else self._mounts[draft.name].values():
                 if path := mount.host_path:
                     users.setdefault(_as_folder(path), set()).add(draft.name)
                     if not mount.read_only:
                         written.add(_as_folder(path))
+                    if draft.is_single and mount.writes_data:
+                        kept.add(draft.name)
         sharers = {path: set(names) for path, names in users.items()}
         around: list[str] = []
         for path in sorted(users):  # what is in a folder comes right after it
@@ -190,12 +220,27 @@ class Volumes:
                 sharers[path] |= users[outer]
             around.append(path)
         anchor = self._pinned(derived_name(self._project, "host-paths", ""), {PINNED: YES})
-        for path in sorted(it for it in written if len(sharers[it]) > 1):
-            for draft in (self._drafts[name] for name in sorted(sharers[path])):
-                if anchor["name"] not in draft.volumes:
-                    draft.volumes[anchor["name"]] = anchor
-                    where = f"so it runs where the volume {anchor['name']} is"
-                    draft.given.note("volumes", f"it shares {path[:-1] or '/'}, {where}")
+        kept.update(*(sharers[it] for it in written if len(sharers[it]) > 1))
+        for name in kept:
+            self._drafts[name].volumes[anchor["name"]] = anchor
+        if kept:
+            where = f"the machine that has the volume {anchor['name']}"
+            self._model.remark(
+                f"because of the data in their host paths, these stay on {where}: {listed(kept)}"
+            )
+
+    def _note_host_paths(self) -> None:
+        volumes = [(it.name, each) for it in self._drafts.values() for each in it.volumes.values()]
+        mounted = [(name, path) for name, each in volumes if (path := each.get("host", {}).get("sourcePath"))]
+        if paths := [path for _, path in mounted if not _as_folder(path).startswith(_OF_THE_SYSTEM)]:
+            lack = "host paths are not copied; a machine that lacks one mounts an empty directory"
+            self._model.remark(f"{lack}: {listed(paths)}")
+        for name in sorted({name for name, path in mounted if path.endswith("/docker.sock")}):
+            self._drafts[name].given.note(
+                "volumes",
+                "the engine shows only its machine's containers, without Compose's labels, and named"
+                " synod-TASK-SERVICE whatever their container_name",
+            )
 
     def _keep_together(self) -> None:
         """Have services that are linked by pinned volumes each list all of those, mounted or not.
@@ -255,6 +300,11 @@ class Volumes:
         return mounts
 
 
+def _device(options: dict[str, str]) -> str:
+    """Return the machine's path that a volume's ``driver_opts`` bind; "" if none."""
+    return options.get("device", "") if "bind" in options.get("o", "").split(",") else ""
+
+
 def _labels(volume: dict[str, Any]) -> dict[str, str]:
     return dict(volume.get("dockerVolumeConfiguration", {}).get("labels", {}))
 
@@ -269,7 +319,6 @@ def _bind(path: str, given: Section) -> dict[str, Any]:
     if not path.startswith("/"):
         raise given.refuse("", f"expected an absolute path, got {said(path)}")
     path = posixpath.normpath(path)
-    given.note("", f"{path} must exist on each machine that may run it")
     return {"name": path_name(path), "host": {"sourcePath": path}}
 
 

@@ -47,7 +47,7 @@ OTHERWISE = {
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes)": {*READERS, "other"},
     ".*/synod/GetSecret": WRITERS,
-    ".*/synod/Wait(Project|Tasks|Job|Run)": READERS,
+    ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
     "/_synod/image": WRITERS,
     RESET: {"admin"},

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import pairwise
 from typing import Any
 
@@ -165,7 +165,7 @@ def test_volumes_have_the_names_and_labels_of_earlier_releases():
         ("volumes: ['./x:/a']", "volumes_from: [web]", True),
         ("volumes: ['path:/a']", "volumes: ['path:/b']", True),
         ("volumes: ['./x:/a:ro']", "volumes: ['./x:/b:ro']", False),
-        ("volumes: ['./x:/a']", "volumes: ['./xy:/b']", False),
+        ("volumes: ['./x:/a']", "volumes: ['./xy:/b:ro']", False),
     ],
 )
 def test_services_that_share_data_share_a_pinned_volume(web: str, other: str, together: bool):
@@ -275,6 +275,7 @@ def test_a_tenant_is_refused_options_that_reach_the_machine(keys: str):
         ("links: ['db:web']", "", "already names another service"),
         ("ports: ['127.0.0.1:1:1', '127.0.0.2:1:2']", "", "services.web: .*the same hostPort"),
         ("network_mode: 'service:db', dns: 10.0.0.1", "", "web.dns: set it in db"),
+        ("mem_limit: 512", "", "web.mem_limit: Docker needs at least 6M"),
         ("cpus: 0.001", "", "web.cpus: the CPU limit"),
         ("network_mode: 'service:db', scale: 2", "", "as many replicas"),
     ],
@@ -386,4 +387,75 @@ def test_those_that_share_a_written_host_path_are_kept_together():
         alone="volumes: [/a-b:/m]",
     )
     kept = {each.name for each in found.spec.members if pinned_volumes(definition(found, each.name))}
-    assert kept == {"web", "outer", "inner"}
+    assert kept == {"web", "outer", "inner", "alone"}
+
+
+def test_a_service_stays_where_the_data_in_its_host_path_is():
+    bound = "driver_opts: {type: none, o: bind, device: /%s}"
+    unpinned = "labels: {io.synod.pinned: 'false'}"
+    found = made(
+        f"volumes: {{own: {{{bound % 'own'}}}, nfs: {{{bound % 'nfs'}, {unpinned}}}}}",
+        db="volumes: ['./data:/m']",
+        bound="volumes: ['own:/m']",
+        everywhere="volumes: ['nfs:/m']",
+        many="volumes: ['./logs:/m'], scale: 2",
+        reader="volumes: ['./conf:/m:ro']",
+        proxy="volumes: ['/var/run/docker.sock:/m']",
+    )
+    kept = {each.name for each in found.spec.members if pinned_volumes(definition(found, each.name))}
+    assert kept == {"db", "bound"}
+    paths, engine, stay, _memory = found.notes
+    assert paths.endswith("an empty directory: /srv/shop/conf, /srv/shop/data, /srv/shop/logs")
+    assert engine.startswith("services.proxy.volumes: ") and "container_name" in engine
+    assert stay.endswith("shop_host-paths-e3b0c442: bound, db")
+
+
+def test_a_chain_of_volumes_from_is_counted():
+    chain = {f"s{n}": f"volumes_from: [s{n - 1}]" for n in range(1, 60)}
+    with pytest.raises(Unfit, match="inherits more than 2000 mounts"):
+        made(s0=f"volumes: [{', '.join(f'/d{n}' for n in range(50))}]", **chain)
+
+
+def test_a_service_may_have_a_dot_in_its_name():
+    shares = "network_mode: 'service:shop.test', depends_on: {shop.test: {condition: service_healthy}}"
+    main, side = definition(made(**{"shop.test": "", "side.car": shares}), "shop.test").container_definitions
+    assert main.docker_labels[NETWORKS_LABEL] == "shop_default=shop.test"
+    assert side.options.network_of == side.depends_on[0].container_name == main.name == "shop-test"
+
+
+@pytest.mark.parametrize(
+    ("image", "is_valid"),
+    [
+        *((it, False) for it in ("nginx:", "Nginx", ":1", "/app", "a//b", "a b", "a:1:2", "a@sha256:1")),
+        *((it, True) for it in ("a_b/c--d.e:V_1.0", "Host:5000/a", "[::1]:5/a", f"a:1@sha256:{'0' * 64}")),
+    ],
+)
+def test_an_image_that_cannot_exist_is_refused_before_anything_stops(image: str, is_valid: bool):
+    given = {"name": "shop", "services": {"web": {"image": image}}}
+    assert translate(given, processes=True)
+    with nullcontext() if is_valid else pytest.raises(Unfit, match=r"web\.image: expected NAME"):
+        translate(given)
+
+
+def test_a_port_that_two_services_publish_is_named():
+    found = made(a="ports: ['80:80', 7]", b="ports: ['80:81']", c="ports: ['80:80/udp', 7]")
+    assert found.notes[:-1] == ("services.b.ports: a publishes port 80 too, so each needs its own machine",)
+
+
+def test_a_note_names_a_few_of_many_services():
+    [note] = made(**{f"s{n}": "" for n in range(10)}).notes
+    assert note.endswith("s6, s7 and 2 more")
+
+
+@pytest.mark.parametrize(
+    ("keys", "grace_s"),
+    [
+        ("healthcheck: {test: x}", 600),
+        ("healthcheck: {interval: 1s}", 600),
+        ("healthcheck: {disable: true}", None),
+        ("healthcheck: {test: x}, deploy: {update_config: {failure_action: rollback}}", None),
+        ("", None),
+    ],
+)
+def test_a_program_gets_longer_to_start_than_its_check_allows(keys: str, grace_s: int | None):
+    assert member(made(web=keys)).service.get("healthCheckGracePeriodSeconds") == grace_s

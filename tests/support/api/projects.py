@@ -8,23 +8,29 @@ STOP_FIRST = {"maximumPercent": 100, "minimumHealthyPercent": 0}
 HERE = [{"type": "memberOf", "expression": "attribute:here exists"}]
 
 
+def _volume(path):
+    return path.strip("/").replace("/", "-")
+
+
 def definition(family, *containers):
     """``containers``: of each its name, the host paths that it writes to, and other fields."""
     paths = sorted({path for _, written, _ in containers for path in written})
     return {
         "family": family,
         "placementConstraints": HERE,
-        "volumes": [{"name": path.strip("/"), "host": {"sourcePath": path}} for path in paths],
+        "volumes": [{"name": _volume(path), "host": {"sourcePath": path}} for path in paths],
         "containerDefinitions": [
             {"name": name, "image": "x", "command": ["x"], "memoryReservation": 8, **more}
-            | {"mountPoints": [{"sourceVolume": it.strip("/"), "containerPath": it} for it in written]}
+            | {"mountPoints": [{"sourceVolume": _volume(it), "containerPath": it} for it in written]}
             for name, written, more in containers
         ],
     }
 
 
-def member(name, *, writes=(), count=None, after=None, restart=None, restarts_with=(), **container):
-    """``after``: conditions by member. ``restart``: as ``Member.restart``."""
+def member(
+    name, *, writes=(), count=None, after=None, restart=None, restarts_with=(), more=None, **container
+):
+    """``after``: conditions by member. ``restart``: as ``Member.restart``. ``more``: of its service."""
 
     def of(project):
         own = f"{project}-{name}"
@@ -33,7 +39,7 @@ def member(name, *, writes=(), count=None, after=None, restart=None, restarts_wi
         return {
             "name": name,
             "definition": definition(own, (name, writes, container)),
-            "service": service | ({} if count is None else {"desiredCount": count}),
+            "service": service | (more or {}) | ({} if count is None else {"desiredCount": count}),
             "startsAfter": waits,
             "restart": restart,
             "restartsWith": [f"{project}-{it}" for it in restarts_with],

@@ -131,6 +131,9 @@ def test_yaml_means_what_was_written() -> None:
             {"services": {"web": {"image": "a", "ports": ["80:x"]}}},
             "services.web.ports[0]: expected ports up to 65535",
         ),
+        ({"service": {"web": {"image": "a"}}}, "service: unknown field; did you mean services?"),
+        ({"version": "3", "Servces": {"web": {}}}, "Servces: unknown field; did you mean services?"),
+        ({"web": {"image": "a"}}, "a Compose file has its services under `services:`"),
         ([PASTED, PASTED], "the task definition web is defined twice"),
     ],
 )
@@ -329,3 +332,12 @@ def test_compose_files_are_merged_unless_each_is_a_project(files, name, projects
 def test_a_project_knows_what_the_second_release_called_it(files, given, former):
     [project] = _projects(*map(_of, files), **given)
     assert (project.name, project.former_names) == ("new", former)
+
+
+def test_a_secret_whose_file_is_not_here_is_named(tmp_path):
+    (tmp_path / "here").touch()
+    text = "services: {a: {image: i, secrets: [x, y]}}\nsecrets: {x: {file: here}, y: {file: gone}}"
+    [project] = projects_in(_of(text, f"{tmp_path}/c.yaml").compose, Source(name="p"), processes=False)
+    assert [it for it in project.notes if "no file" in it] == [
+        f"FILE: secrets.y: there is no file {tmp_path}/gone on this machine"
+    ]

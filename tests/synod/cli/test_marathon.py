@@ -182,9 +182,9 @@ def test_a_group_file_is_applied_in_order_while_no_marathon_process_runs(maratho
         json.dumps({"id": "/file", "apps": [{**web, "cmd": f"echo new >{seen}; exec sleep 600"}]})
     )
     assert "app /file/web: to update\n  cmd: " in marathon.synod("apply", str(file), "--dry-run")
-    (_, step) = json.loads(marathon.synod("apply", str(file), "--json"))["steps"]
+    (_, step) = json.loads(marathon.synod("apply", str(file), "--json", "--wait"))["steps"]
     assert [change["place"] for change in step["changes"]] == ["cmd"], "the count stays"
-    until(lambda: seen.read_text() == "new\n")
+    assert seen.read_text() == "new\n"
     assert "file--db" in marathon.synod("service", "list"), "nothing is deleted"
 
     file.write_text(json.dumps({"id": "/file", "apps": [{**db, "tty": True}]}))
