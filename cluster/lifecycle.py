@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from cluster.handover import lingering
-from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutState, ServiceStatus
+from cluster.records import DesiredStatus, HealthStatus, LastStatus, RolloutState, ServiceStatus, StopCode
 from cluster.records.services import Condition, Dependency, DeploymentRollout
 from cluster.state import ClusterState, ServiceView
 
@@ -37,6 +37,16 @@ def left_to_run(desired: int, progress: DeploymentRollout) -> int:
 def wanted_count(view: ServiceView) -> int:
     """Return how many tasks a service should have: its desired count, less those that ended for good."""
     return left_to_run(view.service.desired_count, progress_of(view))
+
+
+def is_unstartable(state: ClusterState, view: ServiceView) -> bool:
+    """Say whether, under a restart rule, each task that the primary deployment has had failed to start, as
+    when its image does not exist."""
+    progress = progress_of(view)
+    if view.service.restart is None or not progress.failed_tasks or progress.succeeded or progress.given_up:
+        return False
+    statuses = [task.status for task in state.tasks(view.cluster, started_by=progress.id) if task.status]
+    return bool(statuses) and all(it.stop_code is StopCode.TASK_FAILED_TO_START for it in statuses)
 
 
 def awaited(state: ClusterState, view: ServiceView) -> Wait | None:

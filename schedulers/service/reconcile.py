@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from cluster.image_volumes import keeping_project
-from cluster.lifecycle import WAITS, awaited
+from cluster.lifecycle import WAITS, awaited, is_unstartable
 from cluster.offers import Placing, release_hold
 from cluster.records import (
     Deployment,
@@ -373,7 +373,9 @@ def _definition(making: _Making, deployment: Deployment) -> TaskDefinition | Non
 def _goal(making: _Making, desired: int) -> Goal:
     fallback = making.progress.fallback
     is_there = fallback is not None and _definition(making, fallback) is not None
-    may_run = fallback is not None and making.progress.may_run_again(fallback.id, making.tasks.members)
+    may_run = fallback is not None and making.progress.may_run_again(
+        fallback.id, making.tasks.members, is_unstartable=is_unstartable(making.state, making.before)
+    )
     goal = goal_of(making.service, desired, fallback.id if fallback and is_there and may_run else "")
     if any(volume.writes for volume in volumes_of_service(making.state, making.before)):
         # A task stops before its successor starts: two databases must not have one directory.

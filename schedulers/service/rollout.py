@@ -232,12 +232,15 @@ class Progress:
         known = replace(self.current, given_up=0) if self.stalled else self.current
         return left_to_run(self.service.desired_count, known)
 
-    def may_run_again(self, deployment: str, members: Sequence[Member]) -> bool:
+    def may_run_again(self, deployment: str, members: Sequence[Member], *, is_unstartable: bool) -> bool:
         """Say whether an older deployment may get new tasks. Under a restart rule, only while it still has
-        some and none has ended for good: the migration of an earlier release must not run again."""
+        some and none has ended for good: the migration of an earlier release must not run again. It needs no
+        task if the primary ``is_unstartable``, for nothing newer has run."""
         known = self._deployments[deployment]
         has_tasks = any(member.active and member.deployment == deployment for member in members)
-        return self.service.restart is None or (has_tasks and not known.succeeded + known.given_up)
+        return self.service.restart is None or (
+            (has_tasks or is_unstartable) and not known.succeeded + known.given_up
+        )
 
     # -- failures -------------------------------------------------------------------
 

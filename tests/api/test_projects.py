@@ -15,6 +15,7 @@ from api.commands.services import progress_lines
 from api.commands.session import Misused
 from api.compose.project import GRACE, GRACE_S
 from cluster.confinement import CONFINES
+from cluster.demands import MESOS_SANDBOXES
 from cluster.lifecycle import awaited
 from cluster.records import HealthStatus, ServiceStatus
 from tests.agent.world import CLUSTER, memory_runtime
@@ -37,7 +38,7 @@ class Site:
 
     async def start(self, name):
         runtime = self.runtimes.setdefault(f"i-{name}", memory_runtime())
-        attrs = {"here": "", CONFINES: "docker"}
+        attrs = {"here": "yes", MESOS_SANDBOXES.attribute: "", "runtime": "process", CONFINES: "docker"}
         self.agents[name] = await self.shared.here.start_agent(runtime, name, attrs=attrs)
         self.agents[name].agent.confines = "docker"
 
@@ -378,9 +379,10 @@ async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_
         await trio.sleep(SETTLED_S)
         assert "failure" not in await it.command("admin", "WaitApps", names=["/g/web"])
         [task] = it.running()
+        runtime = it.runtimes[task.instance]
         for health, failure in ((HealthStatus.HEALTHY, ""), (HealthStatus.UNHEALTHY, "app /g/db is not up")):
             for _ in range(10):
-                it.runtimes[task.instance].set_health(task.id, task.status.containers[0].name, health)
+                runtime.set_health(task.id, task.status.containers[0].name, health)
                 await trio.sleep(SETTLED_S if failure == "" else 0.1)
             said = await it.command("admin", "WaitApps", names=["/g/db", "/g/web"])
             assert said["failure"].partition(":")[0] == failure

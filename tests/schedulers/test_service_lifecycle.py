@@ -128,6 +128,14 @@ def test_an_earlier_migration_does_not_run_again_while_the_new_one_keeps_failing
     assert len(placed(world, "web:2")) > 3 and len(placed(world, "web:1")) == 1
 
 
+def test_a_release_that_cannot_start_brings_the_one_before_it_back():
+    world = world_where({"web:2": (0, [128] * 99)})
+    world.create(desired=1, restart=NEVER, minimum=0, maximum=100)
+    world.run(60)
+    world.update(definition=world.define())
+    world.run_until(lambda: len(placed(world, "web:1")) == 2 and world.running(), 600)
+
+
 def test_each_condition_orders_the_start():
     world = world_where({"seed:1": (20, [0])})
     world.well = lambda _view: None
