@@ -36,9 +36,9 @@ class Site:
         self.shared, self.command, self.aws = shared, shared.command, shared.aws
         self.runtimes, self.agents = {}, {}
 
-    async def start(self, name):
+    async def start(self, name, **more):
         runtime = self.runtimes.setdefault(f"i-{name}", memory_runtime())
-        attrs = {"here": "yes", MESOS_SANDBOXES.attribute: "", "runtime": "process", CONFINES: "docker"}
+        attrs = {"here": "", CONFINES: "docker", **more}
         self.agents[name] = await self.shared.here.start_agent(runtime, name, attrs=attrs)
         self.agents[name].agent.confines = "docker"
 
@@ -372,9 +372,10 @@ async def test_a_slow_start_is_not_cut_short_and_a_grace_set_by_hand_stays(tmp_p
 
 async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_path, autojump_clock):
     check = {"protocol": "COMMAND", "command": {"value": "true"}}
-    small = {"cmd": "x", "cpus": 0.01, "mem": 8, "ports": [], "constraints": [["here", "LIKE", ".*"]]}
+    small = {"cmd": "x", "cpus": 0.01, "mem": 8, "ports": [], "constraints": [["mesos", "LIKE", "yes"]]}
     apps = [{"id": "db", "healthChecks": [check], **small}, {"id": "web", "dependencies": ["db"], **small}]
     async with site(tmp_path) as it:
+        await it.start("m", mesos="yes", runtime="process", **{MESOS_SANDBOXES.attribute: ""})
         await it.command("admin", "ApplyApps", documents={"f": json.dumps({"id": "/g", "apps": apps})})
         await trio.sleep(SETTLED_S)
         assert "failure" not in await it.command("admin", "WaitApps", names=["/g/web"])
