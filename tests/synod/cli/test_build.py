@@ -125,7 +125,7 @@ def test_an_access_key_sends_the_images_of_what_it_may_deploy(
     assert done.code == 0 and "sending default-web" in done.err, done
     [image] = (each for each in built(site.engines[0]) if "default-web" in each)
     for user in ("ann", "bob"):  # not her family, and not his cluster
-        refused = site.apply_web("--profile", user)
+        refused = site.apply_web("--profile", user, "--containers")
         assert refused.code == 64 and "is not authorized" in refused.err and "a registry" in refused.err
 
     keeper = image_keepers(api_target(None, site.folder, None, "ann", 30), "default", "default-web")[0]
