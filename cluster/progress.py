@@ -4,34 +4,48 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 
 from cluster.health import Health, State, last_failed, service_health, tasks_health
 from cluster.lifecycle import awaited, progress_of
 from cluster.records import HealthStatus, StopCode
 from cluster.records.services import FAILED_HEALTH_CHECKS
 from cluster.runtimes import needs_container
-from cluster.state import ClusterState, ServiceView, TaskView
+from cluster.state import ClusterState, Phase, ServiceView, TaskView
+from cluster.targets import group_of_arn
 
 PULLING, HEALTHY = "pulling", "healthy"
 _ORDER = (PULLING, State.STARTING, State.RUNNING, HEALTHY, State.UNHEALTHY, State.AWAY, State.STOPPING)
-_FINAL = ("CannotPullContainerError", *FAILED_HEALTH_CHECKS)
 _ENDED = (State.STOPPED, State.FAILED)
+
+
+class Cause(Enum):
+    """Why a task failed."""
+
+    IMAGE = auto()
+    START = auto()
+    BALANCER_CHECK = auto()
+    OWN_CHECK = auto()
+    EXIT = auto()
 
 
 def task_steps(state: ClusterState, views: Sequence[TaskView]) -> Iterator[str]:
     """Yield each task's step: pulling, starting, then running or healthy; else its ``State``.
 
-    Agents report nothing before a container runs, so ``pulling`` includes its creation. ``healthy`` takes a
-    health check, the container's or a balancer's.
+    Agents report nothing before a container runs, so a task counts as ``pulling`` until then, unless another
+    of ``views`` already runs its definition on that instance. ``healthy`` takes a health check, the
+    container's or a balancer's.
     """
+    pulled = {(it.instance, it.task.task_definition) for it in views if it.phase is Phase.RUNNING}
     for view, health in zip(views, tasks_health(state, views), strict=True):
-        yield _step(state, view, health)
+        yield _step(state, view, health, has_image=(view.instance, view.task.task_definition) in pulled)
 
 
-def _step(state: ClusterState, view: TaskView, health: Health) -> str:
+def _step(state: ClusterState, view: TaskView, health: Health, *, has_image: bool) -> str:
     if health.state is State.PENDING:
         at = state.definition(view.task.task_definition)
-        return PULLING if at and needs_container(at.record) and not health.reason else State.STARTING
+        is_pulling = at and needs_container(at.record) and not (has_image or health.reason)
+        return PULLING if is_pulling else State.STARTING
     if health.state is State.RUNNING:
         service = state.service(view.cluster, view.task.service) if view.task.service else None
         is_balanced = service is not None and service.service.load_balancers and state.balancer_processes
@@ -66,6 +80,42 @@ def service_progress(state: ClusterState, view: ServiceView, desired: int) -> st
     return f"{view.name}: {'; '.join(parts)}"
 
 
+def awaited_check(state: ClusterState, view: ServiceView) -> str:
+    """Return which check a service's running tasks have yet to pass; empty if none has to."""
+    tasks = state.service_tasks(view.cluster, view.name)
+    healths = zip(tasks, tasks_health(state, tasks), strict=True)
+    statuses = [task.status for task, health in healths if health.state is State.STARTING]
+    if not statuses:
+        return ""
+    if any(status and status.health_status is HealthStatus.UNKNOWN for status in statuses):
+        return "waiting for the container's health check to pass"
+    if not any(at.record.serves for at in state.balancer_processes.values()):
+        return "waiting for a load balancer: none is running"
+    return f"waiting for the container to {balancer_checks(state, view)}"
+
+
+def balancer_checks(state: ClusterState, view: ServiceView) -> str:
+    """Return what the balancers expect of a service's container, such as ``answer GET / at port 80``."""
+    checks = []
+    for entry in view.service.load_balancers:
+        at = state.target_groups.get(group_of_arn(entry.target_group_arn))
+        is_http = at is not None and at.record.health_check_protocol != "TCP"
+        what = f"answer GET {at.record.health_check_path}" if at and is_http else "accept connections"
+        checks.append(f"{what} at port {entry.container_port}")
+    return " and ".join(dict.fromkeys(checks))
+
+
+def cause_of(view: TaskView) -> Cause:
+    """Return why a stopped task failed."""
+    assert view.status is not None
+    reason = (view.task.stopped_reason or "").removeprefix("Task ")
+    if reason.startswith(FAILED_HEALTH_CHECKS):
+        return Cause.BALANCER_CHECK if reason.startswith("failed ELB") else Cause.OWN_CHECK
+    if "CannotPullContainerError" in why_ended(view):
+        return Cause.IMAGE
+    return Cause.START if view.status.stop_code is StopCode.TASK_FAILED_TO_START else Cause.EXIT
+
+
 def why_ended(view: TaskView) -> str:
     """Return why a stopped task ended, with its container's own reason and exit code."""
     assert view.status is not None
@@ -85,7 +135,10 @@ def keeps_failing(state: ClusterState, view: ServiceView, crashes_max: int) -> s
     failed, last = progress_of(view).failed_tasks, last_failed(state, view)
     if not failed:
         return ""
-    why = why_ended(last) if last else "it exited"
-    if failed < crashes_max and not any(cause in why for cause in _FINAL):
+    cause = cause_of(last) if last else Cause.EXIT
+    if failed < crashes_max and cause in (Cause.START, Cause.EXIT):
         return ""
+    why = why_ended(last) if last else "its command ended, and a service's must keep running"
+    if cause is Cause.BALANCER_CHECK and view.service.load_balancers:
+        why = f"it did not {balancer_checks(state, view)} as the load balancer's health check requires"
     return f"{failed} task{'s' if failed > 1 else ''} of {view.service.task_definition} failed: {why}"

@@ -35,10 +35,8 @@ OPERATIONS = {
         "job_logs": ("GetJobLogs",),
         "job_outputs": ("GetJobOutputs",),
         "templates": ("PutTemplate", "ListTemplates", "DeleteTemplate"),
-        "services": (
-            *("ListServices", "DescribeService", "UpdateService", "RollBackService", "DeleteServices"),
-            "WaitDeployment",
-        ),
+        "services": ("ListServices", "DescribeService", "UpdateService", "RollBackService", "WaitDeployment"),
+        "removal": ("DeleteServices",),
         "deploy": ("CreateService", "EditService"),
         "apps": ("ApplyApps", "WaitApps"),
         "projects": (

@@ -19,12 +19,15 @@ from api.commands.services import outcome, permitted_service
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.tasks import placement_of, require_docker
 from api.ecs import present
+from api.ecs.balancing import following
 from api.ecs.definitions import checked_definition
 from api.ecs.services import COUNT_MAX
 from cluster import offers
 from cluster.keys import check_name
+from cluster.lifecycle import progress_of
 from cluster.ops import find_cluster, find_definition, find_service
-from cluster.records import ServiceStatus, TaskDefinition
+from cluster.records import RolloutState, ServiceStatus, TaskDefinition
+from cluster.records.pins import pinned_volumes
 from cluster.records.shares import TEAM_TAG
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
@@ -104,6 +107,7 @@ async def create_service(
         async with new.opened(session) as entry:
             await session.call("ecs", "CreateService", {**request, "loadBalancers": [entry.to_map()]})
     await _set_healthy_after(session, cluster, name, healthy_after_s)
+    _warn_of_sharing(session, definition, count)
     url = new.url((await session.feed()).state) if new else ""
     await session.send({"url": url})  # a wait that is resumed does not know it
     return {**await outcome(session, cluster, name, wait, quiet=True, fail_fast=True), "url": url}
@@ -132,11 +136,22 @@ async def edit_service(
     request: Json = {key: value for key, value in given.items() if value is not None}
     if edits is not None and (definition := await _revised(session, view, edits, container)):
         request["taskDefinition"] = definition
-    if force:
+    state = (await session.feed()).state
+    record = find_definition(state, request.get("taskDefinition", view.service.task_definition))
+    if (entries := following(view.service.load_balancers, record)) != view.service.load_balancers:
+        request["loadBalancers"] = [entry.to_map() for entry in entries]
+    before = progress_of(view)
+    is_failing = before.failed_tasks and before.rollout_state is not RolloutState.COMPLETED
+    # Try again at once, and not after the scheduler's backoff: the image may be there now.
+    if force or (is_failing and (grace_s is not None or (edits is not None and edits.image is not None))):
         request["forceNewDeployment"] = True
     await session.call("ecs", "UpdateService", {**request, "cluster": cluster, "service": name})
     if healthy_after_s is not None:
         await _set_healthy_after(session, cluster, name, healthy_after_s)
+    if count is not None or (edits is not None and edits.volumes):
+        _warn_of_sharing(session, record, view.service.desired_count if count is None else count)
+    if edits and edits.image and not request.keys() & {"taskDefinition", "forceNewDeployment"}:
+        session.note(f"synod: the image is unchanged; to pull {edits.image} again, add --force")
     if "taskDefinition" in request and view.service.project:
         session.note(f"synod: applying project {view.service.project} again will undo this change")
     return await outcome(session, cluster, name, wait, quiet=True, fail_fast=True)
@@ -160,8 +175,6 @@ async def _revised(session: Session, view: ServiceView, edits: Edits, container:
     if edits.image is not None:
         require_docker(state, view.cluster)
     if after == params:
-        if edits.image is not None:
-            session.note(f"synod: the image is unchanged; to pull {edits.image} again, add --force")
         return ""
     if view.service.confined:
         stored_payer(state, view.cluster, view.service.team, True).check(await _checked(session, after))
@@ -171,6 +184,11 @@ async def _revised(session: Session, view: ServiceView, edits: Edits, container:
     if now.service.task_definition != before.name:
         raise Rejected(f"service {view.name} was updated by somebody else meanwhile", "Run this again.")
     return name
+
+
+def _warn_of_sharing(session: Session, definition: TaskDefinition, count: int | None) -> None:
+    if (count or 0) > 1 and (volumes := pinned_volumes(definition)):
+        session.note(f"synod: all {count} tasks share the volume {volumes[0].name}, on one machine")
 
 
 def _require_free(view: ServiceView | None) -> None:

@@ -13,9 +13,10 @@ import itertools
 import re
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated
 
-from api.aws.errors import invalid
+from api.aws.errors import DENIED, ApiError, invalid
 from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import Failed, Json, Misused, Session
@@ -51,6 +52,10 @@ SHARED = {"synod": "application", "synod-tcp": "network"}
 NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
 """A listener's response to a request for which no service is exposed."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
+_PORT_HINTS = {
+    "Address already in use": "Choose another port; `synod doctor --port {port}` says who has this one.",
+    "Permission denied": "Only a balancer that runs as root can have a port below 1024. Choose a higher one.",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +140,7 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
     if at is None or view.service.status != "ACTIVE":
         raise invalid(f"service {view.name} is not ACTIVE")
     container, port = _container_port(at.record, wish)
-    name = group_name(view.cluster, view.name, view.service.team, container, port, wish)
+    name = _group_for(call.state, view, container, port, wish)
     entries = [each for each in view.service.load_balancers if group_of_arn(each.target_group_arn) != name]
     if len(entries) >= GROUPS_MAX:
         raise invalid(f"service {view.name} is in {GROUPS_MAX} target groups, which is the limit")
@@ -147,6 +152,76 @@ async def _expose(session: Session, call: Call, view: ServiceView, wish: Exposur
     if entry not in view.service.load_balancers:
         await _set_entries(session, view, [*entries, entry])
     return name
+
+
+def _group_for(state: ClusterState, view: ServiceView, container: str, port: int, wish: Exposure) -> str:
+    """Return the name of the group for a container's port.
+
+    A group keeps its name when ``synod service update --port`` moves it to another port.
+    """
+    ports = {group_of_arn(it.target_group_arn): it.container_port for it in view.service.load_balancers}
+
+    def name(first_port: int) -> str:
+        return group_name(view.cluster, view.name, view.service.team, container, first_port, wish)
+
+    for group, now in ports.items():
+        if now == port and (at := state.target_groups.get(group)) and group == name(at.record.port):
+            return group
+    if ports.get(name(port), port) != port:
+        raise invalid(f"the route of {view.name} to port {port} was moved to another port: remove it first")
+    return name(port)
+
+
+async def close_routes(session: Session, view: ServiceView) -> None:
+    """Remove the routes and groups that ``synod expose`` made for a service alone. Others' stay."""
+    if not view.service.load_balancers:
+        return
+    await session.feed()
+    call = await session.context()
+    served = balanced_services(call.state)
+    for group in _exposed_groups(call.state, view):
+        if any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
+            continue
+        try:
+            await session.permissions.require(f"{SERVICE}:DeleteRule", _resource(call, group))
+            await change(call, partial(_without_routes, call, group))
+            await delete_unused(session, call, group)
+        except ApiError as error:
+            if error.code != DENIED:
+                raise
+            session.note(f"synod: target group {group} of service {view.name} stays: {error.message}")
+
+
+def _exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
+    """Return a service's groups that have the name that ``synod expose`` gives, and no other targets."""
+    kinds = (Exposure(0), Exposure(0, tcp=True), Exposure(0, grpc=True))
+    whose = view.cluster, view.name, view.service.team
+    return [
+        group
+        for entry in view.service.load_balancers
+        if (at := state.target_groups.get(group := group_of_arn(entry.target_group_arn)))
+        and group in (group_name(*whose, entry.container_name or "", at.record.port, it) for it in kinds)
+        and not state.registered_targets(group)
+    ]
+
+
+def _without_routes(call: Call, group: str) -> tuple[list[Mutation], None]:
+    return [
+        _without(listener, rules)
+        for listener in (at.record for at in call.state.listeners.values() if at.record.balancer in SHARED)
+        if (rules := [it for it in (*listener.rules, default_rule(listener)) if _groups(it) == [group]])
+    ], None
+
+
+def _without(listener: Listener, rules: Iterable[Rule]) -> Mutation:
+    """A listener without routes is deleted, which frees its port."""
+    for rule in rules:
+        if rule.conditions:
+            listener = with_rule(listener, rule.id, None)
+        else:
+            listener = replace(listener, default_actions=NOT_FOUND)
+    is_empty = not listener.rules and listener.default_actions == NOT_FOUND
+    return Delete(keys.listener(listener.id)) if is_empty else put(listener)
 
 
 async def check_route(session: Session, call: Call, wish: Exposure, group: str) -> None:
@@ -196,13 +271,7 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
         groups = _groups(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
-        left = (
-            with_rule(listener, rule.id, None)
-            if rule.conditions
-            else replace(listener, default_actions=NOT_FOUND)
-        )
-        is_empty = not left.rules and left.default_actions == NOT_FOUND
-        return [Delete(keys.listener(left.id)) if is_empty else put(left)], groups[0]
+        return [_without(listener, [rule])], groups[0]
 
     await _require(session, call, wish, "DeleteRule", decide()[1])
     return await change(call, decide)
@@ -330,7 +399,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
         if not _is_abandoned(call, rule):
             taken = ", ".join(_groups(rule)) or "another action"
             raise invalid(
-                f"these requests to port {wish.port} go to {taken}: use another --port, --host or --path"
+                f"these requests to port {wish.port} go to {taken}: use another port, a --host or a --path"
             )
         _require_own(session, call, listener, [rule])
     if rule is None and wish.conditions:
@@ -435,8 +504,10 @@ def is_served(state: ClusterState, port: int, group: str) -> bool:
     """Say whether a request would be answered now. Raises ``Failed`` if waiting will not help."""
     processes = [at.record for at in state.balancer_processes.values()]
     for process in processes:
-        if any(why.startswith(f"port {port} ") for why in process.troubles):
-            raise Failed("; ".join(process.troubles))
+        for why in process.troubles:
+            if why.startswith(f"port {port} "):
+                hint = _PORT_HINTS.get(why.rpartition(": ")[2], "").format(port=port)
+                raise Failed("; ".join(process.troubles), hint)
     health = list(health_in(state, group).values())
     states = {each["State"] for each in health}
     if "unhealthy" in states and "healthy" not in states:

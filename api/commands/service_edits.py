@@ -42,6 +42,7 @@ class Edits(Record):
     cpu: int | None = None
     memory: int | None = None
     ports: tuple[int, ...] = ()
+    """In place of its TCP ports."""
     environment: Mapping[str, str] = empty_map()
     secrets: Mapping[str, str] = empty_map()
     """The ``valueFrom`` of each variable."""
@@ -87,9 +88,8 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
             container[name] = list(words)
     if edits.entry_point is not None:
         _set_no_entrypoint(container, not edits.entry_point)
-    for port in edits.ports:
-        if all(each.get("containerPort") != port for each in container.setdefault("portMappings", [])):
-            container["portMappings"].append({"containerPort": port})
+    if edits.ports:
+        _set_ports(container, edits.ports)
     _resize(definition, container, edits)
     _set_variables(container, edits)
     _set_health(container, edits)
@@ -104,6 +104,14 @@ def _container(definition: Json, name: str | None) -> Json:
     if name not in containers:
         raise Misused(f"choose a container with --container: {', '.join(containers)}")
     return containers[name]
+
+
+def _set_ports(container: Json, ports: Iterable[int]) -> None:
+    """A port that the container had keeps its settings."""
+    mappings = container.get("portMappings", ())
+    kept = [it for it in mappings if it.get("protocol", "tcp") != "tcp" or it.get("containerPort") in ports]
+    had = {it["containerPort"] for it in kept if it.get("protocol", "tcp") == "tcp"}
+    container["portMappings"] = kept + [{"containerPort": it} for it in dict.fromkeys(ports) if it not in had]
 
 
 def _set_no_entrypoint(container: Json, is_cleared: bool) -> None:

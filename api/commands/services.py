@@ -12,7 +12,7 @@ from api.commands.waiting import wait_showing
 from cluster.health import State, service_health, tasks_health
 from cluster.lifecycle import awaited, left_to_run, progress_of
 from cluster.ops import find_cluster, find_definition, find_service
-from cluster.progress import keeps_failing, service_progress, tasks_progress
+from cluster.progress import awaited_check, keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
 from cluster.state import ClusterState, Phase, ServiceView
@@ -24,8 +24,8 @@ async def list_services(session: Session, *, cluster: str, include_inactive: boo
     await session.permissions.require_own_work("ecs:ListServices", cluster)
     state = await _state(session, cluster)
     is_visible = session.permissions.visible("services", cluster)
-    views = [it for it in state.services(cluster) if include_inactive or not _is_inactive(it)]
-    return _listed(state, cluster, [view for view in views if is_visible(view.name)])
+    views = [it for it in state.services(cluster) if include_inactive or not is_inactive(it)]
+    return listed(state, cluster, [view for view in views if is_visible(view.name)])
 
 
 async def describe_service(session: Session, *, cluster: str, name: str) -> Json:
@@ -89,32 +89,6 @@ async def roll_back_service(
     return await outcome(session, cluster, name, wait, quiet)
 
 
-async def delete_services(
-    session: Session, *, cluster: str, names: tuple[str, ...], force: bool = False, wait: bool = False
-) -> Json:
-    """Call ECS's DeleteService for each. None is deleted unless all can be."""
-    views = [
-        await permitted_service(session, cluster, name, "DeleteService") for name in dict.fromkeys(names)
-    ]
-    for view in views:
-        if view.service.is_replica and (count := view.service.desired_count) and not force:
-            hint = f"Run `synod service scale {view.name} 0` first, or stop its tasks with --force."
-            raise Rejected(f"service {view.name} has a desired count of {count}", hint)
-    for view in views:
-        await session.call("ecs", "DeleteService", {"cluster": cluster, "service": view.name, "force": force})
-    await session.warn_no_scheduler()
-
-    def remaining(state: ClusterState) -> list[ServiceView]:
-        return [now for view in views if (now := state.service(cluster, view.name))]
-
-    state = await wait_showing(
-        session,
-        lambda state: not wait or all(map(_is_inactive, remaining(state))),
-        lambda state: progress_lines(state, cluster, names),
-    )
-    return _listed(state, cluster, remaining(state))
-
-
 async def permitted_service(session: Session, cluster: str, name: str, action: str) -> ServiceView:
     """Return a service, once the caller is allowed an ECS action on it."""
     await session.permissions.require(f"ecs:{action}", f"service/{cluster}/{name}", cluster)
@@ -141,7 +115,7 @@ async def _state(session: Session, cluster: str) -> ClusterState:
     return state
 
 
-def _is_inactive(view: ServiceView) -> bool:
+def is_inactive(view: ServiceView) -> bool:
     return view.service.status is ServiceStatus.INACTIVE
 
 
@@ -151,7 +125,8 @@ async def outcome(
     """Return the ``service`` after a change; with ``wait``, once it is rolled out or has a ``failure``.
 
     A failure is what only somebody's change can mend: scripts of release 0.2.0 rely on that. With
-    ``fail_fast``, tasks that keep failing are one too, and added tasks must pass their health checks.
+    ``fail_fast``, tasks that keep failing are one too, and added tasks must pass their health checks;
+    such a failure comes with ``advice.advise``'s fields.
     """
     await session.warn_no_scheduler()
     state = (await session.feed()).state
@@ -194,9 +169,24 @@ async def _settled(
             seen.add(event.id)
         return now is None or bool(failure(state, now)) or is_done(state, now)
 
-    state = await wait_showing(session, is_settled, lambda state: progress_lines(state, cluster, [name]))
+    def lines(state: ClusterState) -> list[str]:
+        now = state.service(cluster, name)
+        is_reported = fail_fast and now is not None and failure(state, now)
+        return [] if is_reported else progress_lines(state, cluster, [name])
+
+    async def explain(state: ClusterState) -> list[str]:
+        now = state.service(cluster, name)
+        check = awaited_check(state, now) if now else ""
+        return [check and f"{name}: {check}", await session.no_scheduler()]
+
+    state = await wait_showing(session, is_settled, lines, explain)
     view = find_service(state, cluster, name)
-    return {"service": _described(state, view), "failure": failure(state, view)}
+    result: Json = {"service": _described(state, view), "failure": failure(state, view)}
+    if fail_fast and result["failure"] and view.service.status is ServiceStatus.ACTIVE:
+        from api.commands.advice import advise
+
+        result |= await advise(session, state, view)
+    return result
 
 
 def _crashes(state: ClusterState, view: ServiceView, before: DeploymentRollout) -> str:
@@ -250,7 +240,7 @@ def _is_being_checked(state: ClusterState, view: ServiceView) -> bool:
     return can_pass and any(health.state is State.STARTING for health in tasks_health(state, tasks))
 
 
-def _listed(state: ClusterState, cluster: str, views: list[ServiceView]) -> Json:
+def listed(state: ClusterState, cluster: str, views: list[ServiceView]) -> Json:
     rows = [_row(state, view) for view in views]
     return {"cluster": cluster, "revision": state.revision, "services": rows}
 

@@ -177,15 +177,19 @@ class Session(ABC):
 
     async def warn_no_scheduler(self, *, for_jobs: bool = False) -> None:
         """A change that needs a scheduler is stored even if none is running: say so."""
+        if why := await self.no_scheduler(for_jobs=for_jobs):
+            self.note(f"synod: {why}")
+
+    async def no_scheduler(self, *, for_jobs: bool = False) -> str:
+        """Return that warning; empty if a scheduler is running."""
         from cluster.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
         from journal.status import NodeStatus
 
         replies = (await self.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
         statuses = [each for each in replies if isinstance(each, NodeStatus)]
         if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
-            self.note(f"synod: {alarm.text}")
-        elif for_jobs and lacks_job_scheduler(statuses):
-            self.note(f"synod: {NO_JOB_SCHEDULER}")
+            return alarm.text
+        return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
 
     @contextmanager
     def suggesting(self, action: str, cluster: str | None = None) -> Iterator[None]:

@@ -96,6 +96,7 @@ async def run_command(
         _check_placement(strategy, constraints, attributes, count if gang else 0)
     if interactive:
         await session.permissions.require_own_work("ecs:ExecuteCommand", cluster)
+        await session.permissions.require_own_work("ecs:StopTask", cluster)  # it ends with its command
     if wait or interactive:
         await session.permissions.require_own_work("ecs:DescribeTasks", cluster)
     await session.warn_unknown_cluster(cluster)
@@ -155,8 +156,7 @@ async def run_command(
         )
         placed = await _in_batches(session, place, count, count if gang else BATCH_TASKS)
     if interactive and placed:
-        state = await feed.until(lambda state: state.task(cluster, placed[0]) is not None)
-        await session.send({"progress": tasks_progress(state, [ops.find_task(state, cluster, placed[0])])})
+        await feed.until(lambda state: state.task(cluster, placed[0]) is not None)
     if wait and placed:
         await wait_tasks(session, cluster=cluster, tasks=tuple(placed))
     return {}
@@ -188,7 +188,8 @@ async def _until_stopped(session: Session, cluster: str, tasks: Sequence[str]) -
 
 def require_docker(state: ClusterState, cluster: str) -> None:
     if why := no_docker(state, cluster):
-        raise Rejected(why, "Install Docker and run `synod up` again; `synod doctor` says what is missing.")
+        hint = "`synod doctor` says what is missing. Then restart the agents: `synod down` and `synod up`."
+        raise Rejected(why, hint)
 
 
 async def _in_batches(

@@ -23,7 +23,6 @@ from agent.client.sessions import relay
 from agent.net.keepalive import notice_loss
 from agent.sessions.command import Wanted
 from agent.sessions.frames import PROTOCOL, Frame, Kind
-from api.auth.policy.needs import Need
 from api.aws.errors import ApiError, invalid, translate
 from api.console import wire
 from api.console.inside import access_of
@@ -31,7 +30,6 @@ from api.console.rows import Json
 from api.core.routes import Route, Visit
 from api.core.settings import EXEC_PATH, LOGS_PATH
 from cluster.ops import ClusterError, find_task
-from cluster.records.logs import group_of
 from cluster.records.tasks import SERVICE_GROUP
 from cluster.state import ClusterState, TaskView
 from journal.http import Reply
@@ -108,7 +106,7 @@ class Inside:
                 views = [state.task(viewer.cluster, one.id) or one]
             for view in views:
                 if view.id not in allowed:
-                    visit.require(*_to_read(visit, state, view, selection.container))
+                    visit.require(*wire.viewer_of(visit).to_read_task_logs(state, view, selection.container))
                     allowed.add(view.id)
             return views
 
@@ -157,11 +155,3 @@ def _task(visit: Visit, state: ClusterState) -> TaskView:
         visit.require(viewer.on("tasks", view.id))
         names_of(state, view, visit.request.query.get("container"))
     return view
-
-
-def _to_read(visit: Visit, state: ClusterState, view: TaskView, container: str | None) -> Iterator[Need]:
-    viewer, at = wire.viewer_of(visit), state.definition(view.task.task_definition)
-    yield viewer.in_state(state, "tasks", view.id)
-    containers = at.record.container_definitions if at else ()
-    for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
-        yield viewer.to_read_logs(group, view.task.team)

@@ -16,6 +16,7 @@ from api.console import wire
 from api.console.rows import Json
 from api.core.calls import Call
 from api.core.routes import Visit
+from api.ecs.balancing import following
 from api.ecs.find import definition_of
 from api.ecs.rights import RIGHTS, checking_logs
 from api.ecs.services import update_service
@@ -62,7 +63,10 @@ async def redeploy(
     require: Callable[[Iterable[Need]], Awaitable[None]],
 ) -> None:
     """Deploy a task definition with these image digests, if ``require`` allows that UpdateService."""
-    params = {"cluster": view.cluster, "service": view.name, "taskDefinition": definition}
+    params: Json = {"cluster": view.cluster, "service": view.name, "taskDefinition": definition}
+    entries, at = view.service.load_balancers, call.state.definition(definition)
+    if at is not None and (moved := following(entries, at.record)) != entries:
+        params["loadBalancers"] = [entry.to_map() for entry in moved]
     call = replace(call, operation=UPDATE, params={**params, "forceNewDeployment": True})
     await require(RIGHTS[UPDATE](call))
     await checking_logs(partial(update_service, image_digests=digests))(call)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from api.auth.policy.needs import Need
@@ -10,7 +10,8 @@ from api.auth.policy.principals import ROOT, Principal
 from api.auth.policy.tenants import TEAM, team_of, team_of_schedule
 from api.ecs.arns import EcsArns
 from cluster.iam.documents import Statement, Verdict, judge
-from cluster.state import ClusterState
+from cluster.records.logs import group_of
+from cluster.state import ClusterState, TaskView
 
 JOURNAL = Need("synod:DescribeJournal")
 """Nodes, and the labels and keys of all commits, whatever cluster they are of. Never their values."""
@@ -72,6 +73,14 @@ class Viewer(NamedTuple):
             if team and not group
             else Need("logs:GetLogEvents", arn)
         )
+
+    def to_read_task_logs(self, state: ClusterState, view: TaskView, container: str | None) -> Iterator[Need]:
+        """Yield the needs to read the logs of a task's container; None: of all its containers."""
+        at = state.definition(view.task.task_definition)
+        yield self.in_state(state, "tasks", view.id)
+        containers = at.record.container_definitions if at else ()
+        for group in [group_of(each) for each in containers if container in (None, each.name)] or [""]:
+            yield self.to_read_logs(group, view.task.team)
 
     def seen_among(self, state: ClusterState, kind: str, names: Iterable[str]) -> Callable[[str], bool]:
         """As ``sees``, for rows of ``state`` as it is now. Of a task that is gone, the id is no secret.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from api.auth.policy.needs import Need
 from api.ecs.calls import Call
@@ -47,6 +48,24 @@ def check_groups(
                 f"The provided target group {arn} has target type instance, which is incompatible with the"
                 " awsvpc network mode specified in the task definition."
             )
+
+
+def following(entries: Sequence[LoadBalancer], definition: TaskDefinition) -> tuple[LoadBalancer, ...]:
+    """Return the entries for another definition: if a container's only routed port has become another
+    single port, they move to that."""
+
+    def moved(entry: LoadBalancer) -> LoadBalancer:
+        routed = {it.container_port for it in entries if it.container_name == entry.container_name}
+        ports = [
+            mapping.container_port
+            for container in definition.container_definitions
+            for mapping in container.port_mappings
+            if container.name == entry.container_name and mapping.protocol == "tcp"
+        ]
+        is_clear = len(routed) == len(ports) == 1 and ports[0]
+        return replace(entry, container_port=ports[0]) if is_clear else entry
+
+    return tuple(map(moved, entries))
 
 
 def to_register(call: Call) -> Iterator[Need]:

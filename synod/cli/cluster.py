@@ -34,10 +34,10 @@ from synod.local import LocalCluster
 from synod.local.api import view_api, wait_api
 from synod.local.cluster import NoCluster
 from synod.local.dialects import dialect_lines, plan_dialect, wait_dialects
-from synod.local.finds import use_docker, use_haproxy
+from synod.local.finds import BALANCER, use_docker, use_haproxy
 from synod.local.instances import forget_removed
 from synod.local.kinds import KINDS, kind_of
-from synod.local.programs import view_programs
+from synod.local.programs import view_programs, wait_programs
 from synod.local.size import share
 
 NODES = 3
@@ -45,6 +45,7 @@ AGENTS = 2
 SCHEDULERS = 1
 BASE_PORT = 7400
 API_PORT_ABOVE = 1000
+PROGRAMS_S_MAX = 10.0
 WATCH_INTERVAL_S = 0.25
 KILLED = "did not exit in time and were killed"
 
@@ -337,10 +338,10 @@ def _start(
                 cluster.start_api(api_port)
             tell("waiting for the agents")
             cluster.wait_agents(timeout_s)
-            cluster.start_schedulers(schedulers)
-            cluster.start_extras()
+            last = cluster.start_schedulers(schedulers) + cluster.start_extras()
             wait_api(cluster, timeout_s)
             wait_dialects(cluster, timeout_s)
+            wait_programs(cluster, last, min(timeout_s, PROGRAMS_S_MAX))
     except BaseException:
         # But not a node that has joined since: the others may count on its vote.
         joined = {f"node-{node}" for node in cluster.nodes} - planned
@@ -366,8 +367,13 @@ def _say_where(cluster: LocalCluster, quiet: bool) -> None:
     click.echo(
         f"\n{_count(agents) + '. ' if agents else ''}Logs: {shown_path(cluster.log('node-1').parent)}/*.log"
     )
-    click.echo(f"Try in another terminal:  synod put greeting hello{where} && synod tail --after 0{where}")
-    click.echo(f"                          synod run{where} -- sh -c 'echo hello; sleep 60'")
+    tries = [
+        f"synod put greeting hello{where} && synod tail --after 0{where}",
+        f"synod run{where} -- sh -c 'echo hello; sleep 60'",
+    ]
+    if cluster.extra(BALANCER) and any(cluster.runtime_of(number)[1] for number in cluster.agents):
+        tries.insert(0, f"synod service create web{where} --image nginx --port 80 --expose 8080 --count 3")
+    click.echo("Try in another terminal:  " + f"\n{'':26}".join(tries))
     click.echo(f"Faster ports for unary gRPC calls: {', '.join(cluster.direct_endpoints)}")
     if cluster.tls == "require":
         click.echo(

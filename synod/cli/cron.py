@@ -73,7 +73,8 @@ def add(
         raise misuse("expected either a command after --, or --definition, or --job")
     source = click.get_current_context().get_parameter_source
     for name, flag in {"environment": "--env", "cpu": "--cpu", "memory": "--memory"}.items():
-        if not command and source(name) is not ParameterSource.DEFAULT:
+        is_given = how[name] if name == "environment" else source(name) is not ParameterSource.DEFAULT
+        if is_given and not command:
             raise misuse(f"{flag} is for a command: a {'job' if job_file else 'task definition'} has its own")
     if job_file:
         if source("count") is not ParameterSource.DEFAULT:

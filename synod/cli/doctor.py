@@ -39,7 +39,7 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     from synod.local import finds
 
     needed, own = _ports(folder)
-    findings = judge(gather(folder.absolute(), {*needed, *ports}, own, finds.docker_socket(docker_socket)))
+    findings = judge(gather(folder.absolute(), needed, set(ports), own, finds.docker_socket(docker_socket)))
     is_ok = all(each.level is not Level.PROBLEM for each in findings)
     lines = []
     for each in findings:

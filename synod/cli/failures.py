@@ -132,7 +132,11 @@ def unwrap(error: BaseException) -> BaseException:
 def report(error: BaseException, code: int, as_json: bool) -> None:
     """Say on standard error what failed and what to do next."""
     if isinstance(error, click.UsageError) and not as_json:
+        from synod.cli.habits import hint_for
+
         error.show()
+        if hint := hint_for(error):
+            click.echo(f"  {hint}", err=True)
         return
     message = error.format_message() if isinstance(error, click.ClickException) else str(error)
     if isinstance(error, (KeyboardInterrupt, click.Abort)):

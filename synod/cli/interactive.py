@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -21,6 +23,8 @@ from synod.cli.output import warn
 
 CONTAINER = "main"
 RETRY_S = 0.1
+QUIET_S = 2.0
+"""Until a wait for the container is mentioned."""
 
 
 def sit_at_task(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> int:
@@ -58,6 +62,7 @@ def _attach(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> i
         attach = partial(
             way_into(target, state, find_task(state, cluster, task), CONTAINER, ()), has_terminal
         )
+    mention_at = time.monotonic() + QUIET_S
     while True:
         try:
             return trio.run(_until_signal, attach)
@@ -69,6 +74,9 @@ def _attach(target: AnyTarget, cluster: str, task: str, has_terminal: bool) -> i
         described = call(target, "ecs", "DescribeTasks", {"cluster": cluster, "tasks": [task]})
         if all(each["lastStatus"] == "STOPPED" for each in described["tasks"]):
             return None
+        if time.monotonic() > mention_at:
+            mention_at = math.inf
+            warn("waiting for the container; its image may be pulled first")
         trio.run(trio.sleep, RETRY_S)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import string
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -81,6 +82,8 @@ def logs(
                     raise ClusterError(f"there is no service {name} in cluster {cluster_name}")
                 await merged(lambda state: state.tasks(cluster_name, group=SERVICE_GROUP + name))
                 return
+            if feed.state.service(cluster_name, name) and name.strip(string.hexdigits):
+                raise CommandFailed(f"{name} is a service, not a task", hint=f"Use --service {name}.")
             view = find_task(feed.state, cluster_name, name)
             try:
                 place = find_place(feed.state, view, container)

@@ -135,7 +135,16 @@ def key_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _pairs(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, str]:
+def parse_size(given: str | int) -> int:
+    """Return the MiB of ``512``, ``512M`` or ``1.5G``."""
+    found = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,3})?)(?:([mg])i?b?)?", str(given).lower())
+    amount = round(float(found[1]) * (1024 if found[2] == "g" else 1)) if found else 0
+    if not amount:
+        raise click.BadParameter(f"expected MiB, or a size such as 512M or 2G, got {given!r}")
+    return amount
+
+
+def parse_pairs(given: Iterable[str]) -> dict[str, str]:
     pairs: dict[str, str] = {}
     for text in given:
         name, equals, value = text.partition("=")
@@ -145,8 +154,12 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: Iterable[st
     return pairs
 
 
-def _amounts(context: click.Context, parameter: click.Parameter, given: Iterable[str]) -> dict[str, int]:
-    pairs = _pairs(context, parameter, given)
+def _pairs(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, str]:
+    return parse_pairs(given)
+
+
+def _amounts(_context: click.Context, _option: click.Parameter, given: Iterable[str]) -> dict[str, int]:
+    pairs = parse_pairs(given)
     for name, value in pairs.items():
         if not (value.isascii() and value.isdecimal()):
             raise click.BadParameter(f"{name}={value}: expected a number")

@@ -8,10 +8,12 @@ from typing import Any
 
 import click
 
+from journal.text import printable
 from synod.cli import completing, service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
+from synod.cli.habits import Synonyms
 from synod.cli.options import examples, option, wait_option
 from synod.cli.output import clock, emit, emit_table, table, warn
 from synod.cli.tasks import SHOWN_TASK, dated
@@ -22,6 +24,7 @@ existing = click.argument("name", shell_complete=completing.services)
 
 
 @click.group(
+    cls=Synonyms,
     epilog=examples(
         "synod service create web --image nginx --port 80 --expose 8080 --count 3",
         "synod service update web --image nginx:1.27",
@@ -33,7 +36,7 @@ existing = click.argument("name", shell_complete=completing.services)
         "synod service rm web --force",
         "",
         "`synod apply` creates services from Compose files and ECS's JSON.",
-    )
+    ),
 )
 def service() -> None:
     """Create, update, scale and roll back services."""
@@ -62,7 +65,7 @@ def create(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **service_options.to_create(given)}
     early: Json = {}
     result = call(target, "synod", "CreateService", params, waits=not detach, on_part=early.update)
-    _deployed(target, result | early, detach, f"fix it with `synod service update {name}`")
+    _deployed(target, result | early, detach)
 
 
 @service.command(
@@ -89,14 +92,15 @@ def update(target: AnyTarget, name: str, detach: bool, cluster_name: str, **give
         raise misuse("nothing to update: give an option such as --image, or --force")
     params = {"cluster": cluster_name, "name": name, "wait": not detach, **changes}
     result = call(target, "synod", "EditService", params, waits=not detach)
-    _deployed(target, result, detach, f"go back with `synod service rollback {name}`")
+    _deployed(target, result, detach)
 
 
-def _deployed(target: AnyTarget, result: Json, detach: bool, way_out: str) -> None:
+def _deployed(target: AnyTarget, result: Json, detach: bool) -> None:
     row, url = result["service"], result.get("url", "")
     if result["failure"]:
-        hint = f"See `synod logs --service {row['service']}`; {way_out}."
-        raise CommandFailed(result["failure"], hint=hint)
+        if result.get("log") and not target.as_json:
+            warn("\n  | ".join(["the last lines of a task that failed:", *map(printable, result["log"])]))
+        raise CommandFailed(result["failure"], hint=result.get("hint", ""))
     line = f"service {row['service']}: {row['running']} of {row['desired']} tasks run {row['definition']}"
     if detach:
         line = f"service {row['service']}: deploying {row['definition']}"
@@ -180,7 +184,7 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
 @option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
 @wait_option
 def rm(target: AnyTarget, names: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
-    """Delete services.
+    """Delete services, and the routes that were exposed for them.
 
     Exit code 2 if a desired count is not 0.
     """

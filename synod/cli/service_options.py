@@ -5,14 +5,16 @@ Where ``docker service`` has another name for an option, that works too.
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from typing import Any
 
 import click
 
+from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
-from synod.cli.options import PORT, option, options, pairs_option, team_option
+from synod.cli.options import PORT, option, options, pairs_option, parse_size, team_option
 
 Json = dict[str, Any]
 
@@ -55,20 +57,18 @@ def seconds(text: str) -> int:
     return int(found[1] or 0) * 60 + int(found[2] or 0)
 
 
-def mebibytes(text: str) -> int:
-    """Return the MiB of ``512``, ``512M`` or ``1.5G``."""
-    found = re.fullmatch(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(?:([mg])i?b?)?", text.lower())
-    amount = round(float(found[1]) * (1024 if found[2] == "g" else 1)) if found else 0
-    if not amount:
-        raise click.BadParameter(f"expected MiB, or a size such as 512M or 2G, got {text!r}")
-    return amount
-
-
 def words(text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError as error:
         raise click.BadParameter(f"{text!r}: {error}") from None
+
+
+def mount(text: str) -> str:
+    """Return a mount with its source made absolute, if that is a relative path such as ``./html``."""
+    source, colon, rest = text.partition(":")
+    is_relative = source.partition("/")[0] in (".", "..")
+    return f"{os.path.abspath(source)}{colon}{rest}" if is_relative else text  # noqa: PTH100 - it drops ".."
 
 
 def port_pair(text: str) -> tuple[int, int]:
@@ -84,7 +84,7 @@ def _time(*names: str, help: str) -> Any:
 
 common = options(
     option("--count", "--replicas", type=click.IntRange(0), help="Number of tasks; a new service has 1."),
-    pairs_option("--env", "-e", "--env-add", "environment", help="Environment variable"),
+    environment_options("--env-add"),
     pairs_option(
         "--secret", "--secret-add", "secrets", metavar="NAME=SECRET", help="Variable with a secret's value"
     ),
@@ -92,15 +92,16 @@ common = options(
         "--volume",
         "-v",
         "volumes",
+        type=mount,
         multiple=True,
         metavar="SOURCE:PATH[:ro]",
-        help="Mount a named volume, which is pinned to one machine, or a /path of the machine; repeatable.",
+        help="Mount a named volume, which is pinned to one machine, or a path of the machine; repeatable.",
     ),
     option("--cpu", type=click.IntRange(1), help="CPU units to reserve per task; 1024 is one core."),
     option(
         "--memory",
         "--limit-memory",
-        type=mebibytes,
+        type=parse_size,
         metavar="SIZE",
         help="Memory to reserve per task, and its limit: MiB, or 2G. A new service has no limit.",
     ),
@@ -151,6 +152,13 @@ creating = options(
     team_option,
 )
 updating = options(
+    option(
+        "--port",
+        "ports",
+        type=PORT,
+        multiple=True,
+        help="Replace the container's ports; repeatable. Routes follow a single port to the new one.",
+    ),
     option("--args", type=words, metavar="COMMAND", help="COMMAND as one string; '' for the image's own."),
     option("--env-rm", multiple=True, metavar="NAME", help="Remove a variable; repeatable."),
     option("--secret-rm", multiple=True, metavar="NAME", help="Remove a secret's variable; repeatable."),
@@ -187,7 +195,7 @@ def to_update(given: Json) -> Json:
     if given["command"] and given["args"] is not None:
         raise misuse("give COMMAND or --args, not both")
     params = _of_service(given)
-    params["edits"] |= _given({"command": given["command"] or given["args"]})
+    params["edits"] |= _given({"command": given["command"] or given["args"], "ports": given["ports"]})
     changes = _given({**params, "force": given["force"]})
     return changes and changes | _given({"container": given["container"]})
 

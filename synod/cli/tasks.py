@@ -15,8 +15,18 @@ from click.core import ParameterSource
 from synod.cli import completing
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
+from synod.cli.environment import environment_options
 from synod.cli.failures import DONE, FAILED, REJECTED, UNAVAILABLE, misuse
-from synod.cli.options import PORT, amounts_option, examples, option, options, pairs_option, team_option
+from synod.cli.options import (
+    PORT,
+    amounts_option,
+    examples,
+    option,
+    options,
+    pairs_option,
+    parse_size,
+    team_option,
+)
 from synod.cli.output import Listing, clock, emit_json, table, warn
 
 SHOWN_TASK = 12
@@ -26,8 +36,8 @@ NUMBERS = ("cpu", "memory", "exit")
 
 command_options = options(
     option("--cpu", type=click.IntRange(1), default=128, help="CPU units per task; 1024 is one core."),
-    option("--memory", type=click.IntRange(1), default=64, help="Memory per task, in MiB."),
-    pairs_option("--env", "-e", "environment", help="Environment variable"),
+    option("--memory", type=parse_size, default=64, metavar="SIZE", help="Memory per task: MiB, or 2G."),
+    environment_options(),
 )
 placement_options = options(
     option("--count", type=click.IntRange(1, 10_000), default=1, help="Number of tasks."),
@@ -163,6 +173,8 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         emit_json(run | {"tasks": [*map(_plain, rows)]} if "tasks" in run else run)
     elif rows:
         table(COLUMNS, map(_cells, rows), right=NUMBERS)
+    if run["placed"] and not target.as_json and sys.stderr.isatty():
+        warn(_where_next(run["placed"][0]["task"], is_container="image" in params, has_ended=bool(rows)))
     if codes := {failure["code"] for failure in run["failures"]}:
         return UNAVAILABLE if codes & {"UNKNOWN", "UNAVAILABLE"} else REJECTED
     has_failed = any(row["exit_code"] != 0 or row.get("outcome", "SUCCEEDED") != "SUCCEEDED" for row in rows)
@@ -215,6 +227,13 @@ def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, clu
                 click.echo(f"{row['task'][:SHOWN_TASK]} will stop when its agent reconnects ({since})")
             else:
                 click.echo(f"{row['task'][:SHOWN_TASK]} is stopping")
+
+
+def _where_next(task: str, *, is_container: bool, has_ended: bool) -> str:
+    """For somebody who expects ``docker run``'s output."""
+    kind = "" if is_container else "without --image this is a plain process; "
+    state = "" if has_ended else ", and `synod ps -a` whether it runs"
+    return f"{kind}`synod logs {task[:SHOWN_TASK]}` shows its output{state}"
 
 
 def _show_run(part: Json) -> None:

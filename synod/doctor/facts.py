@@ -15,6 +15,8 @@ class Taken:
     holder: str = ""
     """Such as "nginx (pid 12)"; "" if this user cannot see it."""
     is_synod: bool = False
+    is_privileged: bool = False
+    """Nobody listens there, but this user may not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,8 @@ class Disk:
 class Facts:
     is_root: bool
     ports: tuple[int, ...]
+    asked: tuple[int, ...] = ()
+    """Of ``ports``, those of ``--port``: for the balancer, not for `synod up`."""
     taken: tuple[Taken, ...]
     has_cluster: bool
     """Whether ``ports`` are those of a local cluster. Then what it holds itself is not ``taken``."""

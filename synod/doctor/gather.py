@@ -9,7 +9,7 @@ import resource
 import shutil
 import tempfile
 import time
-from collections.abc import Collection
+from collections.abc import Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,24 +22,30 @@ from agent.net.network import links, run
 from balancer.haproxy import HaproxyError, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
 from synod.doctor.judge import TASK_BRIDGES
-from synod.local.finds import INSTALL_HAPROXY, find_engine
+from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
 from synod.local.state import port_is_free
 
 SYNCS, SYNCS_S_MAX, SYNC_BYTES = 50, 2.0, 4096
 TIMEX_BYTES, TIME_ERROR = 512, 5
 """More than ``struct timex`` takes; what ``adjtimex`` returns of a clock that nothing synchronizes."""
 DOCKER_BRIDGE = "docker0"
+PRIVILEGED_PORTS = 1024
 
 
-def gather(folder: Path, ports: Collection[int], own: Collection[int] | None, docker_socket: Path) -> Facts:
-    """``own``: of ``ports``, those of a local cluster's running processes; None without such a cluster."""
+def gather(
+    folder: Path, needed: Set[int], asked: Set[int], own: Set[int] | None, docker_socket: Path
+) -> Facts:
+    """``own``: of the ``needed`` ports, those of a local cluster's running processes; None without one."""
+    ports = needed | asked
+    holders = (_holder(it, folder) for it in sorted(ports - (own or set())) if not port_is_free(it))
     engine = find_engine(docker_socket)
     found = f"{engine.version} at {engine.socket}" if engine.version else ""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     return Facts(
         is_root=os.geteuid() == 0,
         ports=tuple(sorted(ports)),
-        taken=tuple(_holder(it) for it in sorted(ports) if it not in (own or ()) and not port_is_free(it)),
+        asked=tuple(sorted(asked - needed)),
+        taken=tuple(filter(None, holders)),
         has_cluster=own is not None,
         docker=Program(found, engine.problem, engine.fix),
         has_live_restore=engine.has_live_restore,
@@ -52,13 +58,18 @@ def gather(folder: Path, ports: Collection[int], own: Collection[int] | None, do
     )
 
 
-def _holder(port: int) -> Taken:
+def _holder(port: int, folder: Path) -> Taken | None:
+    """Return why a port cannot be bound; None if the balancer of the cluster in ``folder`` has it."""
     with suppress(psutil.Error):
-        for each in psutil.net_connections("tcp"):
-            if each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port and each.pid:
-                process = psutil.Process(each.pid)
-                is_synod = any(Path(word).name == "synod" for word in process.cmdline()[:4])
-                return Taken(port, f"{'synod' if is_synod else process.name()} (pid {each.pid})", is_synod)
+        listening = (it for it in psutil.net_connections("tcp") if it.status == psutil.CONN_LISTEN)
+        sockets = [it for it in listening if it.laddr and it.laddr.port == port]
+        for pid in (it.pid for it in sockets if it.pid):
+            process = psutil.Process(pid)
+            if process.name() == HAPROXY and Path(process.cwd()).is_relative_to(folder.resolve()):
+                return None
+            is_synod = any(Path(word).name == "synod" for word in process.cmdline()[:4])
+            return Taken(port, f"{'synod' if is_synod else process.name()} (pid {pid})", is_synod)
+        return Taken(port, is_privileged=not sockets and port < PRIVILEGED_PORTS and os.geteuid() != 0)
     return Taken(port)
 
 

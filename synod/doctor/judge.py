@@ -17,6 +17,7 @@ FREE_MIB_MIN = 512
 """These two are the limits of a node's alarms ``disk_slow`` and ``disk_nearly_full``."""
 OPEN_FILES_MIN = 8_192
 TASK_BRIDGES = "sytn*"
+OTHER_PORTS = "other ports: synod up --base-port PORT, in a new --dir"
 
 
 class Level(StrEnum):
@@ -55,9 +56,13 @@ def _ports(facts: Facts) -> Iterator[Finding]:
     # On a server there is no local cluster, and Synod's own processes have these ports by right.
     wrong = [each for each in facts.taken if facts.has_cluster or not each.is_synod]
     for each in wrong:
+        text = f"{each.holder or 'another program'} has port {each.port}"
         fix = "stop it" if each.holder else f"find it with `sudo ss -ltnp sport = :{each.port}`, and stop it"
-        fix += "; or use other ports: synod up --base-port PORT, in a new --dir"
-        yield Finding("ports", Level.PROBLEM, f"{each.holder or 'another program'} has port {each.port}", fix)
+        if each.is_privileged:
+            text = f"only root may listen at port {each.port}"
+            fix = f"sudo sysctl net.ipv4.ip_unprivileged_port_start={each.port}"
+        other = "another port" if each.port in facts.asked else OTHER_PORTS
+        yield Finding("ports", Level.PROBLEM, text, f"{fix}; or use {other}")
     if not wrong:
         how = "free, or Synod's" if facts.taken or facts.has_cluster else "free"
         yield Finding("ports", Level.OK, f"{len(facts.ports)} ports are {how}")

@@ -40,7 +40,11 @@ def docker_socket(given: Path | None) -> Path:
 def find_engine(socket: Path) -> Engine:
     """Ask the engine at a socket what it is."""
     start = "start it: sudo systemctl start docker"
-    if not os.path.exists(socket):  # noqa: PTH110 - it does not raise in a closed directory
+    try:
+        socket.stat()
+    except PermissionError:  # in a closed directory
+        pass
+    except OSError:
         if shutil.which("dockerd", path=f"{os.environ.get('PATH', '')}:/usr/sbin"):
             return Engine(socket, problem=f"not running at {socket}", fix=start)
         return Engine(socket, problem="not found", fix="install it: sudo apt-get install docker.io")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from collections.abc import Collection
 from typing import TYPE_CHECKING, NamedTuple
 
 from synod.local.api import health, trusted_by
@@ -26,6 +27,20 @@ class ProgramView(NamedTuple):
 
     def as_json(self) -> dict[str, object]:
         return {"program": self.name, "pid": self.pid, "http": self.http, "health": self.health}
+
+
+def wait_programs(cluster: LocalCluster, names: Collection[str], timeout_s: float) -> None:
+    """Give programs time to get ready. One that does not is no error: its view says why.
+
+    Raises ``NotReady`` if one has exited.
+    """
+    programs = cluster.programs()
+
+    def are_starting() -> bool:
+        said = (health(programs[name], 1.0, trusted_by(cluster)) for name in names if name in programs)
+        return any(it != "ok" and not it.startswith("degraded") for it in said)
+
+    cluster.wait_for(are_starting, timeout_s)
 
 
 def view_programs(cluster: LocalCluster, timeout_s: float = 2.0) -> list[ProgramView]:

@@ -10,7 +10,8 @@ import pytest
 
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.session import Misused
-from cluster.records import TaskDefinition
+from api.ecs.balancing import following
+from cluster.records import LoadBalancer, TaskDefinition
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.pins import pinned_volumes
 from cluster.runtimes import needs_container
@@ -66,6 +67,50 @@ def test_an_option_changes_only_its_own_fields(words, changed):
     assert after(WEB, *words) == {**WEB, "containerDefinitions": [container(WEB) | changed]}
 
 
+def test_a_relative_path_is_of_this_directory(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    assert after(WEB, "-v", "./html:/html")["volumes"][-1]["host"] == {"sourcePath": str(tmp_path / "html")}
+
+
+def test_ports_are_replaced_and_one_that_stays_keeps_its_settings():
+    stays, udp = {"containerPort": 81, "hostPort": 81}, {"containerPort": 53, "protocol": "udp"}
+    before = {
+        **WEB,
+        "containerDefinitions": [{"name": "web", "portMappings": [{"containerPort": 80}, stays, udp]}],
+    }
+    mappings = container(after(before, "--port", "81", "--port", "53"))["portMappings"]
+    assert mappings == [stays, udp, {"containerPort": 53}]
+
+
+@pytest.mark.parametrize(
+    ("routed", "ports", "expected"),
+    [([80, 80], [81], [81, 81]), ([80, 90], [80], [80, 90]), ([80], [81, 82], [80]), ([80], [], [80])],
+)
+def test_routes_follow_a_port_only_if_it_is_clear_to_which(routed, ports, expected):
+    definition = edited(empty_definition("web"), Edits(ports=tuple(ports)))
+    entries = [LoadBalancer(container_name="web", container_port=port) for port in routed]
+    moved = following(entries, TaskDefinition.from_map({**definition, "revision": 1}))
+    assert [entry.container_port for entry in moved] == expected
+
+
+@pytest.mark.parametrize(("encoding", "end"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+def test_variables_come_from_files_and_this_shell_as_in_docker(encoding, end, monkeypatch, tmp_path):
+    monkeypatch.setenv("PASSED", "on")
+    file = tmp_path / "env"
+    file.write_bytes(
+        end.join(["A=file", "# a comment", "", 'C="$x" #é', "PASSED", "NOT_SET_HERE"]).encode(encoding)
+    )
+
+    def variables(*words):
+        return {each["name"]: each["value"] for each in container(after(WEB, *words))["environment"]}
+
+    assert variables("-e", "A=2", "--env-file", str(file)) == {"A": "2", "C": '"$x" #é', "PASSED": "on"}
+    assert variables("-e", "PASSED") == {"A": "1", "PASSED": "on"}
+    file.write_bytes(f"A=1{end}two words=2".encode(encoding))
+    with pytest.raises(click.BadParameter, match="env:2: expected NAME=value"):
+        variables("--env-file", str(file))
+
+
 def test_a_size_holds_where_the_task_states_it_too():
     resized = after({**WEB, "cpu": "256", "memory": "128"}, "--memory", "1.5G", "--cpu", "512")
     assert (resized["cpu"], resized["memory"], container(resized)["memory"]) == ("512", "1536", 1536)
@@ -86,7 +131,8 @@ def test_a_volume_goes_with_its_last_mount_and_keeps_its_settings_until_then():
         (["--image", ""], "--image: expected"),
         (["--image", "nginx latest"], "--image: expected"),
         (["--image", "https://r.example/a"], "--image: expected"),
-        (["-v", "./here:/data"], "--volume: expected NAME:/PATH"),
+        (["-v", "here/there:/data"], "--volume: expected NAME:/PATH"),
+        (["-e", "NOT_SET_HERE"], "is not NAME=VALUE"),
         (["-v", "data"], "--volume: expected"),
         (["--volume-rm", "/dta"], "did you mean /data?"),
         (["--env-rm", "B"], "no such variable B"),

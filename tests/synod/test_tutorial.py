@@ -36,6 +36,7 @@ def test_from_an_image_to_a_url(docker, tmp_path):
         for command, shown in steps:
             done = run(command)
             assert done.returncode == 0, done
+            assert "not listening" not in done.stdout, done
             assert not shown or done.stdout == shown, done
     finally:
         run("synod down")

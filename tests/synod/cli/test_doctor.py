@@ -49,6 +49,12 @@ def test_a_sound_machine_has_nothing_to_fix(facts: Facts) -> None:
     ("changes", "check", "level", "fix"),
     [
         ({"taken": (Taken(7401),)}, "ports", "problem", "ss -ltnp sport = :7401"),
+        (
+            {"taken": (Taken(80, is_privileged=True),), "asked": (80,)},
+            "ports",
+            "problem",
+            "=80; or use another port",
+        ),
         ({"taken": OURS, "has_cluster": True}, "ports", "problem", "--base-port"),
         (
             {"docker": Program("", "not found", "get it"), "has_live_restore": False},
@@ -92,6 +98,19 @@ def test_it_passes_a_running_cluster_and_names_who_has_a_port(
         port = server.getsockname()[1]
         code, found = findings("--port", str(port))
     assert code == 1 and found["ports"]["text"].endswith(f"(pid {os.getpid()}) has port {port}")
+
+
+def test_what_a_user_may_not_use_is_not_called_taken_or_stopped(tmp_path: Path) -> None:
+    tmp_path.chmod(0o700)
+    script = (
+        "import os, sys, synod.cli.cluster, synod.cli.doctor, synod.doctor.gather;"
+        "from synod.cli.app import run; os.setuid(65534); run(sys.argv[1:])"
+    )
+    words = ["doctor", "--port", "80", "--dir", "/tmp/none", "--docker-socket", str(tmp_path / "docker.sock")]
+    done = subprocess.run(
+        ["unshare", "--net", sys.executable, "-c", script, *words], capture_output=True, text=True
+    )
+    assert "only root may listen at port 80" in done.stdout and "no permission for" in done.stdout, done
 
 
 def test_a_directory_that_cannot_be_written_is_a_problem(synod: Synod, tmp_path: Path) -> None:

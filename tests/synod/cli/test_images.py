@@ -17,6 +17,8 @@ from pathlib import Path
 import boto3
 import pytest
 
+from api.commands import waiting
+from synod.cli import client
 from synod.cli.app import run
 from synod.local.state import free_ports
 from tests.dockerd import IMAGE
@@ -73,8 +75,8 @@ def tenant(site, synod, monkeypatch, tmp_path) -> Synod:
 
 @pytest.fixture
 def ecs(site):
-    with closing(boto3.Session(profile_name="ada").client("ecs")) as client:
-        yield client
+    with closing(boto3.Session(profile_name="ada").client("ecs")) as api:
+        yield api
 
 
 def get(url: str) -> str:
@@ -108,12 +110,58 @@ def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tena
 
     done = tenant("service", "update", "data-web", "--image", MISSING)
     assert done.code == 1 and "CannotPullContainerError" in done.err and "service rollback" in done.err
+    assert done.err.count("CannotPull") == 1 and "synod logs" not in done.err
     assert get(url) == "two"
     assert tenant("service", "rm", "data-web", "--force", "--wait").err.endswith("data-web: deleted\n")
+    assert not [route for route in tenant("lb", "list", "--json").json["routes"] if route["port"] == port]
+
+
+def test_routes_follow_a_changed_port_and_its_rollback_and_go_with_their_service(operator):
+    port, other = map(str, free_ports(2))
+
+    def routes():
+        rows = operator("lb", "list", "--json").json["routes"]
+        return [(row["requests"], row["to"][:13]) for row in rows if str(row["port"]) in (port, other)]
+
+    def moving(number):
+        return "--port", number, "-e", f"WORD={number}", *SERVER[:-1], SERVER[-1].replace("80", number)
+
+    assert operator("service", "create", "moves", "--image", IMAGE, "--expose", port, *moving("80")).code == 0
+    assert operator("service", "update", "moves", *moving("81")).code == 0
+    assert get(f"http://127.0.0.1:{port}") == "81"
+    for again in (port, other):
+        assert operator("expose", "moves", "--port", again).code == 0
+    assert operator("service", "rollback", "moves", "--wait").code == 0
+    assert get(f"http://127.0.0.1:{other}") == "80"
+    assert operator("doctor", "--port", port, "--json").json["findings"][0]["level"] == "ok"
+
+    stays = f"stays --image {IMAGE} --count 0 --port 80 --expose {port} --host a.example"
+    assert operator("service", "create", *stays.split()).code == 0
+    assert operator("service", "rm", "moves", "--force").code == 0
+    assert routes() == [("a.example", "default-stays"), ("*", "404")]
+    assert operator("service", "rm", "stays").code == 0
+    assert not routes()
+
+
+def test_a_wait_that_stalls_says_what_it_waits_for(operator, monkeypatch):
+    class Said(Exception):
+        pass
+
+    def on_part(part):
+        if "waiting for" in part.get("progress", ""):
+            raise Said(part["progress"])
+
+    monkeypatch.setattr(waiting, "STALL_S", 0.0)
+    monkeypatch.setattr(client, "show_progress", lambda part, quiet: on_part(part))
+    options = f"--image {IMAGE} --port 8000 --expose {free_ports(1)[0]}"
+    with pytest.raises(Said, match="deaf: waiting for the container to answer GET / at port 8000"):
+        operator("service", "create", "deaf", *options.split(), *SERVER)
+    assert operator("service", "rm", "deaf", "--force").code == 0
 
 
 def test_a_crash_loop_ends_the_wait_with_the_exit_code(operator):
-    done = operator("service", "create", "crash", "--image", IMAGE, "--", "sh", "-c", "exit 7")
+    done = operator("service", "create", "crash", "--image", IMAGE, "--", "sh", "-c", "echo no db; exit 7")
+    assert "\n  | no db\n" in done.err and "rollback" not in done.err, done
     assert done.code == 1 and "3 tasks of crash:1 failed" in done.err and "exit code 7" in done.err, done
     done = operator(
         "service", "update", "crash", "--healthy-after", "0", "--stop-timeout", "1", "sleep", "600"
@@ -128,6 +176,8 @@ def test_added_tasks_are_waited_for_until_their_checks_pass(operator):
     done = operator("service", "update", "checked", "--count", "1")
     assert done.err.endswith("checked: 1 starting of 1\nsynod: checked: 1 healthy of 1\n"), done
     assert "kept" in operator("volume", "list").out
+    assert "share the volume kept" in operator("service", "update", "checked", "--count", "2", "-d").err
+    assert "Use --service checked" in operator("logs", "checked").err
     assert operator("service", "rm", "checked", "--force", "--wait").code == 0
 
 
@@ -188,8 +238,20 @@ def test_a_port_that_another_program_has_leaves_no_service_and_no_route(operator
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         done = operator("service", "create", "late", "--image", IMAGE, "-p", f"{port}:80")
-    assert done.code == 1 and f"port {port}" in done.err, done
+    assert done.code == 1 and f"synod doctor --port {port}" in done.err, done
     assert stored(operator)[:2] == before
+
+
+def test_a_user_is_shown_and_started_only_what_its_policy_allows(operator, tmp_path):
+    denied = {"Effect": "Deny", "Action": ["logs:GetLogEvents", "ecs:StopTask"], "Resource": "*"}
+    statements = [{"Effect": "Allow", "Action": "*", "Resource": "*"}, denied]
+    (tmp_path / "policy").write_text(json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    assert operator("user", "create", "bob", "--policy", str(tmp_path / "policy")).code == 0
+    done = operator("run", "--profile", "bob", "-i", "--image", IMAGE, "true")
+    assert done.code == 1 and "ecs:StopTask" in done.err and "stopping task" not in done.err, done
+    done = operator("service", "create", "shy", "--profile", "bob", "--image", IMAGE, "echo", "hidden")
+    assert "must keep running" in done.err and "hidden" not in done.err, done
+    assert operator("service", "rm", "shy", "--force").code == 0
 
 
 def test_run_takes_an_image(tenant):
@@ -243,7 +305,8 @@ def ad_hoc(operator) -> list:
 def test_a_container_gets_pipes_from_its_first_byte(environment, operator):
     script = "echo first; wc -c; echo oops >&2; exit 3"
     done = piped(environment, "--image", IMAGE, "--", "sh", "-c", script, text="hello")
-    assert (done.returncode, done.stdout, done.stderr) == (3, "first\n5\n", "synod: 1 pulling\noops\n")
+    errors = [line for line in done.stderr.splitlines() if not line.startswith("synod: waiting")]
+    assert (done.returncode, done.stdout, errors) == (3, "first\n5\n", ["oops"])
     assert not ad_hoc(operator)
 
 

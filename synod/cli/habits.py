@@ -1,0 +1,56 @@
+"""What somebody who knows Docker types, and what that is here."""
+
+from __future__ import annotations
+
+import click
+
+_SYNONYMS = {"ls": "list", "inspect": "show", "remove": "rm"}
+_SERVICE = "A service has ports and volumes: see `synod help service create`."
+_CREATE = "Write: synod service create NAME --image IMAGE"
+_CPU = "--cpu counts in 1024ths of a core: 512 is half a core."
+_EXPOSE = "Routes are added and removed with `synod expose`; --port changes the container's port."
+_HINTS = {
+    "service": {
+        "ps": "Use `synod service show NAME`, or `synod ps`.",
+        "logs": "Use `synod logs --service NAME`.",
+    },
+    "service create": {"--name": _CREATE, "--image": _CREATE, "--mount": "Use -v SOURCE:PATH."},
+    "service update": {
+        **dict.fromkeys(("-p", "--publish", "--publish-add", "--publish-rm", "--expose"), _EXPOSE),
+        "--rollback": "Use `synod service rollback NAME`.",
+    },
+    "service scale": {"count": "Write: synod service scale NAME COUNT"},
+    "run": {
+        "--rm": "Leave it out: containers are removed after they have stopped.",
+        **dict.fromkeys(("-d", "--detach"), "Leave it out: without -i or --wait, it returns at once."),
+        **dict.fromkeys(("-p", "--publish", "-v", "--volume", "--name"), _SERVICE),
+        **dict.fromkeys(("-w", "--workdir"), "Use --cwd."),
+    },
+}
+"""By command, for an unknown option or subcommand, or a missing parameter."""
+
+
+class Synonyms(click.Group):
+    """A group whose subcommands have Docker's names too."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, _SYNONYMS.get(cmd_name, cmd_name))
+
+
+def hint_for(error: click.UsageError) -> str:
+    """Return what the user probably meant; empty if that is not known."""
+    if error.ctx is None:
+        return ""
+    hints = _HINTS.get(error.ctx.command_path.partition(" ")[2], {})
+    names = {each.name for each in error.ctx.command.params}
+    match error:
+        case click.NoSuchOption(option_name="--cpus" | "--limit-cpu" | "--reserve-cpu") if "cpu" in names:
+            return _CPU
+        case click.NoSuchOption():
+            own = "If it is an option of COMMAND, put -- before COMMAND." if "command" in names else ""
+            return hints.get(error.option_name, own)
+        case click.MissingParameter(param=click.Parameter(opts=[name, *_])):
+            return hints.get(name, "")
+        case click.BadParameter(param=click.Parameter(name="cpu")):
+            return _CPU
+    return next((hint for name, hint in hints.items() if f"No such command {name!r}" in error.message), "")
