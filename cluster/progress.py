@@ -96,8 +96,8 @@ def awaited_check(state: ClusterState, view: ServiceView) -> str:
 
 def balancer_checks(state: ClusterState, view: ServiceView) -> str:
     """Return what the balancers expect of a service's container, such as ``answer GET / at port 80``."""
-    checks = []
-    for entry in view.service.load_balancers:
+    checks, primary = [], view.service.primary
+    for entry in (primary and primary.load_balancers) or view.service.load_balancers:
         at = state.target_groups.get(group_of_arn(entry.target_group_arn))
         is_http = at is not None and at.record.health_check_protocol != "TCP"
         what = f"answer GET {at.record.health_check_path}" if at and is_http else "accept connections"
@@ -139,6 +139,6 @@ def keeps_failing(state: ClusterState, view: ServiceView, crashes_max: int) -> s
     if failed < crashes_max and cause in (Cause.START, Cause.EXIT):
         return ""
     why = why_ended(last) if last else "its command ended, and a service's must keep running"
-    if cause is Cause.BALANCER_CHECK and view.service.load_balancers:
-        why = f"it did not {balancer_checks(state, view)} as the load balancer's health check requires"
+    if cause is Cause.BALANCER_CHECK and (checks := balancer_checks(state, view)):
+        why = f"it did not {checks}, as the load balancer's health check requires"
     return f"{failed} task{'s' if failed > 1 else ''} of {view.service.task_definition} failed: {why}"

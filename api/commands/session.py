@@ -7,11 +7,13 @@ import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import MISSING, make_dataclass
 from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, get_type_hints
+
+import trio
 
 from api.auth.policy.charging import Payer, denied, on_new_family, on_own_work, on_work, payer_of
 from api.auth.policy.needs import Need
@@ -23,6 +25,7 @@ from cluster.codec import Record, on_wire
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.ops import ClusterError, find_cluster, near
 from journal.client import Journal
+from journal.errors import JournalError
 
 if TYPE_CHECKING:
     from agent.client.logs import LogReader
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
     from cluster.feed import Feed
     from cluster.state import ClusterState
     from journal.security.access import Access
+    from journal.status import NodeStatus
 
 Json = dict[str, Any]
 
@@ -183,10 +187,18 @@ class Session(ABC):
     async def no_scheduler(self, *, for_jobs: bool = False) -> str:
         """Return that warning; empty if a scheduler is running."""
         from cluster.processes import NO_JOB_SCHEDULER, lacks_job_scheduler, warnings
-        from journal.status import NodeStatus
 
-        replies = (await self.journal.statuses(timeout_s=STATUS_TIMEOUT_S)).values()
-        statuses = [each for each in replies if isinstance(each, NodeStatus)]
+        statuses: list[NodeStatus] = []
+
+        async def ask(endpoint: str) -> None:
+            with suppress(JournalError):
+                statuses.append(status := await self.journal.status(endpoint, timeout_s=STATUS_TIMEOUT_S))
+                if any(each.program == "scheduler" for each in status.processes):
+                    nursery.cancel_scope.cancel()  # so a dead node costs no time
+
+        async with trio.open_nursery() as nursery:
+            for endpoint in self.journal.endpoints:
+                nursery.start_soon(ask, endpoint)
         if alarm := next((it for it in warnings(statuses, self.wall()) if it.name == "no_scheduler"), None):
             return alarm.text
         return NO_JOB_SCHEDULER if for_jobs and lacks_job_scheduler(statuses) else ""
