@@ -13,10 +13,9 @@ import itertools
 import re
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Annotated
 
-from api.aws.errors import DENIED, ApiError, invalid
+from api.aws.errors import invalid
 from api.commands.routes import list_routes
 from api.commands.services import permitted_service, progress_lines
 from api.commands.session import Failed, Json, Misused, Session
@@ -172,48 +171,7 @@ def _group_for(state: ClusterState, view: ServiceView, container: str, port: int
     return name(port)
 
 
-async def close_routes(session: Session, view: ServiceView) -> None:
-    """Remove the routes and groups that ``synod expose`` made for a service alone. Others' stay."""
-    if not view.service.load_balancers:
-        return
-    await session.feed()
-    call = await session.context()
-    served = balanced_services(call.state)
-    for group in _exposed_groups(call.state, view):
-        if any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
-            continue
-        try:
-            await session.permissions.require(f"{SERVICE}:DeleteRule", _resource(call, group))
-            await change(call, partial(_without_routes, call, group))
-            await delete_unused(session, call, group)
-        except ApiError as error:
-            if error.code != DENIED:
-                raise
-            session.note(f"synod: target group {group} of service {view.name} stays: {error.message}")
-
-
-def _exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
-    """Return a service's groups that have the name that ``synod expose`` gives, and no other targets."""
-    kinds = (Exposure(0), Exposure(0, tcp=True), Exposure(0, grpc=True))
-    whose = view.cluster, view.name, view.service.team
-    return [
-        group
-        for entry in view.service.load_balancers
-        if (at := state.target_groups.get(group := group_of_arn(entry.target_group_arn)))
-        and group in (group_name(*whose, entry.container_name or "", at.record.port, it) for it in kinds)
-        and not state.registered_targets(group)
-    ]
-
-
-def _without_routes(call: Call, group: str) -> tuple[list[Mutation], None]:
-    return [
-        _without(listener, rules)
-        for listener in (at.record for at in call.state.listeners.values() if at.record.balancer in SHARED)
-        if (rules := [it for it in (*listener.rules, default_rule(listener)) if _groups(it) == [group]])
-    ], None
-
-
-def _without(listener: Listener, rules: Iterable[Rule]) -> Mutation:
+def without_rules(listener: Listener, rules: Iterable[Rule]) -> Mutation:
     """A listener without routes is deleted, which frees its port."""
     for rule in rules:
         if rule.conditions:
@@ -268,10 +226,10 @@ async def remove_route(session: Session, call: Call, wish: Exposure, service: st
     def decide() -> tuple[list[Mutation], str]:
         listener = _listener(call, wish.port)
         rule = _rule(listener, wish) if listener else None
-        groups = _groups(rule) if rule else []
+        groups = groups_of(rule) if rule else []
         if listener is None or rule is None or len(groups) != 1 or groups[0] not in own:
             raise invalid(f"service {service} is not exposed at port {wish.port} with that host and path")
-        return [_without(listener, [rule])], groups[0]
+        return [without_rules(listener, [rule])], groups[0]
 
     await _require(session, call, wish, "DeleteRule", decide()[1])
     return await change(call, decide)
@@ -284,12 +242,12 @@ async def delete_unused(session: Session, call: Call, group: str) -> None:
 
 async def _require(session: Session, call: Call, wish: Exposure, action: str, group: str) -> None:
     """Require an action on a target group, and on the port's listener unless that is shared."""
-    await session.permissions.require(f"{SERVICE}:{action}", _resource(call, group))
+    await session.permissions.require(f"{SERVICE}:{action}", group_resource(call, group))
     if (listener := _listener(call, wish.port)) and listener.balancer not in SHARED:
         await session.permissions.require(f"{SERVICE}:{action}", _resource_of(call, listener))
 
 
-def _resource(call: Call, group: str) -> str:
+def group_resource(call: Call, group: str) -> str:
     at = call.state.target_groups.get(group)
     return f"targetgroup/{group}/{at.record.id if at else '*'}"
 
@@ -298,7 +256,7 @@ def _resource_of(call: Call, listener: Listener) -> str:
     return arn_of(call, listener).split(":", 5)[-1]
 
 
-def _groups(rule: Rule) -> list[str]:
+def groups_of(rule: Rule) -> list[str]:
     return [to.group for action in rule.actions for to in action.forward]
 
 
@@ -397,7 +355,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
     rule = _rule(listener, wish)
     if rule is not None and rule.actions != forward:
         if not _is_abandoned(call, rule):
-            taken = ", ".join(_groups(rule)) or "another action"
+            taken = ", ".join(groups_of(rule)) or "another action"
             raise invalid(
                 f"these requests to port {wish.port} go to {taken}: use another port, a --host or a --path"
             )
@@ -405,7 +363,7 @@ def _routed(session: Session, call: Call, wish: Exposure, group: str) -> Listene
     if rule is None and wish.conditions:
         owner, rules = call.api.teams.owner, listener.rules
         if why := share_refusal(
-            owner(group), (owner("".join(_groups(it)[:1])) for it in rules), RULES_MAX, "rules"
+            owner(group), (owner("".join(groups_of(it)[:1])) for it in rules), RULES_MAX, "rules"
         ):
             raise invalid(why)
         # The more specific comes first: an exact host, then a pattern, then none; and the longer path.
@@ -453,8 +411,8 @@ def _require_own(session: Session, call: Call, listener: Listener, rules: Iterab
     if session.permissions.may(action, _resource_of(call, listener)):
         return
     for rule in rules:
-        groups = _groups(rule)
-        if not (groups and all(session.permissions.may(action, _resource(call, it)) for it in groups)):
+        groups = groups_of(rule)
+        if not (groups and all(session.permissions.may(action, group_resource(call, it)) for it in groups)):
             other = ", ".join(groups) or "another rule"
             why = f"this route would take requests from {other}, which is not yours"
             raise Failed(why, "Use a --host of your own, without wildcards, or another --port.")
@@ -496,7 +454,7 @@ def _may_both_match(one: str, other: str) -> bool:
 
 def _is_abandoned(call: Call, rule: Rule) -> bool:
     """Say whether a rule forwards only to groups without targets, as when their service was removed."""
-    groups, served = _groups(rule), balanced_services(call.state)
+    groups, served = groups_of(rule), balanced_services(call.state)
     return bool(groups) and not any(name in served or call.state.registered_targets(name) for name in groups)
 
 

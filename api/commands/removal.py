@@ -2,11 +2,29 @@
 
 from __future__ import annotations
 
-from api.commands.expose import close_routes
+import itertools
+import shlex
+from collections.abc import Iterator
+from functools import partial
+
+from api.aws.errors import DENIED, ApiError
+from api.commands.expose import (
+    SHARED,
+    Exposure,
+    delete_unused,
+    group_name,
+    group_resource,
+    groups_of,
+    without_rules,
+)
 from api.commands.services import is_inactive, listed, permitted_service, progress_lines
 from api.commands.session import Json, Rejected, Session
 from api.commands.waiting import wait_showing
+from api.elbv2.lookup import SERVICE, Call, change, default_rule
+from cluster.records import Listener, Rule
 from cluster.state import ClusterState, ServiceView
+from cluster.targets import balanced_services, group_of_arn
+from journal.offers import Mutation
 
 
 async def delete_services(
@@ -34,3 +52,59 @@ async def delete_services(
         lambda state: progress_lines(state, cluster, names),
     )
     return listed(state, cluster, remaining(state))
+
+
+async def close_routes(session: Session, view: ServiceView) -> None:
+    """Remove the routes and groups that ``synod expose`` made for a service alone.
+
+    Routes for a host stay: they are the claim that keeps other teams from a name that may still point here.
+    """
+    if not view.service.load_balancers:
+        return
+    await session.feed()
+    call = await session.context()
+    served = balanced_services(call.state)
+    for group in _exposed_groups(call.state, view):
+        if any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
+            continue
+        try:
+            await session.permissions.require(f"{SERVICE}:DeleteRule", group_resource(call, group))
+            await change(call, partial(_without_routes, call, group))
+            await delete_unused(session, call, group)
+            for listener, rule in _routes_to(call.state, group):
+                given = (
+                    f"--{it.field.partition('-')[0]} {shlex.quote(it.values[0])}" for it in rule.conditions
+                )
+                command = f"synod expose {view.name} --port {listener.port} {' '.join(given)} --remove"
+                session.note(f"synod: a route keeps its host reserved; to give that up: {command}")
+        except ApiError as error:
+            if error.code != DENIED:
+                raise
+            session.note(f"synod: target group {group} of service {view.name} stays: {error.message}")
+
+
+def _exposed_groups(state: ClusterState, view: ServiceView) -> list[str]:
+    """Return a service's groups that have the name that ``synod expose`` gives, and no other targets."""
+    kinds = (Exposure(0), Exposure(0, tcp=True), Exposure(0, grpc=True))
+    whose = view.cluster, view.name, view.service.team
+    return [
+        group
+        for entry in view.service.load_balancers
+        if (at := state.target_groups.get(group := group_of_arn(entry.target_group_arn)))
+        and group in (group_name(*whose, entry.container_name or "", at.record.port, it) for it in kinds)
+        and not state.registered_targets(group)
+    ]
+
+
+def _routes_to(state: ClusterState, group: str) -> Iterator[tuple[Listener, Rule]]:
+    for listener in (at.record for at in state.listeners.values() if at.record.balancer in SHARED):
+        yield from (
+            (listener, it) for it in (*listener.rules, default_rule(listener)) if groups_of(it) == [group]
+        )
+
+
+def _without_routes(call: Call, group: str) -> tuple[list[Mutation], None]:
+    routes = _routes_to(call.state, group)
+    for_any_host = (it for it in routes if all(each.field != "host-header" for each in it[1].conditions))
+    by_listener = itertools.groupby(for_any_host, key=lambda route: route[0])
+    return [without_rules(listener, [rule for _, rule in same]) for listener, same in by_listener], None

@@ -16,8 +16,11 @@ async def test_a_stall_is_explained_once_and_again_when_there_is_more_to_say(aut
     async def send(part):
         sent.append((part["progress"], trio.current_time() // STALL_S))
 
+    async def never(_is_done):
+        await trio.sleep_forever()
+
     async def feed():
-        return SimpleNamespace(state=None, until=lambda _is_done: trio.sleep_forever())
+        return SimpleNamespace(state=None, until=never)
 
     async def explain(_state):
         return next(reasons)
@@ -34,5 +37,7 @@ async def test_a_silent_node_is_not_waited_for_once_another_knows_a_scheduler(au
         return SimpleNamespace(processes=[SimpleNamespace(program="scheduler")])
 
     monkeypatch.setattr("cluster.processes.warnings", lambda _statuses, _now: ())
-    session = SimpleNamespace(journal=SimpleNamespace(endpoints=("silent", "well"), status=status))
+    session = SimpleNamespace(
+        journal=SimpleNamespace(endpoints=("silent", "well"), status=status), wall=float
+    )
     assert (await Session.no_scheduler(session), trio.current_time()) == ("", 0)

@@ -16,7 +16,7 @@ def test_a_task_pulls_only_where_its_definition_does_not_run_yet(monkeypatch):
     running = state.service_tasks(CLUSTER, "web")[0]
     pending = replace(running, observed=None)
     assert list(task_steps(state, [pending])) == ["pulling"]
-    assert list(task_steps(state, [pending, running]))[0] == "starting"
+    assert next(task_steps(state, [pending, running])) == "starting"
 
 
 def test_a_failed_check_of_the_balancer_names_the_port_and_no_arn():

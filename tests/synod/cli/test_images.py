@@ -139,7 +139,8 @@ def test_routes_follow_a_changed_port_and_its_rollback_and_go_with_their_service
     assert operator("service", "create", *stays.split()).code == 0
     assert operator("service", "rm", "moves", "--force").code == 0
     assert routes() == [("a.example", "default-stays"), ("*", "404")]
-    assert operator("service", "rm", "stays").code == 0
+    giving_up = operator("service", "rm", "stays").err.partition("give that up: synod ")[2]
+    assert len(routes()) == 2 and operator(*giving_up.split()).code == 0
     assert not routes()
 
 
