@@ -28,6 +28,7 @@ from api.elbv2.listeners import LISTENERS_MAX, RULES_MAX, SSL_POLICY, check_cert
 from api.elbv2.lookup import SERVICE, Call, arn_of, change, default_rule, new_id, put, with_rule
 from api.elbv2.targets import health_in
 from cluster import keys
+from cluster.ops import ServiceNotFound
 from cluster.records import (
     Action,
     Balancer,
@@ -118,7 +119,12 @@ async def expose_service(
     """Route requests to a service, or ``remove`` that route. Returns the port's routes."""
     wish = Exposure(port, host, path, container_port, tcp, grpc, certificate, health_path, drain_s, sticky)
     await session.permissions.require_all(BALANCERS)
-    view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
+    try:
+        view, call = await permitted_service(session, cluster, name, "UpdateService"), await session.context()
+    except ServiceNotFound:
+        if not (remove and await _remove_abandoned(session, await session.context(), wish, name)):
+            raise
+        return await list_routes(session, port=port)
     group = await (_withdraw if remove else _expose)(session, call, view, wish)
     if group and not call.state.balancer_processes:
         session.note(NO_BALANCER)
@@ -218,6 +224,16 @@ async def _withdraw(session: Session, call: Call, view: ServiceView, wish: Expos
         entries = [it for it in view.service.load_balancers if group_of_arn(it.target_group_arn) != name]
         await _set_entries(session, view, entries)
     await delete_unused(session, call, name)
+
+
+async def _remove_abandoned(session: Session, call: Call, wish: Exposure, service: str) -> bool:
+    """Remove a route that has outlived its service's record; say whether there was one."""
+    listener = _listener(call, wish.port)
+    rule = _rule(listener, wish) if listener else None
+    if rule is None or not _is_abandoned(call, rule):
+        return False
+    await delete_unused(session, call, await remove_route(session, call, wish, service, {*groups_of(rule)}))
+    return True
 
 
 async def remove_route(session: Session, call: Call, wish: Exposure, service: str, own: Set[str]) -> str:
