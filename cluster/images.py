@@ -22,7 +22,7 @@ KEEPS_IMAGES = "synod.built-images"
 COPIES = 3
 """How many machines get an image when it is built."""
 
-_NAME = re.compile(rf"{re.escape(BUILT)}[a-z0-9]+(?:-[a-z0-9]+)*:[0-9a-f]{{64}}")
+_NAME = re.compile(rf"{re.escape(BUILT)}[a-z0-9]+(?:[-.][a-z0-9]+)*:[0-9a-f]{{64}}")
 _NAME_CHARACTERS_MAX = 100
 HOW_IT_RUNS = (
     *("Cmd", "Entrypoint", "Env", "ExposedPorts", "Healthcheck", "Labels"),
@@ -49,12 +49,19 @@ def how_it_runs(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def built_name(project: str, service: str, digest: str) -> str:
-    return f"{repository_of(f'{project}-{service}')}:{digest}"
+    family = f"{project}-{service}".replace(".", "-")
+    return f"{repository_of(family)}:{digest}"
 
 
 def repository_of(family: str) -> str:
-    """Return the name of a service's built images, without the digest."""
-    return BUILT + "-".join(re.findall("[a-z0-9]+", family.lower()[:_NAME_CHARACTERS_MAX]))
+    """Return the name of a service's built images, without the digest.
+
+    No two families have the same: whoever may deploy the one could push out the builds of the other.
+    """
+    words = "-".join(re.findall("[a-z0-9]+", family.lower()[:_NAME_CHARACTERS_MAX]))
+    if words != family:
+        words = f"{words}.{hashlib.sha256(family.encode()).hexdigest()[:32]}".lstrip(".")
+    return BUILT + words
 
 
 def keepers(image: str, instances: Iterable[tuple[str, ContainerInstance]]) -> list[tuple[str, str]]:

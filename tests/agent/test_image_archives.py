@@ -20,7 +20,7 @@ from agent.sessions.frames import FROM_AGENT, TO_AGENT, Frame, Kind
 from agent.volumes.channel import Channel
 from api.console.images import read_up_to
 from cluster.demands import BUILT_IMAGES, demands_of
-from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, keepers
+from cluster.images import KEEPS_IMAGES, built_name, content_digest, is_built, keepers, repository_of
 from cluster.records import ContainerDefinition, ContainerInstance, InstanceStatus, TaskDefinition, attributes
 from journal.security.identity import Role
 
@@ -148,6 +148,13 @@ def test_a_name_ignores_what_engines_write_differently():
     assert content_digest("p", [], verbose) == content_digest("p", [], terse)
     assert is_built(built_name("a__b", "-My.Web_" + "x" * 200, "0" * 64))
     assert not any(map(is_built, ("postgres:17", IMAGE + "0", IMAGE.replace("shop", "../shop"))))
+
+
+def test_no_family_has_the_names_of_another_whose_builds_it_could_push_out():
+    families = ["shop-web", "Shop-web", "shop_web", "-shop--web", "x" * 120, "x" * 121, "_", "-"]
+    names = {repository_of(each) for each in families}
+    assert len(names) == len(families) and all(is_built(f"{each}:{'0' * 64}") for each in names)
+    assert built_name("shop", "my.web", "0") == f"{repository_of('shop-my-web')}:0"
 
 
 def test_only_operators_and_the_api_add_images_and_agents_read_them():
