@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from cluster.confinement import owner_of
 from cluster.records import Service, TaskDefinition
-from cluster.records.pins import anonymous_name, project_prefix, with_image_volumes
+from cluster.records.pins import anonymous_name, own_family, path_name, project_prefix, with_image_volumes
 from cluster.runtimes import needs_container
 from cluster.state import ClusterState
 
@@ -33,19 +33,23 @@ def keeping_project(state: ClusterState, cluster: str, service: Service, definit
 def with_kept_volumes(
     state: ClusterState, cluster: str, project: str, definition: TaskDefinition
 ) -> TaskDefinition:
-    """Return a definition with the volumes that its family is known to have in a project, if one is given."""
-    if not project:
-        return definition
-    family = definition.family
-    homes = (at.record for at in state.volumes(cluster))
-    # One with a predecessor has that task's family, which may have been another service's.
-    names = {home.name for home in homes if home.family == family and not home.has_predecessor}
-    for at in state.inventories(cluster).values():
-        names.update(name for name in at.record.of_images.get(family, ()) if name in at.record.volumes)
-    if not names:
-        return definition
-    names -= {volume.name for volume in definition.volumes}
-    for container in definition.container_definitions:
-        names -= {anonymous_name(project, container.name, path) for path in container.mounted_paths()}
-    own = (name for name in names if name.startswith(project_prefix(project)))
-    return with_image_volumes(definition, project, sorted(own))
+    """Return a definition with the volumes that its containers are known to have in a project, if given."""
+    for container in definition.container_definitions if project else ():
+        if names := _kept(state, cluster, project, definition.family, container.name):
+            names -= {volume.name for volume in definition.volumes}
+            names -= {anonymous_name(project, container.name, path) for path in container.mounted_paths()}
+            definition = with_image_volumes(definition, project, container.name, sorted(names))
+    return definition
+
+
+def _kept(state: ClusterState, cluster: str, project: str, family: str, container: str) -> set[str]:
+    """Return a container's volumes. With ``network_mode: service:`` it can join or leave another's task."""
+    own, names = own_family(project, container), set()
+    for owner in {own, family}:
+        for name in state.volumes_of_family(cluster, owner):
+            home = state.volume(cluster, name)
+            # One that a file listed has the family of the whole task, and replaces CONTAINER--PATH.
+            listed = home.record.replaces if home else ""
+            if listed.startswith(f"{path_name(container)}--") if listed else owner == own:
+                names.add(name)
+    return {name for name in names if name.startswith(project_prefix(project))}

@@ -136,7 +136,7 @@ def image_mounts(local: LocalTask, container: ContainerDefinition, paths: Iterab
 
 def with_image_mounts(local: LocalTask, container: str, mounts: Mapping[str, str]) -> LocalTask:
     """Return a task with one container that also has these ``image_mounts``."""
-    definition = with_image_volumes(local.definition, local.task.image_volumes_of, mounts)
+    definition = with_image_volumes(local.definition, local.task.image_volumes_of, container, mounts)
     points = tuple(MountPoint(source_volume=name, container_path=path) for name, path in mounts.items())
     containers = tuple(
         replace(each, mount_points=(*each.mount_points, *points)) if each.name == container else each

@@ -26,7 +26,7 @@ from cluster.records.definitions import (
 REPLACES = "io.synod.replaces"
 """Names the task-scoped volume, of earlier revisions of the family, whose data a pinned one starts with."""
 IMAGE_VOLUME_OF = "io.synod.image-volume-of"
-"""Names the family for whose image's ``VOLUME`` an agent has created a pinned volume."""
+"""Has the ``own_family`` of the container for whose image's ``VOLUME`` an agent has created a volume."""
 COMPOSE_PROJECT, COMPOSE_VOLUME = "com.docker.compose.project", "com.docker.compose.volume"
 COMPOSE_MEMORY_MIB = 256
 """What ``synod apply`` reserved, before there was the label, for a Compose service that names no memory."""
@@ -71,9 +71,11 @@ def pinned_volumes(definition: TaskDefinition, *, daemon: bool = False) -> tuple
         is_local = docker.driver in ("", "local") and not docker.driver_opts
         mode = docker.labels.get(PINNED, YES if is_unlabelled_compose and is_local else NO)
         if mode != NO and VOLUME_NAME.fullmatch(volume.name):
+            # A volume gets the data of ``family``, so no label may choose that for one that replaces another.
+            owner = "" if REPLACES in docker.labels else docker.labels.get(IMAGE_VOLUME_OF, "")
             pinned = Pinned(
                 name=volume.name,
-                family=definition.family,
+                family=owner or definition.family,
                 writes=volume.name in written or IMAGE_VOLUME_OF in docker.labels,
                 exclusive=mode == EXCLUSIVE,
                 autoprovision=bool(docker.autoprovision),
@@ -127,12 +129,19 @@ def with_replaced_volumes(definition: TaskDefinition, names: Mapping[str, str]) 
     return replace(definition, volumes=volumes, container_definitions=containers)
 
 
-def with_image_volumes(definition: TaskDefinition, project: str, names: Iterable[str]) -> TaskDefinition:
-    """Return a definition that also has these volumes, for the ``VOLUME`` of its images."""
-    labels = {PINNED: EXCLUSIVE, IMAGE_VOLUME_OF: definition.family, COMPOSE_PROJECT: project}
+def with_image_volumes(
+    definition: TaskDefinition, project: str, container: str, names: Iterable[str]
+) -> TaskDefinition:
+    """Return a definition that also has these volumes, for the ``VOLUME`` of a container's image."""
+    labels = {PINNED: EXCLUSIVE, IMAGE_VOLUME_OF: own_family(project, container), COMPOSE_PROJECT: project}
     configuration = DockerVolume(scope="shared", autoprovision=True, labels=labels)
     added = tuple(Volume(name=name, docker_volume_configuration=configuration) for name in names)
     return replace(definition, volumes=(*definition.volumes, *added)) if added else definition
+
+
+def own_family(project: str, container: str) -> str:
+    """Return the family of a project's container when it has a task to itself."""
+    return f"{project}-{container}"
 
 
 def anonymous_name(project: str, container: str, path: str) -> str:

@@ -548,6 +548,10 @@ class ClusterState:
         """Return the records of all pinned volumes, in the order of names."""
         return sorted(self.records(Kind.VOLUME, cluster).values(), key=lambda at: at.record.name)
 
+    def volumes_of_family(self, cluster: str, family: str) -> set[str]:
+        """Return the names of a family's anonymous volumes and of those that are kept for its image."""
+        return {name for name, _ in self._but_tasks(cluster).volume_index.members((family,))}
+
     def inventories(self, cluster: str) -> Mapping[str, At[VolumeInventory]]:
         """Return which volumes each agent reported, by instance. It goes with the state."""
         return self.records(Kind.INVENTORY, cluster)

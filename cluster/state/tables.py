@@ -25,6 +25,8 @@ from cluster.records import (
     Task,
     TaskDefinition,
     Token,
+    VolumeHome,
+    VolumeInventory,
 )
 from cluster.records.shares import Charge, Hold, charge_of
 from cluster.records.tasks import TAKEN_IN
@@ -89,6 +91,8 @@ class ClusterTables:
     """The resource offers among them, by framework and (instance, name)."""
     of_framework: dict[str, dict[tuple[str, str], TaskView]] = field(default_factory=dict)
     """By framework and (task, instance), those that have not stopped and were not abandoned."""
+    volume_index: Index[tuple[str, str]] = field(default_factory=Index)
+    """By family: (volume, the instance whose inventory says so, or "" for the volume's record)."""
     unindexed: int = 0
     """How many of its records are in ``Tables.unindexed``."""
 
@@ -164,6 +168,14 @@ class ClusterTables:
         for at, value in ((old, None), (record, record)):
             if at and (framework := at.record.offered_to):
                 put_within(self.offered, framework, (parsed.instance, parsed.name), value)
+
+    def put_volumes(self, instance: str, old: At[Any] | None, new: At[Any] | None) -> None:
+        """Index a volume's record, or an instance's inventory."""
+        before, after = _of_families(old), _of_families(new)
+        for family, name in before - after:
+            self.volume_index.change((name, instance), [(family,)], [])
+        for family, name in after - before:
+            self.volume_index.change((name, instance), [], [(family,)])
 
     def put_seen(self, parsed: Parsed, record: At[Any] | None) -> None:
         put_within(self.seen, parsed.task, parsed.name, record)
@@ -300,8 +312,7 @@ class Tables:
 
     def _put_unindexed(self, parsed: Parsed, record: At[Any] | None) -> int:
         """Return by how much the number of records has changed."""
-        *outer, name = (getattr(parsed, each) for each in keys.FIELDS[parsed.kind])
-        scope = (parsed.kind, *outer)
+        scope, name = _unindexed_at(parsed)
         existed = name in self.unindexed.get(scope, ())
         put_within(self.unindexed, scope, name, record, SortedDict)
         return (record is not None) - existed
@@ -332,6 +343,10 @@ class Tables:
             case Kind.SEEN_TARGETS:
                 put_within(self.holds, parsed.name, key, record)
                 cluster.put_seen(parsed, record)
+            case Kind.VOLUME | Kind.INVENTORY:
+                scope, name = _unindexed_at(parsed)
+                cluster.put_volumes(parsed.instance, self.unindexed.get(scope, {}).get(name), record)
+                cluster.unindexed += self._put_unindexed(parsed, record)
             case _:
                 cluster.unindexed += self._put_unindexed(parsed, record)
         if record is None and cluster.record is None and cluster.is_empty:
@@ -351,6 +366,23 @@ class Tables:
         put_in(revisions, parsed.revision, record)
         if not revisions:
             del self.families[parsed.family]
+
+
+def _unindexed_at(parsed: Parsed) -> tuple[tuple[str, ...], str]:
+    *outer, name = (getattr(parsed, each) for each in keys.FIELDS[parsed.kind])
+    return (parsed.kind, *outer), name
+
+
+def _of_families(at: At[VolumeHome] | At[VolumeInventory] | None) -> set[tuple[str, str]]:
+    """Return (family, volume) for the volumes that a record says are a family's."""
+    if at is None:
+        return set()
+    if isinstance(record := at.record, VolumeHome):
+        # One with a predecessor has that task's family, which may have been another service's.
+        return {(record.family, record.name)} if record.family and not record.has_predecessor else set()
+    return {
+        (family, it) for family, names in record.of_images.items() for it in names if it in record.volumes
+    }
 
 
 def _check_name(key: bytes, name: str, record: Record) -> None:

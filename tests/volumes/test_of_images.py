@@ -7,11 +7,20 @@ from dataclasses import replace
 import pytest
 
 from cluster import offers
-from cluster.image_volumes import keeping_project
-from cluster.records import ContainerDefinition, MountPoint, TaskDefinition, VolumeCopy, VolumeInventory
-from cluster.records.pins import anonymous_name
+from cluster.image_volumes import keeping_project, with_kept_volumes
+from cluster.records import (
+    ContainerDefinition,
+    DockerVolume,
+    MountPoint,
+    TaskDefinition,
+    Volume,
+    VolumeCopy,
+    VolumeInventory,
+)
+from cluster.records.definitions import PINNED, YES
+from cluster.records.pins import IMAGE_VOLUME_OF, REPLACES, anonymous_name, pinned_volumes
 from cluster.runtimes import as_containers
-from cluster.volumes import volumes_of_service
+from cluster.volumes import home_of, volumes_of_service
 from tests.schedulers.service_world import CLUSTER
 from tests.support.volumes import DATA, definition
 from tests.volumes.test_placement import World
@@ -95,3 +104,42 @@ def test_a_tenant_gets_no_name_that_could_be_another_teams(
     monkeypatch.setattr(type(world.truth), "shares", lambda *_: {"shop": None, other: None})
     service = replace(view.service, team="shop", confined=True)
     assert keeping_project(world.truth, CLUSTER, service, PLAIN) == expected
+
+
+VPN = ContainerDefinition(name="vpn", image="vpn", memory=100)
+
+
+def volumes_in(world: World, *containers: ContainerDefinition) -> dict[str, str]:
+    """Return the kept volumes of a service with these containers, and the family that their records get."""
+    defined = TaskDefinition(
+        family=f"shop-{containers[0].name}", revision=1, container_definitions=containers
+    )
+    volumes = pinned_volumes(with_kept_volumes(world.truth, CLUSTER, "shop", defined))
+    return {each.name: home_of(each, "a").family for each in volumes}
+
+
+def test_the_data_follows_a_container_into_another_services_task() -> None:
+    world, _ = with_data()
+    assert volumes_in(world, VPN, DB) == {NAME: "shop-db"} and not volumes_in(world, VPN)
+
+
+def test_a_service_lets_go_of_the_anonymous_volume_of_a_container_that_has_left_its_task() -> None:
+    world = World()
+    world.pin("a", NAME, family="shop-vpn", replaces="db--data")
+    assert NAME in volumes_in(world, VPN, DB) and not volumes_in(world, VPN)
+
+
+def test_they_are_found_without_a_look_at_all_volumes_and_instances(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, home = with_data()
+    with monkeypatch.context() as patch:
+        for listing in ("volumes", "inventories"):
+            patch.delattr(type(world.truth), listing)
+        assert NAME in volumes_in(world, DB)
+    world.has(home)
+    assert not volumes_in(world, DB)
+
+
+def test_a_label_gives_no_volume_the_data_of_another_family() -> None:
+    labels = {PINNED: YES, REPLACES: "own", IMAGE_VOLUME_OF: "bank-db"}
+    volume = Volume(name="v", docker_volume_configuration=DockerVolume(scope="shared", labels=labels))
+    assert [each.family for each in pinned_volumes(replace(PLAIN, volumes=(volume,)))] == ["shop-db"]
