@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from cluster import keys, offers
 from cluster.networks import REACH
 from cluster.offers.shares import exclusively
-from cluster.records import DesiredStatus, InstanceStatus, ServiceStatus
-from cluster.state import ClusterState, InstanceView, ServiceView
+from cluster.records import InstanceStatus
+from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.volumes import SHOWN, locate, volumes_of_service
 from journal.offers import Offer
 
@@ -92,22 +92,20 @@ class Reach:
 
     def _find(self, networks: frozenset[str], lost: frozenset[str]) -> Iterator[Anchor]:
         state, cluster = self._state, self._cluster
-        networks, services = _linked(state, cluster, networks)
-        known: dict[str, bool] = {}
-        for instance in self._reaches:
-            host = state.instance(cluster, instance)
-            is_left = instance in lost or (host is not None and host.status is InstanceStatus.DRAINING)
-            for view in state.live_tasks(cluster, instance):
-                task, name = view.task, view.task.task_definition
-                if task.desired_status is DesiredStatus.STOPPED or (is_left and task.service):
-                    continue  # it is on its way out
-                if name not in known:
-                    known[name] = not networks.isdisjoint(_networks(state, name))
-                if known[name]:
-                    where = cluster, instance, view.id
-                    reads = keys.task(*where), keys.status(*where), keys.instance(cluster, instance)
-                    yield Anchor(f"task {view.id[:SHOWN]}", instance, reads)
-                    break
+        definitions, services = _linked(state, cluster, networks)
+        members = (view for name in definitions for view in state.desired_tasks_of(cluster, name))
+        first: dict[str, TaskView] = {}
+        for view in sorted(members, key=lambda view: (view.instance, view.id)):
+            reach, host = self._reaches.get(view.instance), state.instance(cluster, view.instance)
+            if reach is None or host is None or view.stopped:
+                continue
+            is_left = host.id in lost or host.status is InstanceStatus.DRAINING
+            if not (is_left and view.task.service):  # else it is on its way out
+                first.setdefault(reach, view)
+        for view in first.values():
+            where = cluster, view.instance, view.id
+            reads = keys.task(*where), keys.status(*where), keys.instance(cluster, view.instance)
+            yield Anchor(f"task {view.id[:SHOWN]}", view.instance, reads)
         for service in services:
             for volume in volumes_of_service(state, service) if service.service.is_replica else ():
                 if (home := locate(state, cluster, volume).instance) in self._reaches:
@@ -116,18 +114,22 @@ class Reach:
 
 def _linked(
     state: ClusterState, cluster: str, networks: frozenset[str]
-) -> tuple[frozenset[str], list[ServiceView]]:
-    """Return the networks with all that services join them to, and these services."""
-    active = (view for view in state.services(cluster) if view.service.status is ServiceStatus.ACTIVE)
-    left = [(view, own) for view in active if (own := _networks(state, view.service.task_definition))]
-    linked: list[ServiceView] = []
-    while joined := [(view, own) for view, own in left if own & networks]:
-        left = [(view, own) for view, own in left if not own & networks]
-        linked += [view for view, _ in joined]
-        networks = networks.union(*(own for _, own in joined))
-    return networks, linked
+) -> tuple[set[str], list[ServiceView]]:
+    """Return the definitions in the networks and in all that services join them to, and these services.
 
-
-def _networks(state: ClusterState, definition: str) -> frozenset[str]:
-    at = state.definition(definition)
-    return at.record.networks if at else frozenset()
+    The work depends on these networks alone, not on what else the cluster runs.
+    """
+    seen, due = set(networks), list(networks)
+    definitions: set[str] = set()
+    services: list[ServiceView] = []
+    while due:
+        for definition in state.definitions_in(due.pop()):
+            if (name := definition.name) in definitions:
+                continue
+            definitions.add(name)
+            users = state.services_of_definition(cluster, name)
+            if current := [view for view in users if view.service.task_definition == name]:
+                services += current
+                due += definition.networks - seen
+                seen.update(due)
+    return definitions, sorted(services, key=lambda view: view.name)

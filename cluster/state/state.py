@@ -431,6 +431,16 @@ class ClusterState:
         clusters = self._decoded(OF_TASKS).clusters.values()
         return any(of.task_index.count(("definition", definition)) for of in clusters)
 
+    def definitions_in(self, network: str) -> list[TaskDefinition]:
+        """Return the revisions that have a container in a network (``cluster.networks``), in order."""
+        members = self._tables.definition_index.members(("network", network))
+        return [self._tables.families[family][number].record for family, number in members]
+
+    def desired_tasks_of(self, cluster: str, definition: str) -> list[TaskView]:
+        """Return the tasks of ``family:revision`` that nobody has asked to stop, in the order of ids."""
+        of, labels = self._of(cluster), _given(definition=definition, desired=DesiredStatus.RUNNING)
+        return [of.tasks[member] for member in of.task_index.walk(labels)]
+
     def family_names(self) -> list[str]:
         """Return all families, in order."""
         return sorted(self._tables.families)

@@ -464,7 +464,8 @@ def _definition_labels(member: tuple[str, int], at: At[TaskDefinition] | None) -
     if at.record.is_erased:
         return [ERASED]
     status = at.record.status
-    return [ALL, ("status", status), ("family", member[0]), ("family", member[0], status)]
+    networks = (("network", each) for each in at.record.networks)
+    return [ALL, ("status", status), ("family", member[0]), ("family", member[0], status), *networks]
 
 
 def _family_labels(definitions: Index[tuple[str, int]], family: str) -> list[Label]:

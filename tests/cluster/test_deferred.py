@@ -30,6 +30,7 @@ ARGUMENTS = {
     "name": "web",
     "attribute": "zone",
     "value": "a",
+    "network": "n",
     "group": "service:web",
     "family": "web",
     "definition": "web:1",
