@@ -132,12 +132,23 @@ async def _processes(
 
 
 async def _bridges(
-    options: AgentOptions, instance: str, network: TaskNetwork | None, api: DockerApi, info: Mapping[str, Any]
+    options: AgentOptions,
+    folder: AgentFolder,
+    network: TaskNetwork | None,
+    api: DockerApi,
+    info: Mapping[str, Any],
 ) -> Bridges:
     """Return what provides containers' networks: across machines, if this one has all that it takes."""
+    instance = folder.identity.instance
     address = await trio.to_thread.run_sync(own_address, options.endpoints) if network else ""
     if network is None or not (has_room(network.subnet) and options.dns != OFF and address):
-        return Bridges(api, options.cluster, engine_id(info))
+        return Bridges(
+            api,
+            options.cluster,
+            instance,
+            engine_id(info),
+            lambda: folder.identity.history or folder.identity.journal,
+        )
     try:
         await network.open_blocks()
     except OSError as error:
@@ -180,7 +191,7 @@ async def _docker(
         credentials=Credentials(log),
         file_systems=options.task_file_systems,
         network=network,
-        bridges=await _bridges(options, instance, network, api, info),
+        bridges=await _bridges(options, folder, network, api, info),
         gpus_total=options.resources.get(GPU, 0),
         is_confined=options.confine,
         logs=LogDefaults(

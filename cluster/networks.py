@@ -9,6 +9,8 @@ from cluster.dns_names import name_problem
 
 NETWORKS_LABEL = "io.synod.networks"
 """A container's Docker label: its networks, each with its names there: ``shop_default=web,www;back=web``."""
+INTERNAL_LABEL = NETWORKS_LABEL + ".internal"
+"""Another one: those of its networks that do not lead outside, separated by commas."""
 REACH = "synod.networks"
 """The attribute of an instance that provides networks. Where it is equal, their members reach each other."""
 ROUTED = "routed"
@@ -46,3 +48,13 @@ def names_in(labels: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
             raise ValueError(f"network {network}: {problem}")
         found[network] = tuple(dict.fromkeys(names))
     return dict(sorted(found.items()))
+
+
+def internal_in(labels: Mapping[str, str]) -> frozenset[str]:
+    """Return which of a container's networks are internal, from its Docker labels."""
+    return frozenset(filter(None, map(str.strip, labels.get(INTERNAL_LABEL, "").split(","))))
+
+
+def is_cut_off(labels: Mapping[str, str]) -> bool:
+    """Say whether a container has only internal networks: it then reaches nothing but their members."""
+    return bool(internal := internal_in(labels)) and internal >= names_in(labels).keys()

@@ -26,6 +26,8 @@ class Block:
     networks: frozenset[str]
     has_resolvers: bool = False
     """Its containers name ``dnsServers``, which answer for all other names."""
+    is_cut_off: bool = False
+    """All of its networks are internal."""
 
 
 def has_room(subnet: str) -> bool:
@@ -33,10 +35,20 @@ def has_room(subnet: str) -> bool:
     return bool(subnet) and IPv4Network(subnet).prefixlen < BITS
 
 
-def free_block(subnet: IPv4Network, used: Collection[IPv4Address]) -> IPv4Network | None:
-    """Return the last block without any of these addresses; None if there is none."""
+def free_blocks(subnet: IPv4Network, used: Collection[IPv4Address]) -> list[IPv4Network]:
+    """Return the blocks without any of these addresses, the last one first."""
     taken = {_block_of(each) for each in (subnet[1], *used)}
-    return next((it for it in reversed(list(subnet.subnets(new_prefix=BITS))) if it not in taken), None)
+    return [it for it in reversed(list(subnet.subnets(new_prefix=BITS))) if it not in taken]
+
+
+def share_refusal(team: str, held: int, free: int) -> str | None:
+    """Return why a tenant gets no more of a machine's address blocks; None if it does. "": the operator.
+
+    It never holds more than it leaves, so one takes half at most, and the next one half of the rest.
+    """
+    if not team or held < free:
+        return None
+    return f"team {team} has its share of this machine's address blocks: it holds {held}, and {free} are free"
 
 
 def admitted(own: Iterable[Block], names: NameTable, cluster: str) -> frozenset[Pair]:

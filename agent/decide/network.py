@@ -15,24 +15,32 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 
-from agent.decide.blocks import Pair
+from agent.decide.blocks import BITS, Pair
 from cluster.records import NetworkMode, TaskDefinition
 
 PREFIX = "sytn"
 INSIDE = PREFIX + "0"
 """The name that a task's link has in its own namespace."""
+OF_ENGINE = "br-sy"
+"""How the bridges of an engine's networks begin (``agent.docker.bridges``), whichever agent made them."""
 PROTOCOL = 83
 """Of our routes, as the kernel keeps it of each: who made it."""
 CHAINS = (("nat", "POSTROUTING", ""), ("filter", "FORWARD", ""), ("filter", "INPUT", "-in"))
 """An agent's chains: the table, the chain from which packets come, and what follows the agent's name."""
 BLOCK_CHAINS = (
     ("mangle", "FORWARD", "-net"),
+    ("mangle", "FORWARD", "-out"),
     ("filter", "FORWARD", "-net"),
     ("filter", "DOCKER-USER", "-net"),
 )
 """For blocks (``agent.decide.blocks``). Docker puts its rules in front of others, but for DOCKER-USER. What
 is dropped, is dropped in mangle: before any rule can accept it."""
-TABLES = ("nat", "filter")
+SOURCE_CHAIN = ("raw", "PREROUTING", "-from")
+"""Drops packets with a false source, before they count as part of any connection."""
+ALL_CHAINS = (*CHAINS, *BLOCK_CHAINS, SOURCE_CHAIN)
+TABLES, RARE_TABLES = ("nat", "filter"), ("mangle", "raw")
+"""Every agent needs the first; a kernel may lack the others."""
+NOT_NEW = "RELATED,ESTABLISHED"
 
 Command = tuple[str, ...]
 
@@ -54,6 +62,13 @@ class Network:
     """Addresses of this machine that exist for tasks alone: its DNS server's, and Service Connect's."""
     admitted: frozenset[Pair] | None = None
     """Who may connect to its blocks; None: it has none."""
+    checks_sources: bool = False
+    """A packet from any task subnet must arrive on the link that leads there."""
+
+    @property
+    def tables(self) -> tuple[str, ...]:
+        """Those that it has rules in."""
+        return TABLES + ("mangle",) * (self.admitted is not None) + ("raw",) * self.checks_sources
 
     @property
     def gateway(self) -> IPv4Interface:
@@ -99,13 +114,16 @@ def link_of(name: str, number: int) -> str:
     return f"{name}-{number}"
 
 
-def bridge_of(name: str, block: IPv4Network) -> str:
+def bridge_of(name: str, block: IPv4Network, *, is_cut_off: bool = False) -> str:
     """Return the name of a block's bridge."""
-    return f"{name}b{int(block.network_address) >> 6 & 0xFFFFF:x}"
+    number = int(block.network_address) >> 6
+    return f"{name}bi{number & 0xFFFF:x}" if is_cut_off else f"{name}b{number & 0xFFFFF:x}"
 
 
-def blocks_in(name: str, found: Found) -> list[IPv4Network]:
-    bridges = (link for each, link in found.links.items() if each.startswith(f"{name}b"))
+def blocks_in(name: str, found: Found, *, is_cut_off: bool = False) -> list[IPv4Network]:
+    """Return an agent's blocks: all, or those that are cut off."""
+    prefix = f"{name}bi" if is_cut_off else f"{name}b"
+    bridges = (link for each, link in found.links.items() if each.startswith(prefix))
     return sorted(address.network for link in bridges for address in link.addresses)
 
 
@@ -134,8 +152,11 @@ def mending(network: Network, found: Found) -> Iterator[Command]:
     if not bridge.is_up:
         yield ("ip", "link", "set", name, "up")
     rules = _rules(network)
+    if network.checks_sources:
+        yield from _mending_sources(network, found)
     if network.admitted is not None:
         yield from _mending_blocks(name, network.admitted, found)
+        yield from _mending_cut_off(name, network.admitted, found)
         rules["INPUT"] += [f"-A {name}-in -d {each} -i {name}b+ -j ACCEPT" for each in network.services]
         # A task on the bridge takes the whole subnet for its neighbours, and would not answer a block.
         rules["POSTROUTING"][:0] = [
@@ -150,7 +171,7 @@ def _mending_blocks(name: str, admitted: frozenset[Pair], found: Found) -> Itera
     """Published ports (DNAT) stay the business of Docker's rules and the operator's."""
     chain, to_blocks = f"{name}-net", f"-o {name}b+"
     guards = [
-        f"-A {chain} {to_blocks} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j RETURN",
+        f"-A {chain} {to_blocks} -m conntrack --ctstate {NOT_NEW},DNAT -j RETURN",
         *(f"-A {chain} -s {source} -d {block} -j RETURN" for source, block in sorted(admitted)),
         f"-A {chain} {to_blocks} -j DROP",
     ]
@@ -163,10 +184,42 @@ def _mending_blocks(name: str, admitted: frozenset[Pair], found: Found) -> Itera
     yield from _mending_rules("filter", hook, chain, [accepts], present)
 
 
+def _mending_cut_off(name: str, admitted: frozenset[Pair], found: Found) -> Iterator[Command]:
+    """A block that is cut off connects to those that may connect to it, and to nothing else.
+
+    Its bridge's name says so, and the last rule is there before the bridge is.
+    """
+    chain, blocks = f"{name}-out", set(blocks_in(name, found, is_cut_off=True))
+    rules = [
+        f"-A {chain} -m conntrack --ctstate {NOT_NEW} -j RETURN",
+        *(
+            f"-A {chain} -s {block} -d {peer} -j RETURN"
+            for peer, block in sorted(admitted)
+            if block in blocks
+        ),
+        f"-A {chain} -i {name}bi+ -j DROP",
+    ]
+    yield from _mending_rules("mangle", "FORWARD", chain, rules, found.rules.get("mangle", ()))
+
+
+def _mending_sources(network: Network, found: Found) -> Iterator[Command]:
+    """Containers may send from any address (NET_RAW), and blocks admit by address.
+
+    Each machine checks for all of its containers, whoever started them: the receiver can no longer tell.
+    """
+    table, hook, suffix = SOURCE_CHAIN
+    chain = network.name + suffix
+    rules = [
+        f"-A {chain} -m rpfilter -j RETURN",
+        *(f"-A {chain} -s {subnet} -j DROP" for subnet in sorted({network.subnet, *network.others})),
+    ]
+    yield from _mending_rules(table, hook, chain, rules, found.rules.get(table, ()))
+
+
 def _rules(network: Network) -> dict[str, list[str]]:
     """Return the rules of an agent's chains by their hooks, as ``iptables -S`` writes them."""
     name, subnet = network.name, network.subnet
-    to_tasks = f"-o {name}" if network.is_open else f"-o {name} -m conntrack --ctstate RELATED,ESTABLISHED"
+    to_tasks = f"-o {name}" if network.is_open else f"-o {name} -m conntrack --ctstate {NOT_NEW}"
     inward = [f"-d {addresses} -i {name}" for addresses in network.services]
     if network.metadata_port:
         inward.append(f"-d {network.gateway.ip}/32 -i {name} -p tcp -m tcp --dport {network.metadata_port}")
@@ -176,7 +229,12 @@ def _rules(network: Network) -> dict[str, list[str]]:
             *(f"-A {name} -d {other} -j RETURN" for other in sorted(network.others)),
             f"-A {name} -s {subnet} ! -o {name} -j MASQUERADE",
         ],
-        "FORWARD": [f"-A {name} -i {name} -j ACCEPT", f"-A {name} {to_tasks} -j ACCEPT"],
+        "FORWARD": [
+            # The engine keeps only its own bridges away from each other.
+            f"-A {name} ! -i {OF_ENGINE}+ -o {OF_ENGINE}+ -m conntrack ! --ctstate {NOT_NEW},DNAT -j DROP",
+            f"-A {name} -i {name} -j ACCEPT",
+            f"-A {name} {to_tasks} -j ACCEPT",
+        ],
         # The machine's other ports stay as its firewall has them.
         "INPUT": [f"-A {name}-in {match} -j ACCEPT" for match in inward],
     }
@@ -224,12 +282,10 @@ def clearing(name: str, found: Found) -> Iterator[Command]:
     mark = ("proto", str(PROTOCOL), "metric", str(metric_of(name)))
     for subnet in sorted(found.routes):
         yield ("ip", "route", "del", str(subnet), *mark)
-    for table, hook, suffix in (*CHAINS, *BLOCK_CHAINS):
+    for table, hook, suffix in ALL_CHAINS:
         if f"-A {hook} -j {name}{suffix}" in found.rules.get(table, ()):
             yield ("iptables", "-w", "-t", table, "-D", hook, "-j", name + suffix)
-    for table, chain in dict.fromkeys(
-        (table, name + suffix) for table, _, suffix in (*CHAINS, *BLOCK_CHAINS)
-    ):
+    for table, chain in dict.fromkeys((table, name + suffix) for table, _, suffix in ALL_CHAINS):
         change = ("iptables", "-w", "-t", table)
         if f"-N {chain}" in found.rules.get(table, ()):
             yield (*change, "-F", chain)
@@ -260,18 +316,26 @@ def pick(
 
     ``known``: the one that it had (0: none). Else it is the next after the ``last`` that was given: one that
     was in use a moment ago may still be known to somebody. ``reserved``: addresses that a balancer holds.
+    Where there are blocks, tasks stay close together: each would otherwise keep a whole block from use.
     """
     if known and found.links.get(link_of(network.name, known), Link(owner=task)).owner == task:
         return known
     count = network.subnet.num_addresses - 3  # without that of the network, the gateway, all
     blocks = blocks_in(network.name, found)
+    begun = {int(it) >> 32 - BITS for it in (network.gateway.ip, *used_addresses(network, found))}
+    first = None
     for step in range(count):
         number = 2 + (last - 1 + step) % count
         address = network.subnet[number]
+        is_close = network.admitted is None or int(address) >> 32 - BITS in begun
+        if first is not None and not is_close:
+            continue
         is_taken = link_of(network.name, number) in found.links or str(address) in reserved
         if not is_taken and not any(address in block for block in blocks):
-            return number
-    return None
+            if is_close:
+                return number
+            first = number
+    return first
 
 
 def used_addresses(network: Network, found: Found) -> list[IPv4Address]:

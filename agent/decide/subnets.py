@@ -7,7 +7,7 @@ deregistered: tasks outlive their agent.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -59,10 +59,15 @@ def untold_subnet(instance: str, taken: Iterable[IPv4Network]) -> IPv4Network | 
 
 def free_subnet(pool: Pool, owner: str, taken: Iterable[IPv4Network]) -> IPv4Network | None:
     """Return a subnet that is clear of those ``taken``, or None. Owners who look at once seldom collide."""
+    return next(free_subnets(pool, owner, taken), None)
+
+
+def free_subnets(pool: Pool, owner: str, taken: Iterable[IPv4Network]) -> Iterator[IPv4Network]:
+    """Yield all of them, in the owner's order."""
     taken, all_of_them = list(taken), list(pool.within.subnets(new_prefix=pool.bits))
     first = int(hashlib.sha256(owner.encode()).hexdigest(), 16) % len(all_of_them)
     in_turn = all_of_them[first:] + all_of_them[:first]
-    return next((each for each in in_turn if not any(each.overlaps(other) for other in taken)), None)
+    return (each for each in in_turn if not any(each.overlaps(other) for other in taken))
 
 
 def instances_of(records: Iterable[tuple[bytes, Record]]) -> dict[str, ContainerInstance]:

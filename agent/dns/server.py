@@ -115,7 +115,8 @@ class DnsServer:
                 if not (members and may_wait):
                     break
                 await trio.sleep(LOOK_AGAIN_S)
-        return Answer(Code.REFUSED) if block.has_resolvers else None  # then the engine asks the next
+        # After a refusal the engine asks the next resolver. A query that is passed on would be a way outside.
+        return Answer(Code.REFUSED) if block.has_resolvers or block.is_cut_off else None
 
     async def reply(self, data: bytes, client: str, *, by_tcp: bool) -> bytes | None:
         """Return the reply to any message from the address ``client``; None where it gets none."""

@@ -1,17 +1,21 @@
 """The engine's networks for containers with the label ``io.synod.networks``.
 
 Each is a bridge network in which the container has its names as aliases, as under Compose: the engine
-resolves them and keeps networks apart, with or without an agent. Agents that share an engine share them.
+resolves them and keeps networks apart, with or without an agent. Agents that share an engine share them,
+if they are of one cluster in one journal's history.
 ``agent.docker.routed`` is the variant for machines that route to each other.
 
 A network is removed when no container has run in it for a while. So every start checks that the container's
 networks are there, and are the ones that it was connected to.
+
+An internal network is another network of the engine's. Members that do not call it internal are in both.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Interface, IPv4Network, ip_interface
@@ -21,15 +25,18 @@ import psutil
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.subnets import SPARE, free_subnet
+from agent.decide.blocks import share_refusal
+from agent.decide.model import LocalTask
+from agent.decide.network import OF_ENGINE
+from agent.decide.subnets import SPARE, free_subnets
 from agent.decide.volumes import Unfit
 from agent.docker.api import DockerApi, DockerError, DockerRefused
-from agent.docker.spec import LABEL
+from agent.docker.spec import INSTANCE, LABEL
 from agent.repeat import repeat
-from cluster.networks import names_in
+from cluster.networks import NETWORKS_LABEL, internal_in, names_in
 
-CLUSTER, NETWORK = LABEL + "cluster", LABEL + "network"
-"""Labels of a network."""
+CLUSTER, NETWORK, KEY, TENANT = (LABEL + name for name in ("cluster", "network", "key", "tenant"))
+"""Labels of a network. Agents find it by its key."""
 SWEEP_S = 30.0
 CREATE_TRIES, CREATE_AGAIN_S = 5, 0.2
 """Another agent may be creating the same network, or taking the same addresses."""
@@ -47,12 +54,19 @@ def engine_id(info: Mapping[str, Any]) -> str:
 
 
 class Bridges:
-    """The networks of one cluster at one engine. ``engine``: see ``engine_id``."""
+    """The networks of one cluster at one engine. ``engine``: see ``engine_id``.
 
-    def __init__(self, api: DockerApi, cluster: str, engine: str) -> None:
+    ``history`` returns what tells its journal from others, which is known before any task is.
+    """
+
+    def __init__(
+        self, api: DockerApi, cluster: str, instance: str, engine: str = "", history: Callable[[], str] = str
+    ) -> None:
         self._api = api
         self._cluster = cluster
+        self._instance = instance
         self._engine = engine
+        self._history = history
         self._lock = trio.Lock()
         self._known: dict[str, dict[str, Any]] = {}
         """What the engine says of each network, by its name there."""
@@ -66,29 +80,58 @@ class Bridges:
         return f"engine-{self._engine}"
 
     async def run(self, log: FilteringBoundLogger) -> None:
-        """Remove unused networks, until cancelled."""
-        await repeat(self.sweep, SWEEP_S, DockerError, partial(log.warning, "network.not_removed"))
+        """Keep running containers in their networks, and remove unused ones, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            not_joined = partial(log.warning, "network.not_joined")
+            nursery.start_soon(repeat, self.gather, SWEEP_S, (DockerError, Unfit), not_joined)
+            await repeat(self.sweep, SWEEP_S, DockerError, partial(log.warning, "network.not_removed"))
 
     def gateways(self) -> Iterable[IPv4Interface]:
         """Return this machine's address in each network."""
         return self._gateways
 
-    async def configured(self, config: dict[str, Any]) -> dict[str, Any]:
+    async def configured(self, config: dict[str, Any], tenant: str) -> dict[str, Any]:
         """Return the body of a create call with the container's first network. Raises ``Unfit``."""
-        if not (names := names_in(config["Labels"])):
+        if not names_in(config["Labels"]):
             return config
-        (network, aliases), *_ = await self._provide_all(names, config["HostConfig"])
+        (network, aliases), *_ = await self._provide_all(config["Labels"], config["HostConfig"], tenant)
         return {
             **config,
             "HostConfig": {**config["HostConfig"], "NetworkMode": network["Name"]},
             "NetworkingConfig": {"EndpointsConfig": {network["Name"]: {"Aliases": list(aliases)}}},
         }
 
-    async def join(self, container: str, labels: Mapping[str, str]) -> None:
-        """Connect a container that is about to start to all of its networks. Raises ``Unfit``."""
-        if (names := names_in(labels)) and (found := await self._api.inspect(container)):
-            for network, aliases in await self._provide_all(names, found["HostConfig"]):
-                await self._connect(found, network, aliases)
+    async def join(self, container: str, labels: Mapping[str, str], tenant: str) -> None:
+        """Connect a container to all of its networks; unless it runs, to no others. Raises ``Unfit``."""
+        if not (names_in(labels) and (found := await self._api.inspect(container))):
+            return
+        provided = await self._provide_all(labels, found["HostConfig"], tenant)
+        for network, aliases in provided:
+            await self._connect(found, network, aliases)
+        if not found["State"]["Running"]:
+            for name in sorted(_attached(found) - {network["Name"] for network, _ in provided}):
+                await self._api.disconnect(name, found["Id"])
+
+    async def gather(self) -> None:
+        """Connect this agent's running containers to the networks that new members get. Raises ``Unfit``.
+
+        Those are others after an upgrade, a restore of the journal, or once a network is internal.
+        """
+        running = await self._api.containers([f"{INSTANCE}={self._instance}", NETWORKS_LABEL])
+        known = await self._list() if running else {}
+        errors: list[Exception] = []
+        for each in running:
+            ours = [known[name]["Labels"] for name in _attached(each) if name in known]
+            if each["State"] != "running" or not ours:
+                continue  # without any, the label may be its image's, which nobody has checked
+            present = {labels.get(KEY) for labels in ours}
+            if not present.issuperset(self._key(*it) for it in self._wanted(each["Labels"], known)):
+                try:
+                    await self.join(each["Id"], each["Labels"], "")
+                except (DockerRefused, Unfit) as error:
+                    errors.append(error)
+        if errors:
+            raise errors[0]
 
     async def sweep(self) -> None:
         """Remove the networks that are unused, and were so at the last sweep."""
@@ -123,41 +166,81 @@ class Bridges:
         self._know({**self._known, network["Name"]: network})
         return network
 
-    async def _provide_all(self, names: Mapping[str, Sequence[str]], host: Mapping[str, Any]) -> Provided:
-        """Return the engine's networks for a container with these names and this ``HostConfig``."""
-        return [(await self._provide(network), aliases) for network, aliases in names.items()]
+    def _key(self, network: str, is_internal: bool) -> str:
+        return digest(self._engine, self._history(), self._cluster, network, "internal" * is_internal)
 
-    async def _provide(self, network: str) -> dict[str, Any]:
-        own = digest(self._engine, self._cluster, network)
-        name = f"synod-{network[:40]}-{own}"
-        body: dict[str, Any] = {
-            "Name": name,
-            "Labels": {CLUSTER: self._cluster, NETWORK: network},
-            # Old engines create two networks of one name if asked at once, but never two on one bridge.
-            "Options": {OPTION + "name": f"br-{own}"},
-        }
+    def _wanted(self, labels: Mapping[str, str], known: Mapping[str, Any]) -> list[tuple[str, bool]]:
+        """Return a container's networks, each with whether it is internal. Those come last."""
+        names, internal = names_in(labels), internal_in(labels)
+        keys = {each["Labels"].get(KEY) for each in known.values()}
+        return [
+            *((network, False) for network in names if network not in internal),
+            *(
+                (network, True)
+                for network in names
+                if network in internal or self._key(network, True) in keys
+            ),
+        ]
+
+    async def _provide_all(self, labels: Mapping[str, str], host: Mapping[str, Any], tenant: str) -> Provided:
+        """Return the engine's networks for a container with these labels and this ``HostConfig``."""
+        names = names_in(labels)
         async with self._lock:
-            tries = 0
-            while (found := await self._api.network(name)) is None:
-                try:
-                    await self._api.create_network(body)
-                except DockerRefused as refused:
-                    if (tries := tries + 1) == CREATE_TRIES:
-                        raise Unfit(f"network {network}: {refused}") from None
-                    if "IPAM" in body or any(words in str(refused) for words in NO_POOL):
-                        body["IPAM"] = ipam(await self._spare(network))
-                    await trio.sleep(CREATE_AGAIN_S * (tries - 1))
-            return self._use(found)
+            self._know(await self._list())
+            return [
+                (self._use(await self._provide(network, is_internal, tenant)), names[network])
+                for network, is_internal in self._wanted(labels, self._known)
+            ]
 
-    async def _spare(self, network: str) -> IPv4Network:
-        """Return addresses for a network beyond the engine's pools, which hold about 30."""
+    async def _provide(self, network: str, is_internal: bool, tenant: str) -> dict[str, Any]:
+        key, tries = self._key(network, is_internal), 0
+        body: dict[str, Any] = {
+            # A container's gateway, with its published ports, is in the network whose name sorts first. So a
+            # later network sorts later: ``gather`` must not move them.
+            "Name": f"synod_{int(time.time()):x}-{network[:40]}-{key}",
+            "Internal": is_internal,
+            "Labels": {CLUSTER: self._cluster, NETWORK: network, KEY: key, TENANT: tenant},
+            # Two agents may ask at once, but the engine never creates two networks on one bridge.
+            "Options": {OPTION + "name": OF_ENGINE + key[:10]},
+        }
+        while not (found := [it for it in self._known.values() if it["Labels"].get(KEY) == key]):
+            if tenant:
+                self._check_share(network, tenant, len(await self._spare(network)))
+            try:
+                await self._api.create_network(body)
+            except DockerRefused as refused:
+                if (tries := tries + 1) == CREATE_TRIES:
+                    raise Unfit(f"network {network}: {refused}") from None
+                if "IPAM" in body or any(words in str(refused) for words in NO_POOL):
+                    if not (spare := await self._spare(network)):
+                        why = f"no addresses are free in Docker's pools, nor in {SPARE.within}"
+                        raise Unfit(f"network {network}: {why}") from None
+                    body["IPAM"] = ipam(spare[0])
+                await trio.sleep(CREATE_AGAIN_S * (tries - 1))
+            self._know(await self._list())
+        return found[0]
+
+    def _check_share(self, network: str, tenant: str, free: int) -> None:
+        held = sum(each["Labels"].get(TENANT) == tenant for each in self._known.values())
+        if refusal := share_refusal(tenant, held, free):
+            raise Unfit(f"network {network}: {refusal}")
+
+    async def _spare(self, network: str) -> list[IPv4Network]:
+        """Return the free addresses for networks beyond the engine's pools, which hold about 30."""
         taken = [it.network for each in await self._api.networks([]) if (it := gateway_of(each))]
         for addresses in psutil.net_if_addrs().values():
             ours = (it for it in addresses if it.family == trio.socket.AF_INET and it.netmask)
             taken += [IPv4Network(f"{it.address}/{it.netmask}", strict=False) for it in ours]
-        if (subnet := free_subnet(SPARE, network, taken)) is None:
-            raise Unfit(f"network {network}: no addresses are free in Docker's pools, nor in {SPARE.within}")
-        return subnet
+        return list(free_subnets(SPARE, network, set(taken)))
+
+
+def tenant_of(local: LocalTask) -> str:
+    """Return the team whose share of the addresses a task's networks take; "" for the operator's tasks."""
+    return local.task.team if local.task.confined else ""
+
+
+def _attached(container: Mapping[str, Any]) -> set[str]:
+    return set(container["NetworkSettings"]["Networks"] or ())
 
 
 def ipam(subnet: IPv4Network) -> dict[str, Any]:

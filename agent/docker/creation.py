@@ -14,7 +14,7 @@ from agent.decide.network import has_own_network
 from agent.decide.volumes import Unfit
 from agent.docker import gpus, mesos, spec
 from agent.docker.api import DockerApi, DockerRefused, DockerTimeout
-from agent.docker.bridges import Bridges
+from agent.docker.bridges import Bridges, tenant_of
 from agent.docker.confined import confined
 from agent.docker.directories import with_directories
 from agent.docker.failures import FROM_DAEMON, Failed, discard
@@ -120,7 +120,7 @@ class Creator:
         config["Image"] = image
         if local.definition.sandbox is not None:
             config = await self.sandboxes.configured(config, local)
-        return await self.bridges.configured(config)
+        return await self.bridges.configured(config, tenant_of(local))
 
     async def _held_gpus(self) -> set[str]:
         """Return the GPUs that are of tasks: also while one of their containers is to start again."""

@@ -6,7 +6,7 @@ on this machine alone. It passes their queries on to the agent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import trio
@@ -15,13 +15,13 @@ from structlog.typing import FilteringBoundLogger
 from agent.decide.blocks import Block, admitted
 from agent.decide.volumes import Unfit
 from agent.docker.api import DockerApi
-from agent.docker.bridges import CLUSTER, NETWORK, OPTION, Bridges, Provided, digest, gateway_of, ipam
+from agent.docker.bridges import CLUSTER, NETWORK, OPTION, TENANT, Bridges, Provided, digest, gateway_of, ipam
 from agent.docker.spec import INSTANCE, LABEL
 from agent.net.network import TaskNetwork
-from cluster.networks import ROUTED, names_in
+from cluster.networks import ROUTED, is_cut_off, names_in
 from cluster.state.names import NameTable
 
-HAS_RESOLVERS = LABEL + "has-resolvers"
+HAS_RESOLVERS, IS_CUT_OFF = LABEL + "has-resolvers", LABEL + "is-cut-off"
 RETRY_S = 1.0
 GUARDS_SINCE = 28
 """From this version on, the engine drops what other machines send to its containers, unless told."""
@@ -36,7 +36,6 @@ class RoutedBridges(Bridges):
         super().__init__(api, cluster, instance)
         self.resolver = ""
         """Where containers reach the agent's DNS server."""
-        self._instance = instance
         self._network = network
         major = version.partition(".")[0]
         self._options = {OPTION + "enable_ip_masquerade": "false"}  # the agent does, but not to other tasks
@@ -70,42 +69,56 @@ class RoutedBridges(Bridges):
             else:
                 await self._changed.wait()
 
-    async def configured(self, config: dict[str, Any]) -> dict[str, Any]:
+    async def gather(self) -> None:
+        """A container keeps its block: the names and the firewall follow it."""
+
+    async def configured(self, config: dict[str, Any], tenant: str) -> dict[str, Any]:
         if not names_in(config["Labels"]):
             return config
         if not self.resolver:
             raise Unfit("its networks need the agent's DNS server: see dns.not_for_containers in the log")
         servers = list(dict.fromkeys((self.resolver, *config["HostConfig"]["Dns"])))
-        return await super().configured({**config, "HostConfig": {**config["HostConfig"], "Dns": servers}})
+        host = {**config["HostConfig"], "Dns": servers}
+        return await super().configured({**config, "HostConfig": host}, tenant)
 
     def _know(self, networks: dict[str, dict[str, Any]]) -> None:
         super()._know(networks)
         self._blocks = [
-            Block(gateway.network, frozenset(labels[NETWORK].split(",")), bool(labels.get(HAS_RESOLVERS)))
+            Block(
+                gateway.network,
+                frozenset(labels[NETWORK].split(",")),
+                bool(labels.get(HAS_RESOLVERS)),
+                bool(labels.get(IS_CUT_OFF)),
+            )
             for each in networks.values()
             if (labels := each["Labels"]).get(INSTANCE) == self._instance and (gateway := gateway_of(each))
         ]
         self.wake()
 
-    async def _provide_all(self, names: Mapping[str, Sequence[str]], host: Mapping[str, Any]) -> Provided:
-        networks, has_resolvers = ",".join(names), "yes" if len(host.get("Dns") or ()) > 1 else ""
-        name = (
-            f"synod-{min(names)[:40]}-{digest(self._instance, self._network.subnet, networks, has_resolvers)}"
-        )
-        labels = {CLUSTER: self._cluster, INSTANCE: self._instance, NETWORK: networks}
+    async def _provide_all(self, labels: Mapping[str, str], host: Mapping[str, Any], tenant: str) -> Provided:
+        names = names_in(labels)
+        kind = {
+            NETWORK: ",".join(names),
+            HAS_RESOLVERS: "yes" if len(host.get("Dns") or ()) > 1 else "",
+            **({IS_CUT_OFF: "yes"} if is_cut_off(labels) else {}),
+        }
+        name = f"synod-{min(names)[:40]}-{digest(self._instance, self._network.subnet, *kind.values())}"
+        own = {CLUSTER: self._cluster, INSTANCE: self._instance, TENANT: tenant, **kind}
         async with self._lock:
             if self._blocks is None:  # the firewall must not forget the others
                 self._know(await self._list())
             while (found := await self._api.network(name)) is None:
-                await self._create(name, {**labels, HAS_RESOLVERS: has_resolvers})
+                await self._create(name, own)
             return [(self._use(found), ())]
 
     async def _create(self, name: str, labels: Mapping[str, str]) -> None:
-        async with self._network.new_block() as free:
-            if free is None:
+        async with self._network.new_block(is_cut_off=IS_CUT_OFF in labels) as free:
+            if not free:
                 raise Unfit(
                     f"network {labels[NETWORK]}: task subnet {self._network.subnet} has no free block"
                 )
-            options = {**self._options, OPTION + "name": free[1]}
-            body = {"Name": name, "Labels": labels, "Options": options, "IPAM": ipam(free[0])}
+            self._check_share(labels[NETWORK], labels[TENANT], len(free))
+            block, bridge = free[0]
+            options = {**self._options, OPTION + "name": bridge}
+            body = {"Name": name, "Labels": labels, "Options": options, "IPAM": ipam(block)}
             await self._api.create_network(body)

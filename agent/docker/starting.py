@@ -22,6 +22,7 @@ from agent.docker import options, spec
 from agent.docker.answers import digest_of, image_volumes
 from agent.docker.api import BAD_REQUEST, DockerApi, DockerAway, DockerRefused, DockerTimeout
 from agent.docker.attached import until_claimed
+from agent.docker.bridges import tenant_of
 from agent.docker.creation import Creator
 from agent.docker.failures import FROM_DAEMON, Failed, discard, faults_as_oserror
 from agent.docker.notes import Notes
@@ -120,7 +121,8 @@ class Starter:
                 await held.enter_async_context(self._turns.turn())
                 await self.announce(local, name)
                 if made is not None:
-                    await self.creator.bridges.join(made, local.container(name).docker_labels)
+                    labels = local.container(name).docker_labels
+                    await self.creator.bridges.join(made, labels, tenant_of(local))
                 if made is not None and local.definition.sandbox is not None:
                     await self.sandboxes.guard(local, container_folder(self.folder, local.id, name), made)
             except Unfit as unfit:

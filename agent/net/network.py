@@ -14,7 +14,7 @@ import random
 import socket
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -24,10 +24,11 @@ from typing import Any
 import trio
 from structlog.typing import FilteringBoundLogger
 
-from agent.decide.blocks import Pair, free_block
+from agent.decide.blocks import Pair, free_blocks
 from agent.decide.network import (
     INSIDE,
     PROTOCOL,
+    RARE_TABLES,
     TABLES,
     Command,
     Found,
@@ -66,6 +67,7 @@ PROBES: tuple[Command, ...] = (
     ("iptables", "-w", "-t", "nat", "-A", "POSTROUTING", "-j", "MASQUERADE"),
 )
 """What it takes, tried in a network that nobody else is in."""
+SOURCES_PROBE: Command = ("iptables", "-w", "-t", "raw", "-A", "PREROUTING", "-m", "rpfilter")
 
 
 class SubnetRefused(Exception):
@@ -110,6 +112,7 @@ class TaskNetwork:
         except OSError as error:
             return str(error.strerror or error)
         network = Network(name=name, subnet=subnet, is_open=bool(told), others=found.routes)
+        network = replace(network, checks_sources=network.is_open and _can_check_sources(log))
         return cls(network, log, random.randrange(subnet.num_addresses))
 
     @property
@@ -133,17 +136,17 @@ class TaskNetwork:
 
     async def open_blocks(self) -> None:
         """Guard blocks from now on; until ``admit``, as an earlier agent left them. Raises ``OSError``."""
-        found = await trio.to_thread.run_sync(look, self._network.name, True)
+        found = await trio.to_thread.run_sync(look, self._network.name, ("mangle",))
         self._network = replace(self._network, admitted=admitted_in(self._network.name, found))
 
     @asynccontextmanager
-    async def new_block(self) -> AsyncIterator[tuple[IPv4Network, str] | None]:
-        """Give a free block and the name for its bridge, or None. No task gets its addresses meanwhile."""
+    async def new_block(self, *, is_cut_off: bool) -> AsyncIterator[list[tuple[IPv4Network, str]]]:
+        """Give the free blocks, each with the name for its bridge. No task gets their addresses meanwhile."""
         async with self._lock:
             found = await trio.to_thread.run_sync(self._mend)
             used = [*used_addresses(self._network, found), *map(IPv4Address, self.reserved())]
-            block = free_block(self._network.subnet, used)
-            yield None if block is None else (block, bridge_of(self._network.name, block))
+            free = free_blocks(self._network.subnet, used)
+            yield [(block, bridge_of(self._network.name, block, is_cut_off=is_cut_off)) for block in free]
             self._mended = None  # the new bridge needs a rule, which is no repair
 
     async def admit(self, pairs: frozenset[Pair]) -> None:
@@ -211,7 +214,7 @@ class TaskNetwork:
 
     def _mend(self) -> Found:
         """Have the bridge and the rules as they should be; return what there was."""
-        found = look(self._network.name, self._network.admitted is not None)
+        found = look(self._network.name, self._network.tables)
         network, commands = self._network, list(mending(self._network, found))
         for command in commands:
             run(*command)
@@ -246,14 +249,28 @@ def clear(instance: str, patience_s: float = 0.0) -> None:
     name, deadline = name_of(instance), time.monotonic() + patience_s
     if not _exists(name):
         return  # the bridge is made first, and removed last
-    while has_tasks(name, found := look(name, _has_blocks(name))) and time.monotonic() < deadline:
+    tables = (*TABLES, *(table for table in RARE_TABLES if _has_chains(name, table)))
+    while has_tasks(name, found := look(name, tables)) and time.monotonic() < deadline:
         time.sleep(LOOK_AGAIN_S)
     for command in clearing(name, found):
         run(*command)
 
 
-def _has_blocks(name: str) -> bool:
-    return f"-N {name}-net" in run("iptables", "-w", "-S").splitlines()
+def _has_chains(name: str, table: str) -> bool:
+    try:
+        return f"-N {name}-" in run("iptables", "-w", "-t", table, "-S")
+    except OSError:
+        return False  # the kernel has no such table
+
+
+def _can_check_sources(log: FilteringBoundLogger) -> bool:
+    try:
+        run("unshare", "--net", "--", *SOURCES_PROBE)
+    except OSError as error:
+        why = "a container here can send packets to networks that it is not a member of"
+        log.warning("network.sources_unchecked", reason=error.strerror, why=why)
+        return False
+    return True
 
 
 def _exists(link: str) -> bool:
@@ -272,9 +289,9 @@ def address_of(folder: Path) -> NetworkInterface | None:
         return None
 
 
-def look(name: str, has_blocks: bool = False) -> Found:
+def look(name: str, tables: Sequence[str] = TABLES) -> Found:
     """Return what there is on this machine; of routes only those of the agent with this name."""
-    metric, tables = metric_of(name), (*TABLES, "mangle") if has_blocks else TABLES
+    metric = metric_of(name)
     return Found(
         links=links(),
         routes={

@@ -10,7 +10,7 @@ from typing import Any
 
 from cluster.codec import Record, empty_map
 from cluster.keys import NameInvalid, check_name
-from cluster.networks import NETWORKS_LABEL, names_in
+from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, internal_in, is_cut_off, names_in
 from cluster.records.common import (
     ALL_THERE_IS,
     Claim,
@@ -260,14 +260,21 @@ def _networks_problem(definition: TaskDefinition) -> str | None:
     for container in definition.container_definitions:
         where = f"container {container.name}: label {NETWORKS_LABEL}"
         try:
-            if not names_in(container.docker_labels):
-                continue
+            names = names_in(container.docker_labels)
         except ValueError as error:
             return f"{where}: {error}"
+        if unknown := internal_in(container.docker_labels) - names.keys():
+            return f"{where} lacks network {min(unknown)[:60]!r}, which {INTERNAL_LABEL} names"
+        if not names:
+            continue
         if definition.network_mode not in (None, NetworkMode.BRIDGE):
             return f"{where} needs networkMode bridge, not {definition.network_mode}"
         if container.disable_networking or container.links:
             return f"{where} cannot be combined with {'links' if container.links else 'disableNetworking'}"
+        if other := container.options.network_of:
+            return f"{where} cannot be combined with networkOf: put it on container {other}"
+        if container.port_mappings and is_cut_off(container.docker_labels):
+            return f"{where} has only internal networks, which cannot publish portMappings"
     return None
 
 

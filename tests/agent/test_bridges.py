@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from ipaddress import IPv4Address
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import pytest
 import trio
 
+from agent.decide.blocks import free_blocks
 from agent.decide.model import LocalTask, Phase
-from agent.decide.subnets import SPARE
+from agent.decide.network import bridge_of
+from agent.decide.subnets import SPARE, Pool
 from agent.docker import DockerRuntime
 from agent.docker.bridges import NETWORK, Bridges
-from cluster.networks import NETWORKS_LABEL
+from agent.docker.routed import RoutedBridges
+from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL
 from cluster.records import PortMapping
 from tests.dockerd import Dockerd, dockerd
 from tests.support.agent.docker import Host, ended, host, started
+from tests.support.agent.images import derived_image
 
 SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
+LABELLED = "synod-test:labelled"
 POOL = ("--default-address-pool", "base=10.251.0.0/23,size=24")
 
 
@@ -26,15 +33,17 @@ POOL = ("--default-address-pool", "base=10.251.0.0/23,size=24")
 def docker() -> Iterator[Dockerd]:
     """An engine with addresses for two networks."""
     with dockerd(options=POOL) as engine:
+        derived_image(engine, LABELLED, f'LABEL {NETWORKS_LABEL}="shop=db"')
         yield engine
 
 
-def agent(on: Host, cluster: str) -> DockerRuntime:
-    return on.agent(bridges=Bridges(on.api, cluster, str(on.api.socket)))
+def agent(on: Host, cluster: str, history: str = "") -> DockerRuntime:
+    return on.agent(bridges=Bridges(on.api, cluster, "i-docker", str(on.api.socket), lambda: history))
 
 
-def member(on: Host, label: str, script: str = SERVES, **fields: object) -> LocalTask:
-    return on.task("sh", "-c", script, docker_labels={NETWORKS_LABEL: label}, **fields)
+def member(on: Host, label: str, script: str = SERVES, internal: str = "", **fields: object) -> LocalTask:
+    labels = {NETWORKS_LABEL: label, INTERNAL_LABEL: internal}
+    return on.task("sh", "-c", script, docker_labels=labels, **fields)
 
 
 async def finds(on: Host, local: LocalTask, name: str, patience_s: int = 20) -> str:
@@ -119,3 +128,81 @@ async def test_an_agent_that_died_after_creating_a_container_connects_it_to_the_
             await dying.start(local, "main")
         assert (await started(agent(on, "four"), local)).phase is Phase.RUNNING
         assert await finds(on, local, "two") == local.id
+
+
+async def test_two_journals_share_no_network_and_what_runs_stays_in_its_own(
+    docker: Dockerd, tmp_path: Path
+) -> None:
+    async with host(docker, tmp_path) as on:
+        db = member(on, "shop=db", port_mappings=(PortMapping(container_port=8080),))
+        web, other, outsider = (
+            member(on, "shop=web"),
+            member(on, "shop=other"),
+            on.task("sleep", "99", image=LABELLED),
+        )
+        first, second = agent(on, "five", "first"), agent(on, "five", "second")
+        before = await started(first, db)
+        await started(second, other)
+        assert [await finds(on, other, "db"), await finds(on, db, "other")] == ["", ""]
+        await on.api.remove((await on.found(other))["Id"], force=True)
+
+        # The first journal is restored: its successor's members find those that ran all along.
+        await started(first, outsider)
+        restored = agent(on, "five", "third")
+        await restored.bridges.gather()
+        await started(restored, web)
+        assert [await finds(on, web, "db"), await finds(on, db, "web")] == [db.id, web.id]
+        after = await restored.inspect(db.id, "main")
+        assert (after.started_at, after.network_bindings) == (before.started_at, before.network_bindings)
+        assert list((await on.found(outsider))["NetworkSettings"]["Networks"]) == ["bridge"]
+
+
+async def test_members_meet_although_only_one_calls_their_network_internal(
+    docker: Dockerd, tmp_path: Path
+) -> None:
+    async with host(docker, tmp_path) as on:
+        runtime = agent(on, "six")
+        early, inner, late = member(on, "n=early"), member(on, "n=inner", internal="n"), member(on, "n=late")
+        for local in (early, inner, late):
+            await started(runtime, local)
+        assert await finds(on, late, "inner") == inner.id
+        await runtime.bridges.gather()
+        assert await finds(on, early, "inner") == inner.id
+
+
+class Subnet:
+    """Stands for a machine's task subnet, which has three blocks."""
+
+    subnet = "10.252.0.0/24"
+
+    def __init__(self) -> None:
+        self._free = free_blocks(IPv4Network(self.subnet), ())
+
+    @asynccontextmanager
+    async def new_block(self, **_: bool):
+        yield [(block, bridge_of("sytn0", block)) for block in self._free]
+        self._free.pop(0)
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+async def test_a_tenant_leaves_addresses_for_others(
+    docker: Dockerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_routed: bool
+) -> None:
+    async def provide(network: str, team: str = "") -> None:
+        await bridges.configured({"Labels": {NETWORKS_LABEL: network}, "HostConfig": {"Dns": []}}, team)
+
+    async with host(docker, tmp_path) as on:
+        if is_routed:
+            bridges = RoutedBridges(on.api, "seven", "i-docker", Subnet(), "")
+            bridges.resolver = "127.0.0.9"
+        else:
+            bridges = Bridges(on.api, "eight", "i-docker")
+            await provide("uses-up;the-pool")
+            monkeypatch.setattr("agent.docker.bridges.SPARE", Pool(IPv4Network("10.253.0.0/22"), 24))
+        for network in ("shop_a", "shop_b", "shop_a"):
+            await provide(network, "shop")
+        local = member(on, "shop_c=a")
+        local = replace(local, task=replace(local.task, team="shop", confined=True))
+        state = await started(on.agent(bridges=bridges), local)
+        assert "network shop_c: team shop has its share" in (state.reason or "")
+        await provide("bank_a", "bank")

@@ -10,7 +10,7 @@ import dns.rcode
 import trio
 import trio.testing
 
-from agent.decide.blocks import Block, admitted, free_block
+from agent.decide.blocks import Block, admitted, free_blocks
 from agent.decide.network import Found, Link, Network, admitted_in, bridge_of, mending, pick, used_addresses
 from agent.decide.subnets import OF_AUTO, auto_subnet
 from agent.dns.server import STARTING_S_MAX, DnsServer
@@ -103,6 +103,13 @@ async def test_a_query_waits_a_moment_for_a_member_that_is_starting(autojump_clo
         assert await world.ask("app") == ["10.5.2.66"]
 
 
+async def test_no_query_of_an_internal_network_is_passed_on() -> None:
+    world, own = Routed(), [IPv4Interface("10.5.1.1/24")]
+    blocks = (replace(FRONT, is_cut_off=True),)
+    world.server = DnsServer(lambda: world.state.names, C, NOBODY, own, blocks=lambda: blocks)
+    assert await world.ask("www.example") == "REFUSED"
+
+
 async def test_a_container_in_a_network_of_the_engine_is_no_stranger() -> None:
     world, gateways = Routed(), list[IPv4Interface]()
     world.server = DnsServer(lambda: world.state.names, C, NOBODY, [], lambda: gateways)
@@ -122,9 +129,17 @@ def test_blocks_and_tasks_of_the_bridge_never_share_an_address() -> None:
     network = Network(name="sytn0", subnet=IPv4Network("10.5.1.0/24"))
     bridge = Link(addresses=frozenset({IPv4Interface("10.5.1.65/26")}))
     found = Found(links={bridge_of("sytn0", FRONT.subnet): bridge, "sytn0-200": Link()})
-    assert free_block(network.subnet, used_addresses(network, found)) == OTHER.subnet
-    assert free_block(network.subnet, [*used_addresses(network, found), IPv4Address("10.5.1.130")]) is None
+    assert free_blocks(network.subnet, used_addresses(network, found)) == [OTHER.subnet]
+    assert not free_blocks(network.subnet, [*used_addresses(network, found), IPv4Address("10.5.1.130")])
     assert pick(network, found, "task", 0, last=63) == 128
+
+
+def test_tasks_of_the_bridge_begin_a_block_only_when_the_others_are_full() -> None:
+    network, links = Network(name="sytn0", subnet=IPv4Network("10.5.1.0/24"), admitted=frozenset()), {}
+    for count in range(1, 64):
+        links[f"sytn0-{pick(network, Found(links=links), 'task', 0, last=37 * count % 253)}"] = Link()
+        free = free_blocks(network.subnet, used_addresses(network, Found(links=links)))
+        assert (len(links), len(free)) == (count, 3 if count <= 62 else 2)
 
 
 def test_an_agent_reads_back_whom_an_earlier_one_admitted() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import random
 from dataclasses import replace
 
@@ -12,17 +13,21 @@ from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.confinement import tenant_refusal
 from cluster.feasible import need_of
-from cluster.networks import NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
+from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED, names_in, networks_label
 from cluster.offers.tasks import stopping
+from cluster.reach import Reach
 from cluster.records import (
     Attribute,
     ContainerDefinition,
+    ContainerDependency,
     InstanceSettings,
     InstanceStatus,
     NetworkMode,
+    PortMapping,
     StopCode,
     TaskDefinition,
 )
+from cluster.records.container_options import OPTIONS_LABEL
 from cluster.runtimes import needs_container
 from cluster.sandbox import refusal
 from journal.offers import Rejected
@@ -32,8 +37,8 @@ from tests.support.volumes import definition as with_volume
 from tests.volumes.test_placement import World as VolumeWorld
 
 
-def member(label: str, family: str = "web", **fields) -> TaskDefinition:
-    labels = {NETWORKS_LABEL: label}
+def member(label: str, family: str = "web", labels: dict | None = None, **fields) -> TaskDefinition:
+    labels = {NETWORKS_LABEL: label, **(labels or {})}
     main = ContainerDefinition(name="main", image="i", memory=8, docker_labels=labels, **fields)
     return TaskDefinition(family=family, revision=1, container_definitions=(main,))
 
@@ -56,11 +61,24 @@ def test_a_label_is_read_as_it_was_written() -> None:
         (member("a=" + ",".join(f"n{n}" for n in range(33))), "more than 32 names"),
         (member("a=web", disable_networking=True), "cannot be combined with disableNetworking"),
         (replace(member("a=web"), network_mode=NetworkMode.HOST), "needs networkMode bridge, not host"),
+        (member("a=web", labels={INTERNAL_LABEL: "a, b"}), "lacks network 'b'"),
+        (
+            member("a=", labels={INTERNAL_LABEL: "a"}, port_mappings=(PortMapping(container_port=80),)),
+            "cannot publish",
+        ),
     ],
 )
 def test_a_bad_label_is_refused(defined: TaskDefinition, words: str) -> None:
     with pytest.raises(RecordInvalid, match=f"container main: label io.synod.networks.*{words}"):
         TaskDefinition.from_map(defined.to_map())
+
+
+def test_a_container_with_the_network_of_another_has_none_of_its_own() -> None:
+    after = (ContainerDependency(container_name="host", condition="START"),)
+    guest = member("a=web", labels={OPTIONS_LABEL: '{"networkOf":"host"}'}, depends_on=after)
+    both = (*guest.container_definitions, ContainerDefinition(name="host", image="i", memory=8))
+    with pytest.raises(RecordInvalid, match="cannot be combined with networkOf: put it on container host"):
+        TaskDefinition.from_map(replace(guest, container_definitions=both).to_map())
 
 
 def test_any_text_is_a_label_or_a_clear_error() -> None:
@@ -170,3 +188,20 @@ def test_a_plan_for_the_only_engine_falls_when_another_one_registers() -> None:
     _, offer = world.placing(defined, 0)
     world.add_instance("d")
     assert isinstance(world.offer(offer), Rejected)
+
+
+def test_placing_a_member_does_not_look_at_other_projects() -> None:
+    def calls() -> int:
+        with cProfile.Profile() as profile:
+            Reach(world.truth, CLUSTER, frozenset({"n"}), "", daemon=False, lost=frozenset())
+        return sum(each.callcount for each in profile.getstats())
+
+    world = World("x", "y", "z")
+    world.serve(member("n=web"), 2)
+    world.settle()
+    calls()  # indexes are sorted on first use
+    alone = calls()
+    for number in range(10):
+        world.serve(member(f"other{number}=web", f"other{number}"), 1, name=f"other{number}")
+    world.run_until(lambda: len(world.live()) == 12, 120)
+    assert calls() == alone

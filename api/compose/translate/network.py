@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Set
+from dataclasses import replace
 
 from api.compose.translate.draft import Draft, Drafts
 from api.compose.translate.section import Section
 from api.files.shape import said
-from cluster.networks import NAMES_MAX, NETWORKS_LABEL, NETWORKS_MAX, networks_label
+from cluster.networks import INTERNAL_LABEL, NAMES_MAX, NETWORKS_LABEL, NETWORKS_MAX, networks_label
 from cluster.records.container_options import port_key
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_PORT_NAME = re.compile(r"[a-z0-9_][a-z0-9_-]{0,63}")
+"""What ECS allows. In Compose it is any text, which only documents the port."""
 _EVERYWHERE = ("0.0.0.0", "::")
 
 
@@ -54,6 +58,7 @@ def describe(draft: Draft) -> None:
 
 def _ports(draft: Draft) -> None:
     addresses: dict[tuple[int, int, str], list[str]] = {}
+    names: dict[tuple[int, int, str], dict[str, str]] = {}
     for each in draft.given.parts("ports"):
         published = _PUBLISHED.fullmatch(each.text("published") or "0")
         if published is None:
@@ -64,9 +69,16 @@ def _ports(draft: Draft) -> None:
             raise each.refuse("target", "missing")
         port = (int(published[1]), target, each.choice("protocol", ("tcp", "udp")) or "tcp")
         addresses.setdefault(port, []).append(each.text("host_ip").strip("[]"))
+        if _PORT_NAME.fullmatch(name := each.text("name")) and {"name": name} not in names.values():
+            names[port] = {"name": name}  # by which Service Connect refers to it
         if port[0] and (draft.replicas or 0) > 1:
             each.note("", f"a machine has one port {port[0]}, so each replica needs its own machine")
-    draft.set(portMappings=[{"containerPort": c, "hostPort": h, "protocol": p} for h, c, p in addresses])
+    draft.set(
+        portMappings=[
+            {"containerPort": c, "hostPort": h, "protocol": p, **names.get((h, c, p), {})}
+            for h, c, p in addresses
+        ]
+    )
     bound = {port_key(*port): tuple(dict.fromkeys(it)) for port, it in addresses.items() if all(it)}
     if not draft.is_process:
         draft.set_option(draft.given, "ports", host_addresses=bound)
@@ -89,7 +101,8 @@ def note_shared_ports(drafts: Drafts) -> None:
 
 def name_all(drafts: Drafts, model: Section, project: str) -> None:
     """Give each container that is in networks the label with its names there."""
-    names = {name: _names(draft, model, project) for name, draft in drafts.items()}
+    internal: set[str] = set()
+    names = {name: _names(draft, model, project, internal) for name, draft in drafts.items()}
     aliased: dict[tuple[str, str], str] = {}
     for draft in drafts.values():
         for link in draft.given.texts("links"):
@@ -111,9 +124,23 @@ def name_all(drafts: Drafts, model: Section, project: str) -> None:
         if names[draft.name] and not draft.is_process:
             label = networks_label({net: [*dict.fromkeys(it)] for net, it in names[draft.name].items()})
             draft.container.setdefault("dockerLabels", {})[NETWORKS_LABEL] = label
+            _cut_off(draft, names[draft.name].keys(), internal)
+        elif names[draft.name].keys() & internal:
+            draft.given.note("networks", "internal is ignored: a process is in its machine's network")
 
 
-def _names(draft: Draft, model: Section, project: str) -> dict[str, list[str]]:
+def _cut_off(draft: Draft, networks: Set[str], internal: Set[str]) -> None:
+    if networks & internal:
+        draft.container["dockerLabels"][INTERNAL_LABEL] = ",".join(sorted(networks & internal))
+    if networks <= internal and draft.container.pop("portMappings", None):
+        draft.options = replace(draft.options, host_addresses={})
+        draft.given.note(
+            "ports", "ignored, as in Compose: a service with only internal networks publishes nothing"
+        )
+
+
+def _names(draft: Draft, model: Section, project: str, internal: set[str]) -> dict[str, list[str]]:
+    """Return a service's names by network. Its networks that are internal are added to ``internal``."""
     given = draft.given
     keys = ("container_name", "hostname")
     own = [draft.name, *(_checked(given.text(key), given, key) for key in keys if given.text(key))]
@@ -132,6 +159,8 @@ def _names(draft: Draft, model: Section, project: str) -> dict[str, list[str]]:
             name = _checked(network.text("name") or (key if network.flag("external") else name), network, "")
             if network.flag("external"):
                 network.note("", f"it has the Synod tasks that join {name}, and no other containers")
+            if network.flag("internal"):
+                internal.add(name)
             if network.text("driver") not in ("", "bridge", "overlay"):
                 network.note("driver", "ignored: its containers are reached at their published ports only")
         found[name] = [*own, *(_checked(it, options, "aliases") for it in options.texts("aliases"))]

@@ -78,7 +78,6 @@ IGNORED = {
         {
             "driver_opts labels": "Synod sets up the network",
             "enable_ipv6": "names resolve to IPv4 addresses only",
-            "internal": "its containers can reach the outside",
             "ipam": _ADDRESSES,
         },
     ),

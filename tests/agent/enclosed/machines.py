@@ -104,7 +104,9 @@ class Machines:
         self.processes[name] = process
         return process
 
-    def start_agent(self, number: int, subnet: str, *options: str, name: str = "") -> subprocess.Popen[bytes]:
+    def start_agent(
+        self, number: int, subnet: str, *options: str, name: str = "", inside: int = 0
+    ) -> subprocess.Popen[bytes]:
         name = name or f"agent-{number}"
         told = ("--endpoints", NODE, "--dir", str(self.folder / name), "--introspection", "off")
         own = (
@@ -119,9 +121,9 @@ class Machines:
         )
         if name not in self.processes:
             options += ("--join-token", self.commands["agent"].pop()[-1])
-        if name != "refused":
+        if name.startswith("agent-"):
             options += ("--dns", f"10.77.0.{number}:8600")
-        return self.start(name, *SYNOD, "agent", *told, *own, *options, inside=number)
+        return self.start(name, *SYNOD, "agent", *told, *own, *options, inside=inside or number)
 
     def log(self, name: str) -> Path:
         return self.folder / f"{name}.log"

@@ -6,9 +6,12 @@ The engines keep their usual firewall rules, and forward nothing else.
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import socket
 from collections.abc import Iterator
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -19,20 +22,35 @@ import trio
 
 from agent.decide.subnets import OF_AUTO
 from agent.docker.api import DockerApi
+from agent.docker.bridges import NETWORK, Bridges, engine_id
 from agent.net.network import NOTE
+from agent.supervisor import join_network
 from cluster import offers
 from cluster.feed import ClusterFeed, follow
-from cluster.networks import NETWORKS_LABEL, REACH, ROUTED
+from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL, REACH, ROUTED
 from cluster.ops import stop_task
 from cluster.records import ContainerStatus, PortMapping
 from journal.client import Journal, connect
 from tests.agent.enclosed.conftest import run
 from tests.agent.enclosed.machines import CLUSTER, DEADLINE_S, LAN, NODE, SYNOD, Machines, defined, place
-from tests.dockerd import dockerd
+from tests.dockerd import IMAGE, dockerd
 from tests.names.world import BEYOND, Beyond
+from tests.support.waiting import eventually
 
 SERVES = "echo $SYNOD_TASK >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"
 LOOKS_UP = "nslookup -type=a {}. | sed -n '/^Name/,$s/^Address: //p' | sort"
+COMPOSE = f"""
+x-server: &server
+  image: {IMAGE}
+  init: true
+  mem_limit: 32m
+  command: [sh, -c, "{SERVES.replace("$", "$$")}"]
+  healthcheck: {{test: "true", interval: 500ms}}
+services:
+  web: {{<<: *server, networks: [front, back]}}
+  db: {{<<: *server, networks: {{back: {{aliases: [sql]}}}}}}
+networks: {{front: , back: {{internal: true}}}}
+"""
 
 
 class Engines(Machines):
@@ -70,6 +88,21 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
                 process.wait()
 
 
+def udp_in(pid: int, address: str = "0.0.0.0") -> socket.socket:
+    """Return a socket in a process's network. It may have any address, as NET_RAW allows a container."""
+
+    def create() -> socket.socket:
+        with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
+            join_network(namespace.fileno())
+        return socket.socket(type=socket.SOCK_DGRAM)
+
+    with ThreadPoolExecutor(1) as thread:  # which stays in that network
+        udp = thread.submit(create).result()
+    udp.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+    udp.bind((address, 0))
+    return udp
+
+
 class Project:
     """Tasks by a name of the test's."""
 
@@ -79,9 +112,12 @@ class Project:
         self.pids: dict[str, int] = {}
         self._starting: dict[str, int] = {}
 
-    async def place(self, name: str, machine: int, label: str, **fields) -> None:
-        definition = defined(name, SERVES, "bridge")
-        main = replace(definition.container_definitions[0], docker_labels={NETWORKS_LABEL: label}, **fields)
+    async def place(self, name: str, machine: int, label: str, internal: str = "", **fields) -> None:
+        definition, labels = (
+            defined(name, SERVES, "bridge"),
+            {NETWORKS_LABEL: label, INTERNAL_LABEL: internal},
+        )
+        main = replace(definition.container_definitions[0], docker_labels=labels, **fields)
         definition = replace(definition, container_definitions=(main,))
         await self.feed.reached(await self.journal.offer(offers.register_task_definition(definition)))
         self.tasks[name] = await place(self.journal, self.feed, definition, machine)
@@ -96,6 +132,17 @@ class Project:
             assert container.runtime_id and not container.reason, container
             async with DockerApi(self.machines.sockets[machine]) as api:
                 self.pids[name] = (await api.inspect(container.runtime_id) or {})["State"]["Pid"]
+
+    async def adopt(self, service: str, but: str = "") -> str:
+        """Wait for the task of a service, on another instance than ``but``; return its instance."""
+        state = self.feed.state
+        while not (views := [it for it in state.service_tasks(CLUSTER, service) if it.instance != but]):
+            await self.feed.step()
+        host = state.instance(CLUSTER, views[0].instance)
+        assert host is not None
+        self.tasks[service], self._starting[service] = views[0].id, int(host.attributes["machine"])
+        await self.run()
+        return host.id
 
     def container(self, name: str) -> ContainerStatus | None:
         view = self.feed.state.task(CLUSTER, self.tasks[name])
@@ -124,6 +171,29 @@ class Project:
     async def cannot_reach(self, name: str, other: str) -> None:
         assert not await self.reaches(name, other, 1), (name, other)
 
+    def heard(self, receiver: str, address: str, *senders: str) -> set[str]:
+        """Return whose datagrams arrive, by the time that the last sender's has arrived ten times.
+
+        ``a as b`` sends from the address of b.
+        """
+        with ExitStack() as stack:
+            listening, sockets, heard = stack.enter_context(udp_in(self.pids[receiver])), {}, list[str]()
+            listening.settimeout(0.05)
+            for sender in senders:
+                name, _, other = sender.partition(" as ")
+                source = self.address(other) if other else "0.0.0.0"
+                sockets[sender] = stack.enter_context(udp_in(self.pids[name], source))
+            for _ in range(int(DEADLINE_S * 20)):
+                for sender, udp in sockets.items():
+                    udp.sendto(sender.encode(), (address, listening.getsockname()[1]))
+                with suppress(TimeoutError):
+                    while (word := listening.recv(99).decode()) != senders[-1]:
+                        heard.append(word)
+                    heard.append(word)
+                if heard.count(senders[-1]) == 10:
+                    break
+            return set(heard)
+
 
 async def test_members_find_and_reach_each_other_across_machines(machines: Engines, nursery) -> None:
     await nursery.start(Beyond().serve, LAN, 53)
@@ -142,6 +212,8 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
             await it.place("app2", 2, "front=app,WWW;back=api")
             await it.place("stranger", 2, "other=app", dns_servers=(LAN,))
             await it.place("db", 2, "back=db")
+            await it.place("vault", 2, "back=vault", internal="back")
+            await it.place("plain", 2, "")
             await it.run()
             assert IPv4Address(it.address("db")) in OF_AUTO.within
 
@@ -160,6 +232,19 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
             async with trio.open_nursery() as tries:
                 for pair in (("proxy", "db"), ("stranger", "db"), ("stranger", "app1"), ("app1", "stranger")):
                     tries.start_soon(it.cannot_reach, *pair)
+
+            # A member's address is of no use to others, on its machine or on another one.
+            for receiver in ("db", "app1"):
+                senders = ("stranger as app2", "plain as app2", "stranger as app1", "plain as app1", "plain")
+                assert it.heard(receiver, it.address(receiver), *senders, "app2") == {"app2"}
+
+            # An internal network leads to its members only.
+            assert await it.finds("vault", "db") == [it.address("db")]
+            assert not await it.finds("vault", "www.example")
+            for name, other in (("vault", "db"), ("vault", "app1"), ("app1", "vault")):
+                assert await it.reaches(name, other), (name, other)
+            it.pids["outside"] = os.getpid()
+            assert it.heard("outside", LAN, "vault", "db") == {"db"}
 
             # A published port is open to all, and a member is told of itself.
             (binding,) = (it.container("proxy") or ContainerStatus).network_bindings
@@ -187,3 +272,64 @@ async def test_members_find_and_reach_each_other_across_machines(machines: Engin
             assert subnets == {view.id: view.record.task_subnet for view in feed.state.instances(CLUSTER)}
     assert machines.said("agent-2").count("agent.started") == 2
     assert "network.repaired" not in machines.said("agent-1") + machines.said("agent-2")
+
+
+async def test_two_projects_of_one_file_span_the_machines_and_follow_a_move(machines: Engines) -> None:
+    if "agent-2" not in machines.processes:
+        machines.start_worker(2)
+    machines.start("api", *SYNOD, *machines.commands["api"][0], "--identity", str(machines.folder / "api"))
+    (file := machines.folder / "compose.yaml").write_text(COMPOSE)
+    api = ("--endpoint-url", "https://127.0.0.1:8400", "--identity", str(machines.operator))
+    await eventually(lambda: any(it.laddr.port == 8400 for it in psutil.net_connections("tcp")))
+    async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
+        with trio.fail_after(3 * DEADLINE_S):
+            await feed.until(lambda state: len(state.instances_with(CLUSTER, REACH, ROUTED)) == 2)
+            async with trio.open_nursery() as both:
+                for name in ("shop", "blog"):
+                    both.start_soon(trio.run_process, (*SYNOD, "apply", "--wait", "-p", name, file, *api))
+            it = Project(machines, journal, feed)
+            on = {name: await it.adopt(name) for name in ("shop-web", "shop-db", "blog-web", "blog-db")}
+
+            async def answers(name: str, other: str) -> list[str]:
+                return await it.says(name, f"until timeout 1 wget -qO- {other}:8080; do :; done")
+
+            for name in ("shop", "blog"):
+                assert await answers(f"{name}-web", "sql") == [it.tasks[f"{name}-db"]]
+                assert await answers(f"{name}-db", "web") == [it.tasks[f"{name}-web"]]
+            assert it.heard("shop-db", it.address("shop-db"), "blog-web", "shop-web") == {"shop-web"}
+
+            await trio.run_process((*SYNOD, "instance", "drain", on["shop-db"], *machines.as_operator))
+            for name in ("shop-db", "shop-web"):
+                await it.adopt(name, but=on["shop-db"])
+            assert await answers("shop-web", "db") == [it.tasks["shop-db"]]
+
+
+async def test_the_networks_of_one_engine_are_closed_too(machines: Engines) -> None:
+    """Its agent has no subnet. It is the third one, on the first machine."""
+    docker = ("--docker-socket", str(machines.sockets[1]), "--pull", "prefer-cached")
+    machines.sockets[3] = machines.sockets[1]
+    machines.start_agent(3, "", "--runtime", "process,docker", *docker, name="alone", inside=1)
+    async with connect([NODE], identity=machines.operator) as journal, follow(journal) as feed:
+        with trio.fail_after(2 * DEADLINE_S):
+            it, process = Project(machines, journal, feed), defined("process", "exec sleep 600")
+            await it.place("web", 3, "in=web;out=web", internal="in")
+            await it.place("safe", 3, "in=safe", internal="in")
+            await it.place("peer", 3, "out=peer")
+            await feed.reached(await journal.offer(offers.register_task_definition(process)))
+            it.tasks["process"] = await place(journal, feed, process, 3)
+            await it.run()
+            await feed.until(lambda _: bool((found := it.container("process")) and found.runtime_id))
+            it.pids |= {"process": int(it.container("process").runtime_id), "outside": os.getpid()}
+
+            assert it.heard("peer", it.address("peer"), "process", "safe", "web") == {"web"}
+            assert await it.finds("web", "safe") == [it.address("safe")]
+            assert it.heard("safe", it.address("safe"), "process", "peer", "web") == {"web"}
+            assert it.heard("outside", LAN, "safe", "web", "process") == {"web", "process"}
+
+            # The network is that of this journal's history: another cluster's agent asks for another one.
+            async with DockerApi(machines.sockets[3]) as api:
+                alike = Bridges(api, CLUSTER, "", engine_id(await api.info()), lambda: journal.history)
+                await alike.configured({"Labels": {NETWORKS_LABEL: "out"}, "HostConfig": {}}, "")
+                assert len(await api.networks([f"{NETWORK}=out"])) == 1
+            await stop_task(journal, feed.state.task(CLUSTER, it.tasks["process"]), now=0)
+            await feed.until(lambda _: it.container("process").last_status == "STOPPED")

@@ -17,7 +17,7 @@ from api.compose.translate import Translated, translate
 from api.files.shape import Unfit
 from cluster.confinement import tenant_refusal
 from cluster.demands import OPTIONS, demands_of
-from cluster.networks import NETWORKS_LABEL
+from cluster.networks import INTERNAL_LABEL, NETWORKS_LABEL
 from cluster.records import ContainerDefinition, TaskDefinition
 from cluster.records.container_options import CheckTimes, ContainerOptions
 from cluster.records.container_options import File as Copied
@@ -127,6 +127,26 @@ def test_names_are_by_network():
         "plain": "shop_default=plain",
         "alone": None,
     }
+
+
+def test_a_port_keeps_a_name_that_service_connect_can_use():
+    ports = "{target: 80, name: http}, {target: 81, name: http}, {target: 82, name: Admin UI}"
+    assert [it.name for it in container(made(web=f"ports: [{ports}]")).port_mappings] == ["http", "", ""]
+
+
+def test_a_service_with_only_internal_networks_publishes_nothing():
+    top, ports = "networks: {front: , back: {internal: true}}", "ports: ['127.0.0.1:80:80']"
+    found = made(top, web=f"networks: [front, back], {ports}", db=f"networks: [back], {ports}", plain="")
+    web, db, plain = (container(found, name) for name in ("web", "db", "plain"))
+    assert [it.docker_labels.get(INTERNAL_LABEL) for it in (web, db, plain)] == [
+        "shop_back",
+        "shop_back",
+        None,
+    ]
+    assert web.port_mappings and not db.port_mappings and not db.options.host_addresses
+    assert any(note.startswith("services.db.ports: ignored, as in Compose") for note in found.notes)
+    notes = made(top, processes=True, web="networks: [back], command: [ls]").notes
+    assert any("internal is ignored" in note for note in notes)
 
 
 def test_a_service_with_the_network_of_another_joins_its_task():
@@ -286,9 +306,9 @@ def test_what_cannot_hold_is_refused(web: str, db: str, error: str):
 
 
 def test_what_is_ignored_is_named_with_its_effect():
-    found = made("networks: {back: {internal: true}}", web="networks: [back], post_start: [{command: ls}]")
+    found = made("networks: {back: {enable_ipv6: true}}", web="networks: [back], post_start: [{command: ls}]")
     assert set(found.notes) == {
-        "networks.back.internal: ignored: its containers can reach the outside",
+        "networks.back.enable_ipv6: ignored: names resolve to IPv4 addresses only",
         "services.web.post_start: ignored: the commands are not run",
         "256 MiB of memory are reserved for web",
     }
