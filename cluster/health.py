@@ -171,11 +171,18 @@ def service_health(state: ClusterState, view: ServiceView, desired: int) -> Heal
 
 
 def last_failed(state: ClusterState, view: ServiceView) -> TaskView | None:
-    """Return the newest failed task of a service's primary deployment, if its record is still there."""
+    """Return the newest failed task of a service's primary deployment, if its record is still there.
+
+    Unless the service may finish, a task that exits with 0 has failed too.
+    """
     if view.service.primary is None:
         return None
     ended = state.tasks(view.cluster, started_by=view.service.primary.id, last=LastStatus.STOPPED)
-    return next((task for task in reversed(ended) if _ended(task).state is State.FAILED), None)
+    must_run = view.service.restart is None
+    for task in reversed(ended):
+        if _ended(task).state is State.FAILED or (must_run and task.task.stopping_at is None):
+            return task
+    return None
 
 
 def _some(tasks: Sequence[tuple[Health, int]], state: State) -> Health | None:
@@ -197,7 +204,7 @@ def _failure(
     reason = f"{_tasks(rollout.failed_tasks)} of {view.service.task_definition} failed"
     if last is not None and last.status is not None:
         exit_code = last.status.exit_code if last.task.stopping_at is None else None
-        reason += f": {_ended(last).reason}{f' (exit code {exit_code})' if exit_code else ''}"
+        reason += f": {_ended(last).reason}{'' if exit_code is None else f' (exit code {exit_code})'}"
         if _was_unhealthy(last):
             return None if is_whole else Health(State.UNHEALTHY, reason)
     return Health(State.RECOVERING if is_whole and rollout.failed_tasks <= desired else State.FAILING, reason)

@@ -62,6 +62,15 @@ def test_a_crash_loop_is_failing_also_while_its_tasks_run():
     assert health(world).unplaced == 0
 
 
+def test_a_service_that_keeps_exiting_with_0_says_so():
+    world = steady()
+    world.doom, world.exit_code = lambda _task: 10.0, lambda _task: 0
+    world.update(definition=world.define())
+    world.run(90)
+    assert health(world).state is State.FAILING
+    assert health(world).reason.endswith("(exit code 0)")
+
+
 def test_a_release_that_fits_nowhere_waits_although_the_old_one_runs():
     world = steady()
     world.update(definition=world.define(memory=5_000))

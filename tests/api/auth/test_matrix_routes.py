@@ -69,6 +69,7 @@ def by_password(respond):
 
 
 async def gets_at(respond, caller, method, path, query="", body=b""):
+    await trio.sleep(0.001)  # of two jobs with one name, a caller means the later one: its own
     reply = await respond(
         signed_by(caller, "synod", AWSRequest(method, f"http://api.example{path}?{query}", data=body))
     )
