@@ -28,7 +28,7 @@ $(STAMP): requirements.lock requirements-dev.lock pyproject.toml scripts/setup s
 	@touch $@
 
 .PHONY: dist
-dist: $(STAMP) ## Build dist/synod-….run, which installs Synod on a machine without a network
+dist: $(STAMP) ## Build the wheel and dist/synod-….run, which installs it on a machine without a network
 	@$(BIN)/python scripts/dist.py dist
 
 up: $(STAMP) ## Start a local cluster in the foreground: NODES=3 AGENTS=2 DIR=.synod

@@ -1,6 +1,6 @@
-"""Build the file that installs Synod on a machine: ``python scripts/dist.py DIRECTORY``.
+"""Build Synod's wheel, and the file that installs it on a machine: ``python scripts/dist.py DIRECTORY``.
 
-It is ``scripts/install`` followed by an archive of Synod and of the packages in ``requirements.lock``. Those
+It is ``scripts/install`` and an archive of the wheel's files and the packages in ``requirements.lock``. Those
 are taken from this environment, where ``make setup`` has checked their hashes: neither step needs a network.
 """
 
@@ -11,6 +11,7 @@ import hashlib
 import platform
 import re
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -38,13 +39,27 @@ def locked_files() -> Iterator[tuple[Path, str]]:
                 yield path, str(file)
 
 
-def own_files(packages: list[str]) -> Iterator[tuple[Path, str]]:
+def build_wheel(packages: list[str], folder: Path, work: Path) -> Path:
+    """Build from a copy of the source: setuptools would pack what an earlier build left in ``build/``."""
     for package in packages:
-        compileall.compile_dir(ROOT / package, quiet=1)
-        for path in sorted((ROOT / package).rglob("*")):
-            if path.is_file():
-                yield path, str(path.relative_to(ROOT))
-    yield ROOT / "LICENSE", "synod/LICENSE"
+        shutil.copytree(ROOT / package, work / package, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, work)
+    script = "import sys, setuptools.build_meta as it; print(it.build_wheel(sys.argv[1]))"
+    command = [sys.executable, "-c", script, str(folder.absolute())]
+    done = subprocess.run(command, cwd=work, capture_output=True, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"dist: the wheel could not be built:\n{done.stderr}")
+    return folder / done.stdout.splitlines()[-1]
+
+
+def wheel_files(wheel: Path, work: Path) -> Iterator[tuple[Path, str]]:
+    """Yield the wheel's files and their bytecode, as ``locked_files`` does."""
+    shutil.unpack_archive(wheel, work, "zip")
+    compileall.compile_dir(work, quiet=1, workers=0)
+    for path in sorted(work.rglob("*")):
+        if path.is_file():
+            yield path, str(path.relative_to(work))
 
 
 def as_roots(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -63,9 +78,10 @@ def build(folder: Path) -> Path:
     }
     folder.mkdir(parents=True, exist_ok=True)
     made = folder / "synod-{version}-{processor}-python{python}.run".format(**facts)
-    with tempfile.TemporaryFile() as packed:
+    with tempfile.TemporaryFile() as packed, tempfile.TemporaryDirectory() as work:
+        wheel = build_wheel(packages, folder, Path(work, "source"))
         with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=3, dereference=True) as archive:
-            for path, name in (*locked_files(), *own_files(packages)):
+            for path, name in (*locked_files(), *wheel_files(wheel, Path(work, "unpacked"))):
                 archive.add(path, name, filter=as_roots)
         packed.seek(0)
         facts["sha256"] = hashlib.file_digest(packed, "sha256").hexdigest()

@@ -66,7 +66,7 @@ class Target(NamedTuple):
 
 def machine_here(folder: Path) -> MachineFolder | None:
     """Return this machine, if it is part of a cluster and ``folder`` neither is nor names a local one."""
-    if folder != LOCAL_FOLDER or folder.exists():
+    if folder != LOCAL_FOLDER or os.path.exists(folder):  # noqa: PTH110  (that raises without permission)
         return None
     from synod.machine.folder import MachineFolder
 

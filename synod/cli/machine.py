@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from journal.client import Journal
+from journal.endpoints import address_of
 from journal.errors import JournalError
 from journal.security.identity import Role, identity
 from journal.security.tokens import LIFE_S
@@ -18,24 +19,37 @@ from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
 from synod.cli.common import Target, target_options, with_journal
-from synod.cli.failures import CommandFailed
+from synod.cli.failures import CommandFailed, unavailable
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, Hours, Number, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table
+from synod.local.state import NoCluster
 from synod.machine import backups, enrol, host, leaving, roster, running
-from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.folder import HOW_TO_JOIN, MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.plan import API_PORT, NODE_PORT, ROLES, SERVER, WORKER, Machine
 from synod.machine.tokens import MACHINES_MAX
 
 
+class _Group(click.Group):
+    """Where there is no cluster, its commands do not advise `synod up`: that makes no machines."""
+
+    def invoke(self, context: click.Context) -> object:
+        try:
+            return super().invoke(context)
+        except NoCluster:
+            hint = f"{HOW_TO_JOIN} From elsewhere, name the cluster with --endpoints and --identity."
+            raise unavailable("this machine is not part of a cluster", hint) from None
+
+
 @click.group(
+    cls=_Group,
     epilog=examples(
         "sudo synod machine create                on the first machine; prints the next command",
         "sudo synod join synod-machine-…          on each other machine",
         "sudo synod machine list",
-    )
+    ),
 )
 def machine() -> None:
     """Set up, upgrade and remove the machines of a cluster.
@@ -199,7 +213,11 @@ def leave(force: bool) -> None:
             elif SERVER in it.roles:
                 _remove_self(folder, it)
             else:
-                hint = f"Run `synod machine remove {it.name}` on a server first; --force leaves without that."
+                hint = (
+                    f"Only a server may remove it. Run `sudo synod machine remove {it.name}` on one"
+                    f" ({', '.join(address_of(each)[0] for each in folder.endpoints())}), then this command"
+                    " again. --force leaves without that."
+                )
                 raise MachineError(f"{it.name} is still part of cluster {it.cluster}", hint)
         kept = leaving.uninstall(folder, manager)
     click.echo(f"{it.name} has left cluster {it.cluster}. Its volumes, logs and backups are in {kept}")
@@ -219,7 +237,7 @@ def _remove_self(folder: MachineFolder, it: Machine) -> None:
 
 
 @machine.command(epilog=examples("sudo sh synod-0.4.0-x86_64-python3.11.run && sudo synod machine upgrade"))
-@option("--force", is_flag=True, help="Restart the node even if another server is not healthy.")
+@option("--force", is_flag=True, help="Go on even if another server is not healthy, or is being upgraded.")
 def upgrade(force: bool) -> None:
     """Restart this machine's programs with the installed version.
 

@@ -65,13 +65,14 @@ def planned(
             hint = "Run `synod machine leave` first."
             raise MachineError(f"this machine is part of cluster {before.cluster}, not {cluster}", hint)
         if address not in ("", before.address):
-            raise MachineError(f"this machine joined with the address {before.address}, not {address}")
+            hint = "To change it, run `synod machine leave` and join again."
+            raise MachineError(f"this machine joined with the address {before.address}, not {address}", hint)
         return before
     try:
         address = str(ip_address(address)) if address else find_address()
     except ValueError:
         raise misuse(f"--address {address!r} is not an IP address") from None
-    if ip_address(address).is_unspecified:
+    if ip_address(address).is_unspecified or ip_address(address).is_multicast:
         raise misuse(f"--address {address} is not the address of one machine")
     machine = host.describe(cluster, address, host.has_systemd() and not foreground)
     if before is not None and before.cluster == cluster:  # the cluster may know its name already
@@ -116,6 +117,8 @@ def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool
         )
         if machine.roles:
             enrol.require_same_cluster(folder, machine, token)
+        else:
+            host.require_reachable(machine.address, token.endpoints[0])
         machine, new = prepared(machine, roles, token.roles)
         if not machine.roles:
             folder.set_endpoints(token.endpoints)

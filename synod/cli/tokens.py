@@ -147,6 +147,10 @@ def join_cluster(
             raise misuse("a machine's token takes neither --endpoints nor --dir")
         join_machine(join_token, roles, address, foreground)
         return
+    if not join_token.strip().startswith(tuple(f"synod-{role}-" for role in Role)):
+        raise misuse(
+            f"the token is incomplete or damaged: copy all of it, from {MACHINE_PREFIX} or synod-ROLE- on"
+        )
     if roles or address or foreground:
         raise misuse("--roles, --address and --foreground need a token of `synod machine token`")
     if endpoints is None or folder is None:

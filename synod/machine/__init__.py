@@ -2,6 +2,7 @@
 
 * ``plan``, ``tokens``, ``voters``: what runs where, what admits a machine, and which nodes vote. Pure.
 * ``folder``: what a machine keeps on its disk. ``roster``: what the journal keeps of servers.
+* ``turns``: one server at a time is upgraded.
 * ``host``: what is found on this machine.
 * ``managers``, ``foreground``: what keeps the programs running, with and without systemd.
 * ``enrol``, ``running``, ``leaving``, ``backups``: the steps of a machine's life.

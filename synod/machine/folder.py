@@ -25,6 +25,7 @@ from synod.machine.plan import SERVER, WORKER, Machine
 
 FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
 FOLDER = "/var/lib/synod-machine"
+HOW_TO_JOIN = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
 _ENDPOINTS = "SYNOD_ENDPOINTS="
 
 
@@ -57,8 +58,7 @@ class MachineFolder:
                 raise ValueError(f"mark cannot be {machine.mark!r}")
             return machine
         except FileNotFoundError:
-            hint = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
-            raise MachineError("this machine is not part of a cluster", hint) from None
+            raise MachineError("this machine is not part of a cluster", HOW_TO_JOIN) from None
         except (ValueError, TypeError) as error:
             raise MachineError(f"{self.file} is damaged: {error}") from None
 

@@ -18,7 +18,7 @@ from math import inf
 
 from synod.local.processes import Children, ProcessRef, last_lines, stop_all
 from synod.machine.folder import MachineFolder, replace_file
-from synod.machine.managers import TEND, TEND_S
+from synod.machine.managers import RESTARTS_MAX, TEND, TEND_S
 from synod.machine.plan import PROBE_PORTS
 
 LOOK_S = 0.2
@@ -42,6 +42,7 @@ class Foreground:
         self._children = Children()
         self._is_in_charge = False
         self._started_at: dict[str, float] = {}
+        self._seen: dict[str, set[ProcessRef | None]] = {}
         self._lock = os.open(self._run / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -67,9 +68,15 @@ class Foreground:
             (self._run / f"{program}.process").unlink(missing_ok=True)
 
     def failure(self, program: str) -> str:
-        if not self.is_supervisor or self._running(program):
+        seen = self._seen.setdefault(program, set())
+        seen.add(self._process(program))
+        if self.is_supervisor and not self._running(program):
+            why = "it has exited:"
+        elif len(seen) > RESTARTS_MAX:
+            why = "it keeps exiting:"
+        else:
             return ""
-        return "\n  ".join(["it has exited:", *last_lines(self._logs / f"{program}.log")])
+        return "\n  ".join([why, *last_lines(self._logs / f"{program}.log")])
 
     def log(self, program: str) -> str:
         return f"tail {self._logs / program}.log"

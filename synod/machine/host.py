@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import socket
@@ -52,6 +53,12 @@ def address_towards(endpoint: str) -> str:
         raise MachineError(f"the cluster at {endpoint} cannot be reached: {error.strerror}") from None
 
 
+def require_reachable(address: str, endpoint: str) -> None:
+    """Refuse a loopback address for a machine whose cluster is elsewhere."""
+    if ip_address(address).is_loopback and not ip_address(address_towards(endpoint)).is_loopback:
+        raise MachineError(f"the cluster at {endpoint} cannot reach this machine at {address}", NAME_IT)
+
+
 def own_address() -> str:
     """Return the IPv4 address of the default route's interface, or the only one that there is."""
     routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
@@ -76,5 +83,7 @@ def require_ports(machine: Machine, programs: Iterable[str]) -> None:
             try:
                 socket.create_server((machine.address, port), family=family).close()
             except OSError as error:
+                if error.errno == errno.EADDRNOTAVAIL:
+                    raise MachineError(f"{machine.address} is no address of this machine", NAME_IT) from None
                 why = os.strerror(error.errno or 0)
                 raise MachineError(f"the {program} cannot listen on {machine.at(port)}: {why}") from None

@@ -13,11 +13,13 @@ from synod.machine.folder import MachineError, MachineFolder, replace_file
 
 UNITS = Path("/etc/systemd/system")
 USER = "synod"
-USERS = {"agent": "root", "balancer": "synod-balancer"}
-"""Of the programs that do not run as ``USER``. That one owns the CA's key, and HAProxy faces the public."""
+USERS = {"agent": "root", **{each: f"synod-{each}" for each in ("scheduler", "api", "balancer")}}
+"""Only the node runs as ``USER``, which owns the CA's key and the journal."""
 TEND = "machine"
 """Stands for `synod machine tend` among the programs: it runs once in ``TEND_S``."""
 TEND_S = 60
+RESTARTS_MAX = 4
+"""A program that is started again so often while a command waits for it has failed."""
 
 UnitsOf = Callable[[str, Sequence[str], MachineFolder], dict[str, str]]
 """Returns a program's unit files by name, for its options. The last is the one to start."""
@@ -34,7 +36,7 @@ class Manager(Protocol):
         """Stop a program, and never start it again."""
 
     def failure(self, program: str) -> str:
-        """Say why a program has ended for good; empty if it has not."""
+        """Say why a program has ended for good, or keeps ending; empty if neither."""
 
     def log(self, program: str) -> str:
         """Return the command that shows a program's log."""
@@ -46,6 +48,7 @@ class Systemd:
     def __init__(self, folder: MachineFolder, units_of: UnitsOf) -> None:
         self._folder = folder
         self._units_of = units_of
+        self._restarts: dict[str, int] = {}
 
     def start(self, program: str, options: Sequence[str]) -> None:
         _run("systemctl", "start", self._install(program, options))
@@ -61,8 +64,16 @@ class Systemd:
         _run("systemctl", "daemon-reload")
 
     def failure(self, program: str) -> str:
-        asked = subprocess.run(["systemctl", "is-failed", "--quiet", f"synod-{program}.service"], check=False)
-        return "" if asked.returncode else "its unit has failed"
+        said = _run("systemctl", "show", "--property=ActiveState,NRestarts", f"synod-{program}.service")
+        facts = dict(line.partition("=")[::2] for line in said.splitlines())
+        if facts.get("ActiveState") == "failed":
+            return "its unit has failed"
+        restarts = int(facts.get("NRestarts") or 0)  # a unit that is always restarted never counts as failed
+        return (
+            "it keeps exiting"
+            if restarts - self._restarts.setdefault(program, restarts) >= RESTARTS_MAX
+            else ""
+        )
 
     def log(self, program: str) -> str:
         return f"journalctl -u synod-{program}"
@@ -103,7 +114,8 @@ class Systemd:
         return file.is_file() and file.read_bytes().startswith(self._mark.encode())
 
 
-def _run(*command: str) -> None:
+def _run(*command: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         raise MachineError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
+    return done.stdout

@@ -10,6 +10,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
+from journal import sync
 from journal.client import ClientConfig, Journal, connect
 from journal.offers import Offer, Put, prefix_range
 from journal.paxos.changes import Promote
@@ -47,6 +48,15 @@ def on_journal(folder: MachineFolder, use: Callable[[Journal], Awaitable[T]]) ->
         return result  # noqa: RET504  (mypy takes the block for one that may swallow errors)
 
     return trio.run(main)
+
+
+def sync_journal(folder: MachineFolder) -> sync.SyncJournal:
+    """Return such a client in a thread of its own, for what it must hold while this one is busy."""
+    machine, config = folder.read(), ClientConfig(timeout_s=CALL_S)
+    identity = folder.speaker(machine)
+    return sync.connect(
+        folder.endpoints(), cluster=machine.cluster, config=config, identity=identity, tls="require"
+    )
 
 
 async def servers(journal: Journal) -> dict[str, Server]:

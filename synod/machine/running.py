@@ -12,10 +12,10 @@ from journal.security.credentials import TRUSTED, Credentials
 from journal.status import READY_LAG_SLOTS_MAX, NodeMember
 from synod.local.api import health
 from synod.local.processes import poll
-from synod.machine import enrol, host, roster
+from synod.machine import enrol, host, roster, turns
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.managers import TEND, Manager
-from synod.machine.plan import PROBE_PORTS, SERVER, Machine, options_of
+from synod.machine.plan import NODE_PORT, PROBE_PORTS, SERVER, Machine, options_of
 from synod.machine.voters import tolerance
 
 READY_S = 600.0
@@ -61,6 +61,16 @@ def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
     manager.start(TEND, ["tend"])
 
 
+def explained(said: str, machine: Machine) -> str:
+    """Return a program's complaint as it applies to a machine, whose node is added before it starts."""
+    if "not a member" not in said:
+        return said
+    return (
+        f"the other servers have not reached it at {machine.at(NODE_PORT)}. Open that port in the firewall."
+        " If the address is wrong, run `synod machine leave`, and join again with --address"
+    )
+
+
 def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) -> None:
     endpoint, hint = folder.read().at(PROBE_PORTS[program]), f"See `{manager.log(program)}`, then try again."
     told_at = time.monotonic()
@@ -70,6 +80,7 @@ def wait_ready(folder: MachineFolder, manager: Manager, program: str, say: Say) 
         said = health(endpoint, 5.0, folder.identity(program) / TRUSTED)
         if said == "ok" or said.startswith("degraded"):  # a listener's fault is not the machine's
             return ""
+        said = explained(said, folder.read())
         if why := manager.failure(program):
             raise MachineError(f"the {program} did not start: {why}", hint)
         if time.monotonic() > told_at + 15:
@@ -130,9 +141,22 @@ def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:
 def upgrade(folder: MachineFolder, manager: Manager, say: Say, *, force: bool) -> None:
     """Restart the programs from this installation, each when the one before it is ready."""
     machine = folder.read()
-    if SERVER in machine.roles and not force and (problems := _unwell_voters(folder, machine)):
+    if SERVER not in machine.roles or force:
+        _restart(folder, machine, manager, say)
+        return
+    _require_voters(folder, machine)  # the lock needs a majority, and would not say who is missing
+    with roster.sync_journal(folder) as journal, turns.upgrading(journal, machine.name):
+        _require_voters(folder, machine)
+        _restart(folder, machine, manager, say)
+
+
+def _require_voters(folder: MachineFolder, machine: Machine) -> None:
+    if problems := _unwell_voters(folder, machine):
         hint = "Nothing was restarted. Bring it back or remove it first; --force goes on without it."
         raise MachineError(f"another server is not healthy ({'; '.join(problems)})", hint)
+
+
+def _restart(folder: MachineFolder, machine: Machine, manager: Manager, say: Say) -> None:
     if "docker" not in machine.runtime:  # it may have been installed since
         machine = folder.write(machine._replace(runtime=host.runtime()))
     for program in machine.programs:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -66,6 +67,10 @@ class Host:
             script.write_text(f"#!{PYTHON}\n{Path(__file__).with_name('systemctl.py').read_text()}")
             script.chmod(0o755)
             self.ok("mkdir -p /run/systemd/system /etc/systemd/system")
+
+    @property
+    def machine_name(self) -> str:
+        return str(json.loads((self.data / "machine.json").read_text())["name"])
 
     def run(self, line: str, stdin: str = "") -> Done:
         done = subprocess.run(

@@ -53,4 +53,5 @@ if __name__ == "__main__":
         stop(unit)
     if verb in ("start", "restart"):
         start(unit)
-    sys.exit(verb == "is-failed" and is_running(unit))
+    if verb == "show":
+        print(f"NRestarts=0\nActiveState={'active' if is_running(unit) else 'failed'}")

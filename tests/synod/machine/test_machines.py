@@ -6,11 +6,14 @@ The journal's directory is a mount point on machine 2, and a link on machine 3.
 
 from __future__ import annotations
 
+import hashlib
 import json
+import os
 import re
 import shutil
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -84,7 +87,8 @@ def is_steady(host: Host) -> bool:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     folder = tmp_path_factory.mktemp("machines")
-    built = subprocess.run([sys.executable, ROOT / "scripts/dist.py", folder], capture_output=True, text=True)
+    command, quick = [sys.executable, ROOT / "scripts/dist.py", folder], {**os.environ, "CFLAGS": "-O0"}
+    built = subprocess.run(command, env=quick, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr
     installer = Path(built.stdout.strip())
     with ExitStack() as stack:
@@ -118,6 +122,15 @@ def test_two_commands_a_machine_make_a_cluster_of_three(site: Site) -> None:
     assert "is part of cluster main" in m3.ok("synod join -", site.token).out
 
 
+def test_what_is_installed_is_the_wheel(site: Site) -> None:
+    [wheel] = site.installer.parent.glob("synod-*.whl")
+    with zipfile.ZipFile(wheel) as packed:
+        names = packed.namelist()
+        sums = "".join(f"{hashlib.sha256(packed.read(name)).hexdigest()}  {name}\n" for name in names)
+    site.m4.ok("cd /opt/synod/*/lib/*/site-packages && sha256sum --check --quiet", sums)
+    assert {"api/console/static/index.html", "journal/space/plain.compiled"} <= set(names)
+
+
 def test_the_units_are_valid_and_enabled(site: Site) -> None:
     units = [f"synod-{it}.service" for it in ("node", "scheduler", "api", "agent", "balancer")]
     calls = site.m3.ok("cat /run/systemd/calls").out.splitlines()
@@ -131,15 +144,18 @@ def test_the_units_are_valid_and_enabled(site: Site) -> None:
     ]
 
 
-def test_the_balancer_cannot_read_the_nodes_keys(site: Site) -> None:
-    user = site.m3.ok("stat -c %U /proc/$(cat /run/systemd/synod-balancer.service)").out.strip()
-    assert user == "synod-balancer"
+@pytest.mark.parametrize("program", ["scheduler", "api", "balancer"])
+def test_a_program_reads_only_its_own_keys(site: Site, program: str) -> None:
+    user = site.m3.ok(f"stat -c %U /proc/$(cat /run/systemd/synod-{program}.service)").out.strip()
+    assert user == f"synod-{program}"
     readable = f"find {DATA}/identity {DISK} -type f -readable -exec grep -l -e PRIVATE -e MANIFEST {{}} +"
     files = site.m3.run(f"cd / && setpriv --reuid {user} --regid {user} --init-groups {readable}").out.split()
-    assert {str(Path(file).parent) for file in files} == {f"{DATA}/identity/balancer"}
+    assert {str(Path(file).parent) for file in files} == {f"{DATA}/identity/{program}"}
 
 
 def test_a_token_admits_no_more_than_it_says(site: Site) -> None:
+    done = site.m4.run(f"synod join {site.token} --address 127.0.0.1")
+    assert done.code == 1 and "cannot reach this machine at 127.0.0.1" in done.err, done
     done = site.m4.run(f"synod join {site.token}")
     assert done.code == 1 and "it has admitted all the servers that it is for (2)" in done.err, done
     token = site.m1.ok("synod machine token --json").json["token"]
@@ -181,8 +197,14 @@ def test_an_upgrade_restarts_the_programs_and_no_task(site: Site) -> None:
     site.m3.ok(f"sed -i -E 's/synod-balancer(:|$)/synod\\1/' /etc/systemd/system/{unit}")
     site.m3.ok(f"systemctl start {unit}")
     until(lambda: serves(site.m4, site.m3) and site.m3.run(HAPROXY_USER).out == "synod\n")
-    for host in (site.m3, site.m4):
-        assert "runs version" in host.ok(manual("synod machine upgrade")).out
+    upgrade, place = manual("synod machine upgrade"), "synod/upgrade/line/1"
+    site.m2.ok(f"synod put {place} {site.m3.machine_name}")  # as a command leaves it that was killed
+    assert f"{site.m3.machine_name} is being upgraded" in site.m2.run(upgrade).err
+    with ThreadPoolExecutor() as pool:
+        server, worker = (pool.submit(host.ok, upgrade) for host in (site.m3, site.m4))
+        until(lambda: "restart synod-scheduler" in site.m3.ok("cat /run/systemd/calls").out or server.done())
+        assert "is being upgraded" in site.m2.run(upgrade).err
+    assert all("runs version" in each.result().out for each in (server, worker))
     assert "restart synod-node.service" in site.m3.ok("cat /run/systemd/calls").out
     assert (site.m4.data / "run/agent.process").read_text() != agent
     assert tasks(site.m2) == before
@@ -233,7 +255,7 @@ def test_all_journal_disks_are_lost_and_the_cluster_comes_back_as_it_was(site: S
 def test_machines_leave_down_to_the_last_server(site: Site) -> None:
     _, m2, m3, m4, *_ = site
     m2.ok("synod service scale web 0")
-    assert "synod machine remove m4-" in m4.run("synod machine leave").err
+    assert f"machine remove {m4.machine_name}` on one (10.0.0.2, " in m4.run("synod machine leave").err
     m2.ok("synod machine remove m4")
     m4.ok("synod machine leave")
     m2.ok(manual("synod machine leave"))

@@ -84,6 +84,8 @@ def test_a_host_name_that_two_machines_have_names_neither() -> None:
     ("words", "said"),
     [
         (f"{str(TOKEN)[:-9]}", "incomplete or damaged"),
+        (f"{str(TOKEN)[1:]}", "incomplete or damaged"),
+        (f"{str(TOKEN)[1:]} --roles edge", "incomplete or damaged"),
         (f"{TOKEN} --roles server", "gives only worker, edge"),
         (f"{TOKEN} --roles wroker", "'wroker' is not one of"),
         (f"{TOKEN} --dir x", "takes neither"),
@@ -191,7 +193,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MachineFolder:
     return folder
 
 
-def test_only_a_machines_balancer_has_a_user_of_its_own(server: MachineFolder) -> None:
+def test_only_on_a_machine_the_balancer_has_a_user_of_its_own(server: MachineFolder) -> None:
     options = options_of(server.read(), "balancer", str(server.path))
     [unit] = machine_units("balancer", options, server).values()
     assert "\nUser=synod-balancer\n" in unit

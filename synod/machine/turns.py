@@ -1,0 +1,47 @@
+"""The lock in the journal by which one server at a time is upgraded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+
+from journal.client import Journal, LeaseLost
+from journal.recipes import NotInTime, lock
+from journal.recipes.places import line
+from journal.sync import SyncJournal
+from synod.machine.folder import MachineError
+
+UPGRADE = b"synod/upgrade"
+TTL_S = 60.0
+WAIT_S = 3.0
+
+
+@contextmanager
+def upgrading(journal: SyncJournal, name: str) -> Iterator[None]:
+    """Hold the lock for the machine ``name``, whose directory is locked. Raises if another has it."""
+    _refuse(journal.call(_others, name))
+    # A lease is lost while too few nodes run, and then no other server gets past its look at the voters.
+    with suppress(LeaseLost), ExitStack() as stack:
+        try:
+            stack.enter_context(lock(journal, UPGRADE, value=name.encode(), ttl_s=TTL_S, timeout_s=WAIT_S))
+        except (NotInTime, LeaseLost):
+            _refuse(journal.call(_others, name))
+            raise MachineError("the journal gave no lock for the upgrade", "Try again.") from None
+        yield
+
+
+async def _others(journal: Journal, name: str) -> list[str]:
+    """Return the other machines that want the lock. A place of this one is of a command that was killed."""
+    _, places = await line(journal, UPGRADE)
+    for key, record in places:
+        if record.value == name.encode():
+            await journal.delete(key)
+    return [record.value.decode(errors="replace") for _, record in places if record.value != name.encode()]
+
+
+def _refuse(others: list[str]) -> None:
+    if others:
+        hint = (
+            f"Nothing was restarted. Try again when it is done, or {TTL_S:g} s after its command was killed."
+        )
+        raise MachineError(f"{others[0]} is being upgraded", hint)

@@ -1,0 +1,118 @@
+"""What a machine's commands say when something is wrong: at once, and with advice that fits a machine."""
+
+from __future__ import annotations
+
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from synod.cli.common import LOCAL_FOLDER, machine_here
+from synod.cli.systemd import machine_units
+from synod.machine import host, running
+from synod.machine.folder import MachineError, MachineFolder
+from synod.machine.foreground import Foreground
+from synod.machine.managers import Systemd
+from synod.machine.plan import Machine
+from tests.support.waiting import until
+from tests.synod.cli.conftest import synod_alone
+
+MACHINE = Machine("prod", "db-1a2b", "127.0.0.1", "1a2b", False)
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MachineFolder:
+    monkeypatch.setenv("SYNOD_MACHINE_DIR", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    return MachineFolder()
+
+
+@pytest.mark.parametrize("words", ["list", "token", "remove db3"])
+@pytest.mark.usefixtures("folder")
+def test_without_a_cluster_the_advice_is_to_create_or_join_one(words: str) -> None:
+    done = synod_alone("machine", *words.split())
+    assert done.code == 3 and "`synod machine create`" in done.err and "synod up" not in done.err, done
+
+
+def test_the_doctor_times_the_disk_of_a_machines_journal(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SYNOD_DIR", raising=False)
+    folder.write(MACHINE.with_roles("server"))
+    (folder.path / "node").mkdir()
+    assert f"{folder.path}/node" in synod_alone("doctor", "--docker-socket", "none").out
+
+
+def test_a_machine_is_found_from_a_directory_that_may_not_be_read(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder.write(MACHINE.with_roles("server"))
+    stat = os.stat
+
+    def refusing(path: Path, **more: bool) -> os.stat_result:  # root may read any
+        if Path(path) == LOCAL_FOLDER:
+            raise PermissionError(13, "Permission denied")
+        return stat(path, **more)
+
+    monkeypatch.setattr(os, "stat", refusing)
+    assert machine_here(LOCAL_FOLDER) is not None
+
+
+def test_an_address_that_the_machine_lacks_is_named() -> None:
+    with pytest.raises(MachineError, match=r"192\.0\.2\.1 is no address of this machine"):
+        host.require_ports(MACHINE._replace(address="192.0.2.1"), ["node"])
+
+
+def test_a_node_that_nobody_reaches_names_the_port(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder.write(MACHINE)
+    monkeypatch.setattr(running, "READY_S", 0.0)
+    monkeypatch.setattr(
+        running, "health", lambda *_: "no leader and not a member: add it with `synod member add`"
+    )
+    with (
+        closing(Foreground(folder)),
+        closing(Foreground(folder)) as manager,
+        pytest.raises(MachineError, match=r"not reached it at 127\.0\.0\.1:7401"),
+    ):
+        running.wait_ready(folder, manager, "node", print)
+
+
+def test_a_program_that_a_supervisor_keeps_restarting_has_failed(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "synod.machine.foreground.SYNOD", (sys.executable, "-c", "raise SystemExit('broken')")
+    )
+    monkeypatch.setattr("synod.machine.foreground.RESTART_S", 0.0)
+    folder.write(MACHINE)
+    folder.set_endpoints(["127.0.0.1:7401"])
+    with closing(Foreground(folder)) as supervisor, closing(Foreground(folder)) as other:
+        supervisor.start("api", [])
+        assert other.failure("api") == ""
+        with ThreadPoolExecutor() as pool:
+            pool.submit(supervisor.supervise, print)
+            try:
+                said = until(lambda: other.failure("api"))
+            finally:
+                folder.file.unlink()
+    assert said.startswith("it keeps exiting") and "broken" in said
+
+
+def test_a_unit_that_systemd_keeps_restarting_has_failed(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script, manager = folder.path / "systemctl", Systemd(folder, machine_units)
+    script.touch(0o755)
+    monkeypatch.setenv("PATH", f"{folder.path}:{os.environ['PATH']}")
+
+    def failure(restarts: int, state: str = "activating") -> str:
+        script.write_text(f"#!/bin/sh\necho NRestarts={restarts}; echo ActiveState={state}")
+        return manager.failure("api")
+
+    assert [failure(restarts) for restarts in (20, 23, 24)] == ["", "", "it keeps exiting"]
+    assert failure(20, "failed") == "its unit has failed"
