@@ -16,6 +16,7 @@ from synod.cli.options import cluster_name_option, option, options
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 THROTTLED_ATTEMPTS_MAX = 8
+NO_SERVER = "this machine is no server, and has no API", "Run it on one, or name one with --endpoint-url."
 
 
 class KeyTarget(NamedTuple):
@@ -109,6 +110,8 @@ def api_target(
     if not (url or settings.get("endpoint_url") or identity) and (here := machine_here(folder)):
         identity = machine_identity(here)
     url = url or settings.get("endpoint_url") or local_url(folder)
+    if not url and machine_here(folder):
+        raise unavailable(*NO_SERVER)
     if not url:
         hint = "Start one with `synod up --api-port 8400`, or name another with --endpoint-url."
         raise unavailable(f"the cluster in {folder} has no ECS API", hint)

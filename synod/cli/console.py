@@ -11,7 +11,7 @@ from urllib.parse import urlencode, urlsplit
 
 import click
 
-from synod.cli.api_client import check_url, local_url, settings_of
+from synod.cli.api_client import NO_SERVER, check_url, local_url, settings_of
 from synod.cli.common import load_local, machine_here
 from synod.cli.failures import unavailable
 from synod.cli.options import dir_option, examples, option
@@ -53,6 +53,10 @@ def console(folder: Path, url: str | None, profile: str | None, prints: bool) ->
     if not prints:  # a link may be for a machine that reaches what this one does not
         _check_listening(address)
     click.echo(link if prints else address)
+    if link == address and not url and machine_here(folder):
+        warn(
+            "the console needs an access key: run `synod user create NAME --admin`, then give --profile NAME"
+        )
     if not prints and not webbrowser.open(address if link == address else _private_way_to(link)):
         click.echo("Could not open a browser. --print gives a link to open elsewhere.", err=True)
 
@@ -69,8 +73,10 @@ def _check_listening(url: str) -> None:
 
 
 def _local(folder: Path) -> str:
-    if machine_here(folder) and (url := local_url(folder)):
-        return url
+    if machine_here(folder):
+        if url := local_url(folder):
+            return url
+        raise unavailable(*NO_SERVER)
     local = load_local(folder)
     if "api" not in local.running():
         hint = "Start it with `synod up`, or name another with --endpoint-url."

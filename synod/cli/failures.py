@@ -142,6 +142,8 @@ def report(error: BaseException, code: int, as_json: bool) -> None:
     if isinstance(error, (KeyboardInterrupt, click.Abort)):
         message = "interrupted"
     hint = getattr(error, "hint", "") or _hint(kind.__name__ for kind in type(error).__mro__)
+    if not hint and message.startswith(("agent/", "balancer/")) and " may not " in message:
+        hint = "Run it on a server, or give an operator's --identity."  # elsewhere commands have these
     if as_json:
         kind = error.kind if isinstance(error, RemoteFailure) else type(error).__name__
         kind = "CommandFailed" if kind in ("Failed", "Misused", "Rejected") else kind  # as released

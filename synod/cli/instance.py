@@ -11,8 +11,9 @@ import click
 from api.commands.session import Session
 from api.commands.waiting import wait_showing
 from cluster.ops import find_cluster, find_instance
-from cluster.progress import tasks_progress
+from cluster.progress import service_progress, tasks_progress
 from cluster.state import ClusterState, InstanceView
+from schedulers.service.placing import desired_count
 from synod.admin.volume_rows import cannot_leave, is_drained, volume_rows
 from synod.cli.client import show_progress
 from synod.cli.common import Target, cluster_options, load_local, load_state
@@ -181,6 +182,9 @@ def _progress(state: ClusterState, cluster: str, ids: Sequence[str]) -> Iterator
     for each in ids:
         tasks = [task for task in state.tasks(cluster, instance=each) if not task.stopped]
         yield f"instance {each[:SHOWN_INSTANCE]}: {tasks_progress(state, tasks) or 'no tasks'}"
+        for name in sorted({task.task.service for task in tasks if task.task.service}):
+            if view := state.service(cluster, name):  # its tasks stay until others have replaced them
+                yield service_progress(state, view, desired_count(state, view))
 
 
 def _show(state: ClusterState, cluster: str, views: Sequence[InstanceView], as_json: bool) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from journal.client import Journal
-from journal.endpoints import address_of
+from journal.endpoints import host_of
 from journal.errors import JournalError
 from journal.security.identity import Role, identity
 from journal.security.tokens import LIFE_S
@@ -149,7 +149,8 @@ def list_(target: Target) -> None:
             down = ", ".join(program for program, is_down in faults.items() if is_down)
             node = it.member and f"{it.member.node} ({'voter' if it.member.voter else 'learner'})"
             facts = {"name": it.name, "address": it.address, "roles": it.roles, "node": node}
-            rows.append({**facts, "health": f"down: {down}" if down else "ok"})
+            is_draining = it.instance is not None and it.instance.status == "DRAINING"
+            rows.append({**facts, "health": f"down: {down}" if down else "draining" if is_draining else "ok"})
         return rows
 
     rows, columns = with_journal(target, ask), ("name", "address", "roles", "node", "health")
@@ -215,7 +216,7 @@ def leave(force: bool) -> None:
             else:
                 hint = (
                     f"Only a server may remove it. Run `sudo synod machine remove {it.name}` on one"
-                    f" ({', '.join(address_of(each)[0] for each in folder.endpoints())}), then this command"
+                    f" ({', '.join(map(host_of, folder.endpoints()))}), then this command"
                     " again. --force leaves without that."
                 )
                 raise MachineError(f"{it.name} is still part of cluster {it.cluster}", hint)

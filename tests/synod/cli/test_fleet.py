@@ -118,7 +118,8 @@ def test_an_instance_is_drained_and_removed_and_an_absent_agent_is_told(
     first = instances[1][:8]
     refused = synod("instance", "remove", first)
     assert refused.code == 2 and f"container instance {first} has 1 task\n" in refused.err
-    assert synod("instance", "drain", first, "--wait").code == 0
+    drained = synod("instance", "drain", first, "--wait")
+    assert drained.code == 0 and "synod: moves: " in drained.err, "it says what it waits for"
     rows = synod("ps", "--json").json["tasks"]
     assert {row["instance"] for row in rows} == {instances[2]}, "its tasks went elsewhere"
     activated = synod("instance", "activate", first, "--json").json["instances"]

@@ -174,13 +174,20 @@ def test_a_service_outlives_the_first_machine_and_others_still_join(site: Site) 
     until(lambda: is_steady(m1))
     m1.close()
     until(lambda: m2.run("synod put after loss").code == 0)
-    for done in (m2.run("synod machine remove m3 --force"), m3.run("synod machine leave")):
+    with ThreadPoolExecutor() as pool:  # each waits some seconds for the lost machine
+        refused = (
+            pool.submit(m2.run, "synod machine remove m3 --force"),
+            pool.submit(m3.run, "synod machine leave"),
+        )
+        renewed = pool.submit(m2.ok, f"synod ca renew --identity {DATA}/identity/scheduler")
+        worker = m2.ok(manual("synod machine token")).out.removeprefix("sudo ").strip()
+        log = m4.start(worker)
+    renewed.result()
+    for done in (each.result() for each in refused):
         assert "the majority would be lost (down: node 1)" in done.err and "the tasks" not in done.err, done
-    worker = m2.ok(manual("synod machine token")).out.removeprefix("sudo ").strip()
-    assert "is part of cluster main: worker" in m4.said(m4.start(worker))
+    assert "is part of cluster main: worker" in m4.said(log)
     assert m4.ok("synod status").out.count("voter") == 3
-    assert m4.run("synod machine token").code != 0
-    m2.ok(f"synod ca renew --identity {DATA}/identity/scheduler")
+    assert "Run it on a server" in m4.run("synod machine token").err
     m2.ok("synod machine remove m1 --force")
     assert list(machines(m3)) == ["m2", "m3", "m4"]
     until(lambda: is_steady(m2) and serves(m4, m2) and serves(m4, m3))
@@ -256,6 +263,8 @@ def test_machines_leave_down_to_the_last_server(site: Site) -> None:
     _, m2, m3, m4, *_ = site
     m2.ok("synod service scale web 0")
     assert f"machine remove {m4.machine_name}` on one (10.0.0.2, " in m4.run("synod machine leave").err
+    m2.ok("synod instance drain m4")
+    assert machines(m2)["m4"]["health"] == "draining"
     m2.ok("synod machine remove m4")
     m4.ok("synod machine leave")
     m2.ok(manual("synod machine leave"))

@@ -30,11 +30,20 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MachineFolder:
     return MachineFolder()
 
 
-@pytest.mark.parametrize("words", ["list", "token", "remove db3"])
 @pytest.mark.usefixtures("folder")
-def test_without_a_cluster_the_advice_is_to_create_or_join_one(words: str) -> None:
-    done = synod_alone("machine", *words.split())
+def test_without_a_cluster_the_advice_is_to_create_or_join_one() -> None:
+    done = synod_alone("machine", "list")
     assert done.code == 3 and "`synod machine create`" in done.err and "synod up" not in done.err, done
+
+
+def test_the_console_says_what_a_machine_lacks(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(folder.path))
+    folder.write(MACHINE.with_roles("worker"))
+    assert "this machine is no server" in synod_alone("console").err
+    folder.write(MACHINE.with_roles("server"))
+    assert "`synod user create NAME --admin`" in synod_alone("console", "--print").err
 
 
 def test_the_doctor_times_the_disk_of_a_machines_journal(
