@@ -56,7 +56,8 @@ def build_wheel(packages: list[str], folder: Path, work: Path) -> Path:
 def wheel_files(wheel: Path, work: Path) -> Iterator[tuple[Path, str]]:
     """Yield the wheel's files and their bytecode, as ``locked_files`` does."""
     shutil.unpack_archive(wheel, work, "zip")
-    compileall.compile_dir(work, quiet=1, workers=0)
+    if not compileall.compile_dir(work, quiet=1, workers=0):
+        sys.exit("dist: the source does not compile (see above)")
     for path in sorted(work.rglob("*")):
         if path.is_file():
             yield path, str(path.relative_to(work))

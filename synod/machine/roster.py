@@ -55,7 +55,7 @@ def sync_journal(folder: MachineFolder) -> sync.SyncJournal:
     machine, config = folder.read(), ClientConfig(timeout_s=CALL_S)
     identity = folder.speaker(machine)
     return sync.connect(
-        folder.endpoints(), cluster=machine.cluster, config=config, identity=identity, tls="require"
+        folder.endpoints(), cluster=machine.history, config=config, identity=identity, tls="require"
     )
 
 
