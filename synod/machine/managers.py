@@ -5,6 +5,7 @@ from __future__ import annotations
 import pwd
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -60,6 +61,8 @@ class Systemd:
         for file in sorted(UNITS.glob(f"synod-{program}.*"), reverse=True):  # a timer before its service
             if self._is_ours(file):
                 _run("systemctl", "disable", "--now", file.name)
+                with suppress(MachineError):  # else one that had failed stays listed; others are unloaded
+                    _run("systemctl", "reset-failed", file.name)
                 file.unlink()
         _run("systemctl", "daemon-reload")
 

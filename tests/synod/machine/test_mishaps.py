@@ -125,3 +125,15 @@ def test_a_unit_that_systemd_keeps_restarting_has_failed(
 
     assert [failure(restarts) for restarts in (20, 23, 24)] == ["", "", "it keeps exiting"]
     assert failure(20, "failed") == "its unit has failed"
+
+
+def test_a_removed_unit_is_not_left_as_failed(folder: MachineFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+    script, manager = folder.path / "systemctl", Systemd(folder, machine_units)
+    script.write_text('#!/bin/sh\necho "$@" >> calls; [ "$1" != reset-failed ]')
+    script.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{folder.path}:{os.environ['PATH']}")
+    monkeypatch.setattr("synod.machine.managers.UNITS", folder.path)
+    (folder.path / "synod-agent.service").write_text(manager._mark)
+    manager.remove("agent")
+    assert "reset-failed synod-agent.service\n" in (folder.path / "calls").read_text()
+    assert not (folder.path / "synod-agent.service").exists()
