@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import subprocess
 import sys
@@ -11,12 +12,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from agent.decide.model import LocalTask
 from agent.decide.volumes import with_image_mounts
 from agent.host.folder import volume_directory
 from agent.volumes.directories import DirectoryStore
 from agent.volumes.keeper import VolumeKeeper
+from agent.volumes.store import StoreUnavailable
 from cluster import keys
 from cluster.records import HostVolume, TaskDefinition, Volume, VolumeHome, task_of
 from journal.client import Journal
@@ -80,6 +83,31 @@ async def test_a_task_that_is_removed_before_its_successor_starts_hands_its_data
     async with machine(tmp_path) as it:
         await it.remove("old")
         assert await it.keeper.provide(NEW) == "" and rows(it.data) == ["old"]
+
+
+@pytest.mark.parametrize("change", ["", "replaced", "moving"])
+async def test_while_docker_is_down_a_process_gets_only_a_volume_that_is_as_reported(
+    change: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with machine(tmp_path) as it:
+        process, survey = replace(NEW, runtime="process"), it.keeper.store.survey
+        assert await it.keeper.provide(process) == ""
+
+        async def down() -> None:
+            if next(rounds) == 2:
+                waiting.cancel()
+            raise StoreUnavailable("Docker is down", (await survey())[1])
+
+        rounds = itertools.count()
+        monkeypatch.setattr(it.keeper.store, "survey", down)
+        monkeypatch.setattr("agent.volumes.keeper.RETRY_S", 0)
+        if change == "replaced":
+            it.data.with_name("id").write_text("another")
+        elif change == "moving":
+            await it.journal.put(keys.volume(CLUSTER, "kept"), replace(HOME, moving_to="there").pack())
+        with trio.CancelScope() as waiting:
+            assert await it.keeper.provide(process) == ""
+        assert waiting.cancelled_caught == bool(change)
 
 
 async def test_an_images_volume_is_for_one_task_until_that_has_stopped(tmp_path: Path) -> None:
