@@ -378,8 +378,7 @@ def _of_families(at: At[VolumeHome] | At[VolumeInventory] | None) -> set[tuple[s
     if at is None:
         return set()
     if isinstance(record := at.record, VolumeHome):
-        # One with a predecessor has that task's family, which may have been another service's.
-        return {(record.family, record.name)} if record.family and not record.has_predecessor else set()
+        return {(record.family, record.name)} if record.family else set()
     return {
         (family, it) for family, names in record.of_images.items() for it in names if it in record.volumes
     }

@@ -129,6 +129,12 @@ def test_a_service_lets_go_of_the_anonymous_volume_of_a_container_that_has_left_
     assert NAME in volumes_in(world, VPN, DB) and not volumes_in(world, VPN)
 
 
+def test_a_volume_that_an_earlier_releases_task_filled_is_kept_when_the_file_lists_it_no_more() -> None:
+    world = World()
+    world.pin("a", NAME, family="shop-db", replaces="db--data", has_predecessor=True)
+    assert NAME in volumes_in(world, DB)
+
+
 def test_they_are_found_without_a_look_at_all_volumes_and_instances(monkeypatch: pytest.MonkeyPatch) -> None:
     world, home = with_data()
     with monkeypatch.context() as patch:
