@@ -75,7 +75,7 @@ async def apply_apps(
 
 async def wait_apps(session: Session, *, cluster: str, names: tuple[str, ...]) -> Json:
     """Return once the apps with these ids are deployed and healthy, or as soon as one has a ``failure``."""
-    services = {ids.service_name(id): id for id in names}
+    services = {ids.service_name(id): id for id in map(ids.resolve, names)}
     for name in services:
         await session.permissions.require("ecs:DescribeServices", f"service/{cluster}/{name}", cluster)
     await session.send({"resume": ("WaitApps", {"cluster": cluster, "names": names})})

@@ -11,7 +11,8 @@ import trio
 from api.apply.adoption import earlier_services, runs_as_processes
 from api.apply.project import MEMBERS_MAX, Plan, check_spec, plan_project
 from api.apply.rehearsal import Rehearsal
-from api.commands.services import progress_lines
+from api.commands.removal import close_routes
+from api.commands.services import permitted_service, progress_lines
 from api.commands.session import STATUS_TIMEOUT_S, Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from api.compose.project import ProjectSpec
@@ -175,10 +176,14 @@ async def wait_project(session: Session, *, cluster: str, name: str) -> Json:
 
 
 async def delete_project(session: Session, *, cluster: str, name: str, wait: bool = False) -> Json:
-    """Delete a project's services and its record at once. Its volumes and task definitions stay."""
+    """Delete a project's routes, then its services and its record at once. Volumes and definitions stay."""
     if name not in projects_of((await session.feed()).state, cluster):
         await session.permissions.require("ecs:DeleteService", f"service/{cluster}/{name}-*", cluster)
     await list_projects(session, cluster=cluster, name=name)
+    members = list(filter(is_active, services_of((await session.feed()).state, cluster, name)))
+    if any(view.service.load_balancers for view in members):
+        for view in [await permitted_service(session, cluster, it.name, "DeleteService") for it in members]:
+            await close_routes(session, view)
     call = await session.context()
 
     async def decide(_state: ClusterState) -> tuple[Offer, list[str]]:

@@ -128,6 +128,18 @@ async def test_applying_again_changes_only_what_the_file_has_changed(tmp_path, a
         assert await it.apply(db) == {"shop-db": "create"}
 
 
+async def test_a_project_that_is_taken_down_frees_its_ports(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.apply(member("web", portMappings=[{"containerPort": 80}]), settle=False)
+        await it.command("admin", "ExposeService", name="shop-web", port=8080)
+        with pytest.raises(Refused, match="DeleteService"):
+            await it.command("maker", "DeleteProject", name="shop")
+        assert it.shared.state.listeners
+        await it.command("admin", "DeleteProject", name="shop")
+        await it.command("admin", "ListProjects")
+        assert not it.shared.state.listeners
+
+
 async def test_two_applies_at_once_do_not_mix(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         async with trio.open_nursery() as nursery:

@@ -55,9 +55,9 @@ export function serviceActions({ id, wanted, daemon, deleted, definition }) {
     {
       verb: "Delete",
       subject: id,
-      effect: "Its tasks are stopped. Its task definitions and volumes are kept.",
+      effect: "Its tasks are stopped and its routes removed. Its task definitions and volumes are kept.",
       operation: "DeleteService",
-      params: () => ({ service: id, force: true }),
+      send: () => operate("DeleteServices", { names: [id], force: true }),
       next: () => href("services"),
       line: () => synod(`service rm ${id} --force`),
     },

@@ -57,7 +57,7 @@ def opens(me, link):
         return page.locator("body").inner_text().strip()
 
 
-def test_an_image_becomes_a_service_with_a_url(me):
+def test_an_image_becomes_a_service_with_a_url(me, stage):
     [port] = free_ports(1)
     me.open("cluster")
     me.sees(re.compile("Nothing is running yet.*node 1"))
@@ -100,6 +100,11 @@ def test_an_image_becomes_a_service_with_a_url(me):
     me.the("link", "from web:1").click()
     changes = me.the("table", "changes").locator("tbody tr")
     expect(changes).to_have_text(["environment.WORDa=b cnew", "environment.GONE1"])
+
+    assert f"\n{port} " in stage.synod("lb", "list")
+    me.open("services/web")
+    me.does("Delete", "synod service rm web --force")
+    assert f"\n{port} " not in stage.synod("lb", "list")
 
 
 def test_a_containers_log_is_followed_paged_searched_and_downloaded(me):
