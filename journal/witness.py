@@ -41,6 +41,8 @@ FOLDERS_MAX = 9
 """So many are told: those of the highest numbers, which were given last. A mark counts as one."""
 _MARKS_FROM = 5_000_000_000
 """A mark's number is this, plus the seconds since 1970. Nodes' numbers are below 2**32."""
+MARKED_AT_MAX = 10**10 - 1 - _MARKS_FROM
+"""The last time that fits into ten digits, in the year 2128."""
 _TOLD_BYTES = 4
 """Of each incarnation so much is told."""
 

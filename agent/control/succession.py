@@ -96,7 +96,7 @@ async def succeed(
     while True:
         found = "no node responds"
         try:
-            latest = await _latest(endpoints, access)
+            latest = await _latest(endpoints, access, history)
             async with connect(endpoints, cluster=latest, **terms(access)) as journal:
                 said = await find_successor(journal, followed, history)
                 found = str(journal.cluster)
@@ -119,11 +119,14 @@ async def succeed(
         await trio.sleep(LOOK_S)
 
 
-async def _latest(endpoints: tuple[str, ...], access: Access | None) -> str | None:
-    """Return the latest of the marked histories at ``endpoints``, if any: old nodes may answer too."""
+async def _latest(endpoints: tuple[str, ...], access: Access | None, followed: str) -> str | None:
+    """Return the history at ``endpoints`` with the latest mark, if that is later than the one ``followed``.
+
+    Old nodes may answer too, and a successor with an id of its own has no mark.
+    """
     asked = await trio.to_thread.run_sync(statuses, endpoints, None, LOOK_S, access)
     histories = [each.history for each in asked.values() if not isinstance(each, str)]
-    return max(filter(mark_of, histories), key=mark_of, default=None)
+    return max((each for each in histories if mark_of(each) > mark_of(followed)), key=mark_of, default=None)
 
 
 async def until_adopted(

@@ -153,11 +153,13 @@ class Node(Turns):
 
     @property
     def history(self) -> str:
-        """Of which history its revisions are (``journal.witness``). Empty while it has none and has known no
-        leader since the start: its peers may not take it for itself."""
-        if not (self.counters.leader_changes or self.space.revision) or not self.incarnation or self.disowned:
+        """Of which history its revisions are (``journal.witness``). Empty as long as its peers may not take
+        it for itself: it has known no leader since the start, and has no revision, or no peer or mark."""
+        witness = self._identities.witness(self.config.cluster, self.config.mark)
+        is_known = self.space.revision and (witness.mark or len(witness.folders) > 1)
+        if not (self.counters.leader_changes or is_known) or not self.incarnation or self.disowned:
             return ""
-        return str(self._identities.witness(self.config.cluster, self.config.mark))
+        return str(witness)
 
     def check_history(self, witness: Witness) -> None:
         """Raise ``WrongCluster`` where what ``witness`` is for is of another history than this node's."""

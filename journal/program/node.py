@@ -66,7 +66,7 @@ from journal.security.audit import PLACE, Audit
 from journal.security.credentials import CredentialsUnusable, Tls
 from journal.snapshots.origin import read_origin
 from journal.storage import Storage
-from journal.storage.identity import Identity, open_folder, read_identity
+from journal.storage.identity import Identity, identity_write, is_blank, open_folder, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import TRANSFER
 from journal.storage.relocation import read_relocation
@@ -198,7 +198,6 @@ async def _rejoin(options: NodeOptions, reason: str, log: FilteringBoundLogger) 
         joins=True,
         stands_for=done.node,
         to_vote=done.voted,
-        mark=await others.mark(),
     )
     storage.close()
     finish(options.dir)
@@ -218,11 +217,6 @@ async def _run_and_rebuild(options: NodeOptions, log: FilteringBoundLogger) -> N
 
 
 async def _open(options: NodeOptions) -> LevelDBStorage:
-    mark = ""
-    if options.join and not (options.dir / "CURRENT").exists():
-        mark = await Others(
-            list(options.contacts().values()), options.cluster, options.access(NodeId(options.node))
-        ).mark()
     return await open_folder(
         options.dir,
         cluster=options.cluster,
@@ -231,8 +225,18 @@ async def _open(options: NodeOptions) -> LevelDBStorage:
         first=options.membership(),
         joins=options.join,
         stands_for=NodeId(options.node) if options.rejoin else None,
-        mark=mark,
     )
+
+
+async def _take_mark(storage: Storage, identity: Identity, options: NodeOptions) -> Identity:
+    """Give a node that joins its cluster's mark. It asks at every start, until a peer has dealt with it."""
+    if not identity.joined or identity.mark or not is_blank(storage):
+        return identity
+    others = Others(list(options.contacts().values()), options.cluster, options.access(identity.node))
+    identity = replace(identity, mark=await others.mark())
+    if identity.mark:
+        await storage.write([identity_write(identity)], sync=True)
+    return identity
 
 
 async def _mark_damage(options: NodeOptions, damage: RecordDamaged, log: FilteringBoundLogger) -> None:
@@ -265,6 +269,7 @@ async def _run_node(options: NodeOptions, log: FilteringBoundLogger) -> None:
     try:
         identity = read_identity(storage, str(options.dir))
         assert identity is not None
+        identity = await _take_mark(storage, identity, options)
         if identity.node != config.node:  # it rejoined
             log = logs.get_logger(node=identity.node, place=config.node)
             config = replace(config, node=identity.node, paxos=replace(config.paxos, node=identity.node))

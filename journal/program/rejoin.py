@@ -34,6 +34,7 @@ RETRY_S = 1.0
 SETTLE_S = 4.0
 LOOK_S = 0.2
 CALL_TIMEOUT_S = 4.0
+MARK_S = 2.0
 
 
 class Others(NamedTuple):
@@ -48,13 +49,18 @@ class Others(NamedTuple):
         return connect(self.endpoints, cluster=self.cluster, config=config, **terms(self.access))
 
     async def mark(self) -> str:
-        """Return the others' mark, for a new folder. If none answers there is none, and a restored cluster
-        refuses the folder."""
-        with suppress(JournalError):
-            async with self.connect() as journal:
-                await journal.statuses(timeout_s=RETRY_S)
-                return mark_of(journal.history)
-        return ""
+        """Return the latest mark among those who answer: nodes from before a restore may be among them."""
+        marks = [""]
+
+        async def ask(endpoint: str) -> None:  # a client for each, since one follows a single history
+            with suppress(JournalError):
+                async with self._replace(endpoints=[endpoint]).connect() as journal:
+                    marks.append(mark_of((await journal.status(endpoint, timeout_s=MARK_S)).history))
+
+        async with trio.open_nursery() as nursery:
+            for endpoint in self.endpoints:
+                nursery.start_soon(ask, endpoint)
+        return max(marks)
 
 
 def is_under_way(folder: Path) -> bool:

@@ -37,6 +37,7 @@ from journal.storage.log import LogStore
 from journal.storage.records import TRANSFER
 from journal.storage.state import read_state
 from journal.types import NodeId, Revision, Slot
+from journal.witness import describe_mark
 
 _TABLES = (".ldb", ".sst")
 _LOOK_BACK_SLOTS = 1_000
@@ -189,6 +190,11 @@ def _require_one_cluster(opened: Sequence[_Opened]) -> None:
             raise DataFolderError(
                 f"{last.path} belongs to cluster {last.identity.cluster!r}, but {other.path} to"
                 f" {other.identity.cluster!r}"
+            )
+        if other.identity.mark != last.identity.mark:
+            raise DataFolderError(
+                f"{last.path} holds {describe_mark(last.identity.mark)}, but {other.path}"
+                f" {describe_mark(other.identity.mark)}"
             )
         if other.identity.node == last.identity.node:
             raise DataFolderError(f"{last.path} and {other.path} both belong to node {last.identity.node}")

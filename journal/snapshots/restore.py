@@ -63,7 +63,7 @@ from journal.storage.records import (
 )
 from journal.storage.state import State, read_state
 from journal.types import NodeId, Revision
-from journal.witness import marked_at, new_mark
+from journal.witness import MARKED_AT_MAX, marked_at, new_mark
 
 BATCH_RECORDS = 2_000
 RESTORED_LEASE_TTL_MS = 60_000
@@ -154,8 +154,17 @@ async def restore(
 
 
 def next_mark(header: Header, known: str, now: float) -> str:
-    """Return a mark for a restore: later than the snapshot's own and than ``known``, whatever the clock."""
-    at_s = max(int(now), header.revision // REVISIONS_A_SECOND + 1, marked_at(known) + 1)
+    """Return a mark for a restore: later than the snapshot's own and than ``known``, whatever the clock.
+
+    Raises ``DataFolderError`` where no mark is that late.
+    """
+    last_s = max(header.revision // REVISIONS_A_SECOND, marked_at(known))
+    # A clock that is behind does not tell how far the lost history can have come.
+    is_behind = now < max(last_s, header.time_ms // 1000)
+    at_s = max(int(now), last_s + (RAISE_BY // REVISIONS_A_SECOND if is_behind else 1))
+    if at_s > MARKED_AT_MAX:
+        why = "this machine's clock is past the year 2128" if now > last_s else "its revision is too high"
+        raise DataFolderError(f"the backup cannot be restored under its old id: {why}")
     return new_mark(at_s, secrets.token_bytes(8))
 
 

@@ -27,11 +27,13 @@ from journal.paxos.membership import Membership
 from journal.storage import Storage, Write
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.peers import INCARNATION_BYTES
-from journal.storage.records import IDENTITY, seal, unseal
+from journal.storage.records import IDENTITY, STARTS, seal, unseal
 from journal.types import NodeId
 
 FORMAT = 1
 """The format of everything in a folder. A folder of another format is not touched."""
+FORMAT_MARKED = 2
+"""The same, with a mark: a version that would overlook it must not open the folder."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +153,8 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
     try:
         said: dict[str, Any] = msgpack.unpackb(unseal(IDENTITY, sealed))
         form = said["format"]
-        if form != FORMAT:
-            raise DataFolderError(f"{name} has format {form}; this version reads format {FORMAT}")
+        if form not in (FORMAT, FORMAT_MARKED):
+            raise DataFolderError(f"{name} has format {form}; this version reads up to {FORMAT_MARKED}")
         first = said.get("first")
         return Identity(
             said["cluster"],
@@ -166,6 +168,11 @@ def read_identity(storage: Storage, name: str) -> Identity | None:
         )
     except (ValueError, TypeError, KeyError, ProtocolViolation) as error:
         raise RecordDamaged(IDENTITY, f"{name}: the identity does not decode: {error}") from error
+
+
+def is_blank(storage: Storage) -> bool:
+    """Whether its node has had nothing from any peer: then it is of no history yet."""
+    return all(key[:1] in (IDENTITY, STARTS) for key, _value in storage.iterate(b"", None))
 
 
 async def _write(storage: Storage, identity: Identity) -> None:
@@ -184,7 +191,7 @@ def identity_write(identity: Identity) -> Write:
     if identity.stands_for:
         said |= {"stands_for": identity.stands_for, "to_vote": identity.to_vote}
     if identity.mark:
-        said["mark"] = identity.mark
+        said |= {"format": FORMAT_MARKED, "mark": identity.mark}
     if identity.first is not None:
         said["first"] = identity.first.pack()
     return IDENTITY, seal(IDENTITY, msgpack.packb(said))

@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from agent.control import succession
 from agent.control.succession import find_successor, move
 from agent.host.folder import AgentFolder
 from cluster import keys, offers
@@ -56,6 +57,17 @@ async def test_under_one_id_an_agent_moves_only_to_a_later_restore(
             is_created_again = at == to == 0
             said = await find_successor(here.journal, "test", followed)
             assert (said is not None) == (to > at or is_created_again), (followed, found)
+
+
+async def test_an_old_marked_node_does_not_hide_a_successor_with_another_id(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    first, second = "test/101.01020304,6800000000.ffffffff", "test/201.01020304,6800000001.00000000"
+    answers = {"old": Mock(history=first), "new": Mock(history="other/1.01020304"), "dead": "no answer"}
+    monkeypatch.setattr(succession, "statuses", lambda *_: answers)
+    assert await succession._latest((), None, first) is None
+    answers["later"] = Mock(history=second)
+    assert await succession._latest((), None, first) == second
 
 
 @pytest.mark.parametrize("unknown", list(UnknownTasks))

@@ -95,12 +95,23 @@ async def test_a_node_without_a_leader_says_whose_revisions_it_has(autojump_cloc
     async with running(3) as cluster:
         leader = await cluster.leader()
         await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
+        peer = NodeId(leader.config.node % 3 + 1)
+        await call(leader.admit_peer, peer, TWO)
         before = leader.history
         leader.counters.leader_changes = 0  # as after a start
         assert leader.history == before != ""
         leader.peer_refused(NodeId(2), Disowned("it has another folder"))
         with pytest.raises(WrongCluster, match="this is the original history, not the history restored at"):
             leader.check_history(read_witness(f"test/{MARKS[1]}"))
+
+
+async def test_a_node_that_no_peer_has_met_pins_nobody(autojump_clock: MockClock) -> None:
+    """Its folder may have been restored a second time: then the cluster would refuse whoever met it first."""
+    async with running(3) as cluster:
+        leader = await cluster.leader()
+        await call(leader.submit, pack_batch(b"client", 1, 0, [pack_offer(1, Offer((Put(b"k", b""),)))]))
+        leader.counters.leader_changes = 0
+        assert leader.history == ""
 
 
 def test_a_pin_is_of_whoever_is_met_first() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,11 @@ from journal.paxos.messages import Reached
 from journal.program.logs import get_logger
 from journal.repair.old_copies import Course
 from journal.snapshots.file import reading
+from journal.storage.identity import identity_write, read_identity
 from journal.storage.leveldb import LevelDBStorage
 from journal.storage.records import CURRENT, family_end
 from journal.types import NodeId
+from journal.witness import new_mark
 from synod.cli.survivors import what_may_be_missing
 from tests.support.journal.stopped_node import made, save
 
@@ -97,3 +100,15 @@ def test_what_is_no_folder_to_save_from_is_refused_and_said(tmp_path: Path) -> N
             save(tmp_path / "file", *folders)
         assert text in str(error.value)
         assert not (tmp_path / "file").exists()
+
+
+def test_folders_from_before_and_after_a_restore_are_not_mixed(tmp_path: Path) -> None:
+    old, new = made(tmp_path / "old", 1, folded=3, accepted=4), made(tmp_path / "new", 2, folded=5)
+    storage = LevelDBStorage(new)
+    identity = read_identity(storage, "new")
+    assert identity is not None
+    marked = identity_write(replace(identity, mark=new_mark(1_800_000_000, b"aaaa")))
+    trio.run(lambda: storage.write([marked], sync=True))
+    storage.close()
+    with pytest.raises(DataFolderError, match=r"new holds the history restored at .*old the original"):
+        save(tmp_path / "file", old, new)

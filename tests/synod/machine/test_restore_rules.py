@@ -16,11 +16,12 @@ import pytest
 
 from cluster import keys
 from cluster.records import Succession, UnknownTasks
+from journal.errors import DataFolderError
 from journal.offers import Offer, Put
 from journal.security.authority import LIFE
 from journal.security.credentials import Credentials
 from journal.security.vault import Vault
-from journal.snapshots.restore import REVISIONS_A_SECOND, next_mark
+from journal.snapshots.restore import RAISE_BY, REVISIONS_A_SECOND, next_mark
 from journal.space import Space
 from journal.storage.identity import read_identity
 from journal.storage.leveldb import LevelDBStorage
@@ -95,6 +96,16 @@ def test_a_mark_is_new_and_later_whatever_the_clock(backup: restoring.Backup) ->
     assert next_mark(backup.header, LATE, 5.0) > LATE
     of_restored = backup.header._replace(revision=Revision(marked_at(LATE) * REVISIONS_A_SECOND))
     assert marked_at(next_mark(of_restored, "", 5.0)) > marked_at(LATE)
+
+
+def test_a_wrong_clock_neither_repeats_revisions_nor_spoils_the_mark(backup: restoring.Backup) -> None:
+    for revision in (7, marked_at(LATE) * REVISIONS_A_SECOND + 99_999):
+        header = backup.header._replace(revision=Revision(revision), time_ms=1_800_000_000_000)
+        assert marked_at(next_mark(header, "", 5.0)) * REVISIONS_A_SECOND - revision > RAISE_BY * 0.99
+    with pytest.raises(DataFolderError, match="clock is past the year 2128"):
+        next_mark(backup.header, "", 5e9)
+    with pytest.raises(DataFolderError, match="revision is too high"):
+        next_mark(backup.header._replace(revision=Revision(10**15)), "", 1.8e9)
 
 
 def test_a_restore_that_is_cut_off_at_any_step_can_be_run_again(

@@ -1,0 +1,102 @@
+"""A history with a mark: nodes that join it by hand, and programs of a release that knows no marks."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from journal.once import statuses
+from journal.snapshots.restore import next_mark, restore
+from journal.witness import mark_of
+from synod.local.state import free_ports
+from tests.journal.snapshots.test_raised import old_world
+from tests.released.conftest import READY_S, Released
+from tests.support.journal.snapshots import save
+from tests.support.waiting import until
+from tests.synod.cli.conftest import synod_alone
+
+CLIENT = """
+import json, sys
+from journal import sync, witness
+from journal.errors import WrongCluster
+
+assert not hasattr(witness, "mark_of")
+with sync.connect([sys.argv[1]]) as journal:
+    journal.put(b"new", b"v")
+    history, revision = journal.history, journal.get(b"new").mod
+served = []
+for kept in (history, "old/1.01020304", "old/7.01020304", "old/7.01020304,6700000000.01020304"):
+    try:
+        with sync.connect([sys.argv[1]], cluster=kept) as journal:
+            served.append(journal.get(b"k0").value == b"v")
+    except WrongCluster:
+        served.append(False)
+print(json.dumps([history, revision, served]))
+"""
+
+
+def restored(tmp_path: Path, endpoint: str) -> str:
+    """Make the folder of node 1; return its mark."""
+    file = tmp_path / "backup"
+    mark = next_mark(save(old_world().storage, file), "", 4_000_000_000)
+    trio.run(partial(restore, file, {1: tmp_path / "1"}, cluster="old", endpoints={1: endpoint}, mark=mark))
+    return mark
+
+
+def mark_at(endpoint: str) -> str | None:
+    status = statuses([endpoint], "old", 5.0)[endpoint]
+    return None if isinstance(status, str) else mark_of(status.history)
+
+
+def node_words(tmp_path: Path, node: str, endpoint: str) -> list[str]:
+    place = ["--dir", str(tmp_path / node), "--listen", endpoint]
+    return ["-m", "synod", "node", "--node", node, "--cluster", "old", *place]
+
+
+@contextmanager
+def running(tmp_path: Path, node: str, endpoint: str, *more: str) -> Iterator[None]:
+    with subprocess.Popen([sys.executable, *node_words(tmp_path, node, endpoint), *more]) as process:
+        try:
+            until(lambda: mark_at(endpoint) is not None)
+            yield
+        finally:
+            process.kill()
+
+
+def test_a_node_that_joins_or_rejoins_gets_the_mark(tmp_path: Path) -> None:
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    mark, others = restored(tmp_path, first), f"1={first}"
+    with running(tmp_path, "2", second, "--join", "--members", others):
+        assert mark_at(second) == ""  # too early: nobody answers
+    with running(tmp_path, "1", first):
+        with running(tmp_path, "2", second, "--join", "--members", others):
+            added = synod_alone("member", "add", f"2={second}", "--endpoints", first)
+            assert added.code == 0, added
+            assert until(lambda: mark_at(second)) == mark_at(first) == mark
+        shutil.rmtree(tmp_path / "2")
+        with running(tmp_path, "2", second, "--rejoin", "learner", "--members", f"{others},2={second}"):
+            assert until(lambda: mark_at(second)) == mark
+
+
+def test_a_release_keeps_to_the_mark_as_a_client_and_opens_no_marked_folder(
+    second: Released, tmp_path: Path
+) -> None:
+    endpoint = f"127.0.0.1:{free_ports(1)[0]}"
+    mark, env = restored(tmp_path, endpoint), os.environ | {"PYTHONPATH": str(second.source())}
+    run = partial(subprocess.run, env=env, cwd=tmp_path, capture_output=True, text=True, timeout=READY_S)
+    with running(tmp_path, "1", endpoint):
+        client = run([sys.executable, "-c", CLIENT, endpoint])
+    assert client.returncode == 0, client.stderr
+    history, revision, served = json.loads(client.stdout)
+    assert (mark_of(history), len(str(revision)), served) == (mark, 15, [True, False, False, False])
+    node = run([sys.executable, *node_words(tmp_path, "1", endpoint)])
+    assert (node.returncode, "has format 2" in node.stdout + node.stderr) == (1, True), node
