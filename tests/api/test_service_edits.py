@@ -106,9 +106,13 @@ def test_variables_come_from_files_and_this_shell_as_in_docker(encoding, end, mo
 
     assert variables("-e", "A=2", "--env-file", str(file)) == {"A": "2", "C": '"$x" #é', "PASSED": "on"}
     assert variables("-e", "PASSED") == {"A": "1", "PASSED": "on"}
-    file.write_bytes(f"A=1{end}two words=2".encode(encoding))
-    with pytest.raises(click.BadParameter, match="env:2: expected NAME=value"):
-        variables("--env-file", str(file))
+    file.write_bytes(f"Logging:Level=Debug{end}".encode(encoding))
+    assert variables("--env-file", str(file)) == {"A": "1", "Logging:Level": "Debug"}
+    for line in ("two words=secret", "B = secret", "B: secret", "B secret"):
+        file.write_bytes(f"A=1{end}{line}".encode(encoding))
+        with pytest.raises(click.BadParameter, match="env:2: expected NAME=value") as refused:
+            variables("--env-file", str(file))
+        assert "secret" not in refused.value.message
 
 
 def test_a_size_holds_where_the_task_states_it_too():

@@ -18,6 +18,7 @@ _TOKEN = re.compile(rf"\$\$|\$(?P<bare>{_NAME})|\$\{{(?:(?P<name>{_NAME})(?P<ope
 _ASSIGNMENT = re.compile(
     r"""[ \t]*(?:export[ \t]+)?(?P<name>[^\s'"=:]+)[ \t]*(?:(?P<equals>[=:])|(?=#|$))""", re.M
 )
+_RAW_ASSIGNMENT = re.compile(r"[ \t]*(?:export[ \t]+)?(?P<name>[^\s'\"=]+)(?:(?P<equals>=)|[ \t]*$)", re.M)
 _QUOTED = re.compile(r"""[ \t]*(?:"(?P<double>(?:[^"\\]|\\.)*+)"|'(?P<single>(?:[^'\\]|\\.)*+)')""", re.S)
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "$": "$$"}
 
@@ -101,7 +102,8 @@ class Interpolation:
     ) -> None:
         """Add a file's variables to ``earlier``. Its values see ``variables`` first, then the earlier ones.
 
-        A name without a value takes that of ``variables``. ``raw``: no quotes, comments or interpolation.
+        A name without a value takes that of ``variables``. ``raw``: no quotes, comments or interpolation,
+        and only = ends a name.
         """
         line_end = "\r\n" if "\n" in data.rstrip("\n") else "\r"
         data = data.removeprefix("\ufeff").replace("\r\n", "\n").replace(line_end, "\n") + "\n"
@@ -111,9 +113,10 @@ class Interpolation:
             end, where = data.index("\n", at), f"{source}:{number}"
             line = data[at:end].strip()
             if line and not line.startswith("#"):
-                assignment = _ASSIGNMENT.match(data, at, end)
+                assignment = (_RAW_ASSIGNMENT if raw else _ASSIGNMENT).match(data, at, end)
                 if assignment is None:
-                    raise Unfit(f"{where}: expected NAME=value, got {said(line)}")
+                    got = "with no space or quote before the =" if raw else f"got {said(line)}"
+                    raise Unfit(f"{where}: expected NAME=value, {got}")
                 name = assignment["name"]
                 if not assignment["equals"]:
                     if name in variables:
