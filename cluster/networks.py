@@ -21,6 +21,10 @@ NETWORKS_MAX, NAMES_MAX = 16, 32
 _NETWORK = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,254}")
 
 
+def is_network(name: str) -> bool:
+    return bool(_NETWORK.fullmatch(name))
+
+
 def networks_label(names: Mapping[str, Sequence[str]]) -> str:
     """Return the label's value. ``names``: a container's, by network."""
     return ";".join(f"{network}={','.join(names[network])}" for network in sorted(names))
@@ -34,7 +38,7 @@ def names_in(labels: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
     found: dict[str, tuple[str, ...]] = {}
     for entry in entries:
         network, _, text = (part.strip() for part in entry.partition("="))
-        if not _NETWORK.fullmatch(network):
+        if not is_network(network):
             raise ValueError(
                 f"{network[:60]!r} is not a network: expected NETWORK=NAME,NAME;NETWORK=NAME, where a network"
                 " is up to 255 letters, digits, '_', '.' and '-'"

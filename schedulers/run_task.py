@@ -18,6 +18,7 @@ import trio
 from cluster import offers
 from cluster.feed import Feed
 from cluster.keys import DEFAULT_CLUSTER
+from cluster.networks import NETWORKS_LABEL, networks_label
 from cluster.ops import ensure_definition
 from cluster.records import (
     ContainerDefinition,
@@ -159,9 +160,12 @@ def definition_of_command(
     working_directory: str = "",
     ports: Sequence[int] = (),
     stop_timeout_s: int = 30,
+    networks: Sequence[str] = (),
 ) -> ContainerDefinition:
     """Return the one container of an ad-hoc definition."""
     labels = {RUNTIME_LABEL: CONTAINER} if image else {}
+    if networks:
+        labels[NETWORKS_LABEL] = networks_label(dict.fromkeys(networks, ()))
     return ContainerDefinition(
         name="main",
         image=image,

@@ -7,6 +7,7 @@ refused before the first of them.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Annotated
 
@@ -95,17 +96,15 @@ async def create_service(
     request: Json = {
         "cluster": cluster,
         "serviceName": name,
-        "taskDefinition": await _register(session, params),
         "placementConstraints": required,
         **({"schedulingStrategy": "DAEMON"} if daemon else {"desiredCount": 1 if count is None else count}),
         **({"tags": [{"key": TEAM_TAG, "value": team}]} if team else {}),
         **({} if grace_s is None else {"healthCheckGracePeriodSeconds": grace_s}),
     }
-    if new is None:
+    async with new.opened(session) if new else nullcontext() as entry:
+        request["taskDefinition"] = await _register(session, params)  # only now: the port may be busy
+        request |= {"loadBalancers": [entry.to_map()]} if entry else {}
         await session.call("ecs", "CreateService", request)
-    else:
-        async with new.opened(session) as entry:
-            await session.call("ecs", "CreateService", {**request, "loadBalancers": [entry.to_map()]})
     await _set_healthy_after(session, cluster, name, healthy_after_s)
     _warn_of_sharing(session, definition, count)
     url = new.url((await session.feed()).state) if new else ""

@@ -51,6 +51,8 @@ SHARED = {"synod": "application", "synod-tcp": "network"}
 """The load balancers of new listeners, and their types."""
 NOT_FOUND = (Action(type="fixed-response", config={"StatusCode": "404"}),)
 """A listener's response to a request for which no service is exposed."""
+WITH_SERVICE_TAG = "synod:goes-with-service"
+"""Of a target group that was created together with its service."""
 NO_BALANCER = "No balancer is running: start one with `synod up --balancer` or `synod balancer`."
 _PORT_HINTS = {
     "Address already in use": "Choose another port; `synod doctor --port {port}` says who has this one.",
@@ -72,6 +74,7 @@ class Exposure:
     health_path: str | None = None
     drain_s: int | None = None
     sticky: bool | None = None
+    goes_with_service: bool = False
 
     def __post_init__(self) -> None:
         if self.tcp and (self.host is not None or self.path is not None):
@@ -324,6 +327,7 @@ async def _group(
             HealthyThresholdCount=2,
             UnhealthyThresholdCount=3,
             Matcher={"GrpcCode": "0-99"} if wish.routes_calls else {"HttpCode": "200-499"},
+            **({"Tags": [{"Key": WITH_SERVICE_TAG, "Value": "true"}]} if wish.goes_with_service else {}),
         )
     group = call.state.target_groups[name].record
     arn = arn_of(call, group)
@@ -431,7 +435,7 @@ def _require_own(session: Session, call: Call, listener: Listener, rules: Iterab
         if not (groups and all(session.permissions.may(action, group_resource(call, it)) for it in groups)):
             other = ", ".join(groups) or "another rule"
             why = f"this route would take requests from {other}, which is not yours"
-            raise Failed(why, "Use a --host of your own, without wildcards, or another --port.")
+            raise Failed(why, "Use a --host of your own, without wildcards, or another port.")
 
 
 def overlapped(listener: Listener, new: Rule) -> Iterator[Rule]:

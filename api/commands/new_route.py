@@ -58,6 +58,7 @@ class NewRoute:
             tcp=given.tcp,
             certificate=given.certificate,
             health_path=given.health_path,
+            goes_with_service=True,
         )
         self._group = expose.group_name(cluster, name, team, name, container_port, self._wish)
 

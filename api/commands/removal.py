@@ -10,6 +10,7 @@ from functools import partial
 from api.aws.errors import DENIED, ApiError
 from api.commands.expose import (
     SHARED,
+    WITH_SERVICE_TAG,
     Exposure,
     delete_unused,
     group_name,
@@ -30,7 +31,11 @@ from journal.offers import Mutation
 async def delete_services(
     session: Session, *, cluster: str, names: tuple[str, ...], force: bool = False, wait: bool = False
 ) -> Json:
-    """Call ECS's DeleteService for each, and remove its routes. None is deleted unless all can be."""
+    """Call ECS's DeleteService for each, and remove the routes that were created with it.
+
+    None is deleted unless all can be. What ``synod expose`` added stays, as in release 0.2.0: scripts create
+    the service again in the same target group, or remove the route themselves.
+    """
     views = [
         await permitted_service(session, cluster, name, "DeleteService") for name in dict.fromkeys(names)
     ]
@@ -39,7 +44,8 @@ async def delete_services(
             hint = f"Run `synod service scale {view.name} 0` first, or stop its tasks with --force."
             raise Rejected(f"service {view.name} has a desired count of {count}", hint)
     for view in views:
-        await close_routes(session, view)  # first, so that an interrupted command can be run again
+        # First, so that an interrupted command can be run again.
+        await close_routes(session, view, also_added=False)
         await session.call("ecs", "DeleteService", {"cluster": cluster, "service": view.name, "force": force})
     await session.warn_no_scheduler()
 
@@ -54,8 +60,8 @@ async def delete_services(
     return listed(state, cluster, remaining(state))
 
 
-async def close_routes(session: Session, view: ServiceView) -> None:
-    """Remove the routes and groups that ``synod expose`` made for a service alone.
+async def close_routes(session: Session, view: ServiceView, *, also_added: bool = True) -> None:
+    """Remove a service's own groups and their routes; ``also_added``: those of ``synod expose`` too.
 
     Routes for a host stay: they are the claim that keeps other teams from a name that may still point here.
     """
@@ -65,18 +71,20 @@ async def close_routes(session: Session, view: ServiceView) -> None:
     call = await session.context()
     served = balanced_services(call.state)
     for group in _exposed_groups(call.state, view):
-        if any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
+        at = call.state.target_groups.get(group)
+        if not at or any((it.cluster, it.name) != (view.cluster, view.name) for it in served.get(group, ())):
             continue
         try:
-            await session.permissions.require(f"{SERVICE}:DeleteRule", group_resource(call, group))
-            await change(call, partial(_without_routes, call, group))
-            await delete_unused(session, call, group)
+            if also_added or any(tag.key == WITH_SERVICE_TAG for tag in at.record.tags):
+                await session.permissions.require(f"{SERVICE}:DeleteRule", group_resource(call, group))
+                await change(call, partial(_without_routes, call, group))
+                await delete_unused(session, call, group)
             for listener, rule in _routes_to(call.state, group):
                 given = (
                     f"--{it.field.partition('-')[0]} {shlex.quote(it.values[0])}" for it in rule.conditions
                 )
-                command = f"synod expose {view.name} --port {listener.port} {' '.join(given)} --remove"
-                session.note(f"synod: a route keeps its host reserved; to give that up: {command}")
+                command = " ".join((f"synod expose {view.name} --port {listener.port}", *given, "--remove"))
+                session.note(f"synod: a route stays reserved; to give that up: {command}")
         except ApiError as error:
             if error.code != DENIED:
                 raise

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from api.commands.session import Json, Misused
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import uuid_of
+from cluster.networks import NETWORKS_LABEL, is_network, names_in, networks_label
 from cluster.ops import near
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
@@ -48,6 +49,8 @@ class Edits(Record):
     """The ``valueFrom`` of each variable."""
     volumes: tuple[str, ...] = ()
     """``SOURCE:TARGET[:ro]``."""
+    networks: tuple[str, ...] = ()
+    """To join, under the container's name."""
     health_command: str | None = None
     """For a shell. Empty: no health check, not even the image's."""
     health: Mapping[str, int] = empty_map()
@@ -66,6 +69,15 @@ def check_image(image: str) -> str:
         form = "[REGISTRY/]NAME[:TAG], with the name in lower case"
         raise Misused(f"--image: expected {form}, got {image[:100]!r}")
     return image
+
+
+def check_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
+    for network in networks:
+        if network in ("host", "none", "bridge"):
+            raise Misused(f"--network: {network} is a network mode, which only a task definition can set")
+        if not is_network(network):
+            raise Misused(f"--network: expected letters, digits, '_', '.' and '-', got {network[:100]!r}")
+    return networks
 
 
 def empty_definition(name: str) -> Json:
@@ -90,6 +102,10 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
         _set_no_entrypoint(container, not edits.entry_point)
     if edits.ports:
         _set_ports(container, edits.ports)
+    if edits.networks:
+        labels = container.setdefault("dockerLabels", {})
+        joined = dict.fromkeys(check_networks(edits.networks), (container["name"],))
+        labels[NETWORKS_LABEL] = networks_label({**joined, **names_in(labels)})
     _resize(definition, container, edits)
     _set_variables(container, edits)
     _set_health(container, edits)

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import filterfalse, groupby
 from typing import TYPE_CHECKING, Annotated, Any
 
-from api.commands.service_edits import check_image
+from api.commands.service_edits import check_image, check_networks
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from cluster import ops
@@ -62,6 +62,7 @@ async def run_command(
     strategy: tuple[str, ...] = (),
     constraints: tuple[str, ...] = (),
     ports: tuple[int, ...] = (),
+    networks: tuple[str, ...] = (),
     working_directory: str = "",
     family: str = "",
     gang: bool = False,
@@ -85,6 +86,8 @@ async def run_command(
         raise Misused(
             "-i and -t need --image, and exclude --count, --wait, --wait-for-capacity and --sandbox"
         )
+    if check_networks(networks) and (not image or sandbox is not None):
+        raise Misused("--network needs --image, and excludes --sandbox")
     if queue and gang and count > QUEUED_GANG_TASKS_MAX:
         raise Misused(f"--gang takes a --count of at most {QUEUED_GANG_TASKS_MAX} with --wait-for-capacity")
     payer = session.permissions.payer((await session.feed()).state, cluster, team)
@@ -116,6 +119,7 @@ async def run_command(
             "stop_timeout_s": stop_timeout_s,
             "environment": environment,
             "ports": ports,
+            "networks": networks,
             "working_directory": working_directory,
             "family": family,
             "sandbox": None if sandbox is None else limits_of(sandbox),

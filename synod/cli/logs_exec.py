@@ -114,6 +114,10 @@ def logs(
                 print_from(target, show)
     except LogsAway as error:
         raise unavailable(str(error), "") from None
+    except CommandFailed as error:
+        if f"has no task {name}" in str(error) and name.strip(string.hexdigits):  # as the API says it
+            error.hint = f"For a service, use --service {name}."
+        raise
 
 
 @click.command(

@@ -184,9 +184,10 @@ def rollback(target: AnyTarget, name: str, definition: str | None, wait: bool, c
 @option("--force", is_flag=True, help="Delete even if the desired count is not 0; tasks are stopped.")
 @wait_option
 def rm(target: AnyTarget, names: tuple[str, ...], force: bool, wait: bool, cluster_name: str) -> None:
-    """Delete services, and their routes.
+    """Delete services, and the routes that were created with them.
 
-    A route with a --host stays, and keeps that name reserved. Exit code 2 if a desired count is not 0.
+    A route with a --host stays reserved, and so does a port that only `synod expose` has routed. Exit code 2
+    if a desired count is not 0.
     """
     params = {"cluster": cluster_name, "names": names, "force": force, "wait": wait}
     result = call(target, "synod", "DeleteServices", params, waits=wait)

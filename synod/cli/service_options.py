@@ -41,6 +41,7 @@ _EDITS = {
     "environment": "environment",
     "secrets": "secrets",
     "volumes": "volumes",
+    "networks": "networks",
     "health_cmd": "healthCommand",
     "env_rm": "withoutEnvironment",
     "secret_rm": "withoutSecrets",
@@ -96,6 +97,12 @@ common = options(
         multiple=True,
         metavar="SOURCE:PATH[:ro]",
         help="Mount a named volume, which is pinned to one machine, or a path of the machine; repeatable.",
+    ),
+    option(
+        *("--network", "--network-add", "networks"),
+        multiple=True,
+        metavar="NAME",
+        help="Join a network, whose members reach this service by its name; repeatable.",
     ),
     option("--cpu", type=click.IntRange(1), help="CPU units to reserve per task; 1024 is one core."),
     option(

@@ -80,6 +80,7 @@ placement_options = options(
 @option("--image", default="", help="Run in a container of this image; COMMAND replaces the image's.")
 @option("--interactive", "-i", is_flag=True, help="Connect the container to this input and output.")
 @option("--tty", "-t", is_flag=True, help="Also give it a terminal; implies -i.")
+@option("--network", "networks", multiple=True, metavar="NAME", help="Join a network; repeatable.")
 @command_options
 @placement_options
 @option("--cwd", default="", help="Working directory.  [default: a new one for each task]")
@@ -138,6 +139,8 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         cwd = cwd and str(Path(cwd).absolute())
     else:
         raise misuse("Missing argument 'COMMAND...', or --image")
+    if not params["networks"]:
+        del params["networks"]  # likewise
     limits = params.pop("limits")
     if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
         if cwd:

@@ -112,6 +112,7 @@ def test_a_tenant_gets_a_url_that_answers_at_once_and_survives_a_bad_update(tena
     assert done.code == 1 and "CannotPullContainerError" in done.err and "service rollback" in done.err
     assert done.err.count("CannotPull") == 1 and "synod logs" not in done.err
     assert get(url) == "two"
+    assert "--service data-web" in tenant("logs", "data-web").err
     assert tenant("service", "rm", "data-web", "--force", "--wait").err.endswith("data-web: deleted\n")
     assert not [route for route in tenant("lb", "list", "--json").json["routes"] if route["port"] == port]
 
@@ -142,6 +143,20 @@ def test_routes_follow_a_changed_port_and_its_rollback_and_go_with_their_service
     giving_up = operator("service", "rm", "stays").err.partition("give that up: synod ")[2]
     assert len(routes()) == 2 and operator(*giving_up.split()).code == 0
     assert not routes()
+
+
+def test_a_route_that_expose_added_waits_for_the_service_to_come_back(operator, ecs):
+    [port] = map(str, free_ports(1))
+    container = {"name": "app", "image": IMAGE, "memory": 16, "portMappings": [{"containerPort": 80}]}
+    ecs.register_task_definition(family="back", containerDefinitions=[container])
+    service = {"serviceName": "back", "taskDefinition": "back", "desiredCount": 0}
+    ecs.create_service(**service)
+    assert operator("expose", "back", "--port", port).code == 0
+    entries = ecs.describe_services(services=["back"])["services"][0]["loadBalancers"]
+    assert operator("service", "rm", "back", "--wait").code == 0
+    ecs.create_service(**service, loadBalancers=entries)
+    assert f"synod expose back --port {port} --remove" in operator("service", "rm", "back", "--wait").err
+    assert operator("expose", "back", "--port", port, "--remove").code == 0
 
 
 def test_a_wait_that_stalls_says_what_it_waits_for(operator, monkeypatch):
@@ -235,12 +250,12 @@ def test_what_cannot_work_is_refused_before_anything_is_stored(operator, tenant)
 
 
 def test_a_port_that_another_program_has_leaves_no_service_and_no_route(operator):
-    before = stored(operator)[:2]
+    before = stored(operator)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         done = operator("service", "create", "late", "--image", IMAGE, "-p", f"{port}:80")
     assert done.code == 1 and f"synod doctor --port {port}" in done.err, done
-    assert stored(operator)[:2] == before
+    assert stored(operator) == before
 
 
 def test_a_user_is_shown_and_started_only_what_its_policy_allows(operator, tmp_path):
@@ -253,6 +268,21 @@ def test_a_user_is_shown_and_started_only_what_its_policy_allows(operator, tmp_p
     done = operator("service", "create", "shy", "--profile", "bob", "--image", IMAGE, "echo", "hidden")
     assert "must keep running" in done.err and "hidden" not in done.err, done
     assert operator("service", "rm", "shy", "--force").code == 0
+
+
+def test_members_of_a_network_reach_a_service_by_its_name(tenant):
+    options = f"--image {IMAGE} --network data-net -e WORD=near --healthy-after 1"
+    assert tenant("service", "create", "data-db", *options.split(), *SERVER).code == 0
+    fetch = "for _ in $(seq 100); do wget -qO- http://data-db | grep near && exit; sleep 0.2; done; exit 1"
+    run_it = ("run", "--image", IMAGE, "--family", "data-client")
+    done = tenant(*run_it, "--network", "data-net", "--wait", "--", "sh", "-c", fetch)
+    assert done.code == 0, done
+    for network, why in (("theirs", "is not named data"), ("host", "network mode"), ("a=b", "--network")):
+        for command in (run_it, ("service", "update", "data-db")):
+            done = tenant(*command, "--network", network)
+            assert done.code != 0 and why in done.err + done.out, done
+    assert "needs --image" in tenant("run", "--network", "data-net", "true").err
+    assert tenant("service", "rm", "data-db", "--force", "--wait").code == 0
 
 
 def test_run_takes_an_image(tenant):

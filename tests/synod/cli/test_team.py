@@ -321,16 +321,15 @@ def test_a_route_takes_nothing_from_another_team(people, idle):
     assert people.operator(*theirs, "--host", "bank.example", "--path", "/db").code == 0
 
 
-def test_the_hosts_of_a_deleted_service_stay_its_teams(people, idle):
+def test_the_routes_of_a_deleted_service_stay_its_teams(people, idle):
     port = str(free_ports(1)[0])
     old, new, theirs = ((*idle(*it), port) for it in (("default", "old"), ("default", "new"), ("db", "heir")))
     routes = ("--host", "old.example"), ("--host", "*.test"), ()
     for route in routes:
         assert people.member(*old, *route).code == 0
     assert people.member("service", "rm", "old", "--force", "--wait").code == 0
-    for route in routes[:2]:
+    for route in routes:
         assert not_theirs(people.stranger(*theirs, *route))
-    assert people.stranger(*theirs).code == 0
     assert people.member(*new, *routes[0]).code == 0
     assert people.operator(*theirs, *routes[1]).code == 0
 
