@@ -138,7 +138,9 @@ def keeps_failing(state: ClusterState, view: ServiceView, crashes_max: int) -> s
     cause = cause_of(last) if last else Cause.EXIT
     if failed < crashes_max and cause in (Cause.START, Cause.EXIT):
         return ""
-    why = why_ended(last) if last else "its command ended, and a service's must keep running"
+    why = why_ended(last) if last else "its command ended"
+    if cause is Cause.EXIT and not (last and last.status and last.status.exit_code != 0):
+        why += ", and a service's command must keep running"
     if cause is Cause.BALANCER_CHECK and (checks := balancer_checks(state, view)):
         why = f"it did not {checks}, as the load balancer's health check requires"
     return f"{failed} task{'s' if failed > 1 else ''} of {view.service.task_definition} failed: {why}"
