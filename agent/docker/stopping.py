@@ -1,4 +1,4 @@
-"""Stopping an agent's containers without the agent."""
+"""Stopping and removing an agent's containers without the agent."""
 
 from __future__ import annotations
 
@@ -34,3 +34,14 @@ def stop_all(socket: Path, instance: str, patience_s: float) -> int:
         return trio.run(stop)
     except DockerAway:
         return 0
+
+
+def remove_all(socket: Path, instance: str) -> None:
+    """Remove every container of an agent that will never run again. Named volumes stay."""
+
+    async def remove() -> None:
+        async with DockerApi(socket) as api:
+            for each in await api.containers([f"{spec.INSTANCE}={instance}"]):
+                await api.remove(each["Id"], force=True)
+
+    trio.run(remove)

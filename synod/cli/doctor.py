@@ -34,26 +34,26 @@ def doctor(folder: Path, ports: tuple[int, ...], docker_socket: Path | None, as_
     --dir and the limit of open files. It needs no cluster and changes nothing. Exit code 1 if there is a
     problem; a warning alone gives 0.
     """
+    from synod.cli.common import machine_here
     from synod.doctor.gather import gather
     from synod.doctor.judge import Level, judge
     from synod.local import finds
+    from synod.machine.plan import ports_of
 
-    needed, own = _ports(folder)
-    findings = judge(gather(_disk(folder), needed, set(ports), own, finds.docker_socket(docker_socket)))
+    if here := machine_here(folder):
+        machine = here.read()
+        folder, address, own = here.path, machine.address, None
+        needed = {port for program in machine.programs for port in ports_of(program)}
+    else:
+        address, (needed, own) = "", _ports(folder)
+    engine = finds.docker_socket(docker_socket)
+    findings = judge(gather(folder.absolute(), needed, set(ports), own, engine, address))
     is_ok = all(each.level is not Level.PROBLEM for each in findings)
     lines = []
     for each in findings:
         lines += [f"{each.level:<8} {each.check:<13} {each.text}", each.fix and f"{'fix:':>22} {each.fix}"]
     emit(as_json, {"ok": is_ok, "findings": [asdict(each) for each in findings]}, *lines)
     return DONE if is_ok else FAILED
-
-
-def _disk(folder: Path) -> Path:
-    """Return where the journal is, or would be."""
-    from synod.cli.common import machine_here
-
-    here = machine_here(folder)
-    return here.path / "node" if here else folder.absolute()
 
 
 def _ports(folder: Path) -> tuple[set[int], set[int] | None]:

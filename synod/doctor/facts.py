@@ -45,6 +45,9 @@ class Facts:
     taken: tuple[Taken, ...]
     has_cluster: bool
     """Whether ``ports`` are those of a local cluster. Then what it holds itself is not ``taken``."""
+    address: str = ""
+    """Of a machine of a cluster: ``ports`` are then those of its programs."""
+    has_address: bool = True
     docker: Program
     has_live_restore: bool
     haproxy: Program

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import json
 import os
 import resource
@@ -23,7 +24,8 @@ from balancer.haproxy import HaproxyError, find_haproxy
 from synod.doctor.facts import Disk, Facts, Program, Taken
 from synod.doctor.judge import TASK_BRIDGES
 from synod.local.finds import HAPROXY, INSTALL_HAPROXY, find_engine
-from synod.local.state import port_is_free
+from synod.local.state import HOST
+from synod.machine.host import bind_error
 
 SYNCS, SYNCS_S_MAX, SYNC_BYTES = 50, 2.0, 4096
 TIMEX_BYTES, TIME_ERROR = 512, 5
@@ -33,11 +35,15 @@ PRIVILEGED_PORTS = 1024
 
 
 def gather(
-    folder: Path, needed: Set[int], asked: Set[int], own: Set[int] | None, docker_socket: Path
+    folder: Path, needed: Set[int], asked: Set[int], own: Set[int] | None, docker_socket: Path, address: str
 ) -> Facts:
-    """``own``: of the ``needed`` ports, those of a local cluster's running processes; None without one."""
+    """``own``: of the ``needed`` ports, those of a local cluster's running processes; None without one.
+
+    With an ``address``, ``folder`` is that of a machine of a cluster, and the ports are tried there.
+    """
     ports = needed | asked
-    holders = (_holder(it, folder) for it in sorted(ports - (own or set())) if not port_is_free(it))
+    refused = (it for it in sorted(ports - (own or set())) if bind_error(address or HOST, it))
+    holders = (_holder(it, folder) for it in refused)
     engine = find_engine(docker_socket)
     found = f"{engine.version} at {engine.socket}" if engine.version else ""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -47,13 +53,15 @@ def gather(
         asked=tuple(sorted(asked - needed)),
         taken=tuple(filter(None, holders)),
         has_cluster=own is not None,
+        address=address,
+        has_address=not address or bind_error(address, 0) != errno.EADDRNOTAVAIL,
         docker=Program(found, engine.problem, engine.fix),
         has_live_restore=engine.has_live_restore,
         haproxy=_haproxy(),
         cgroups_problem=Cgroups.problem(),
         blocks=_blocks(),
         is_clock_synchronized=_is_synchronized(),
-        disk=_disk(folder),
+        disk=_disk(folder / "node" if address else folder),
         open_files=hard if hard >= 0 else 2**31,
     )
 

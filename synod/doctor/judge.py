@@ -53,19 +53,29 @@ def judge(facts: Facts) -> list[Finding]:
 
 
 def _ports(facts: Facts) -> Iterator[Finding]:
+    if not facts.has_address:
+        text = f"this machine joined with the address {facts.address}, and no longer has it"
+        yield Finding(
+            "ports", Level.PROBLEM, text, "give it back, or run `synod machine leave` and join again"
+        )
+        return
     # On a server there is no local cluster, and Synod's own processes have these ports by right.
     wrong = [each for each in facts.taken if facts.has_cluster or not each.is_synod]
+    if facts.address and not facts.is_root and any(not (it.holder or it.is_privileged) for it in wrong):
+        yield Finding("ports", Level.UNKNOWN, "only root can see whether Synod has them", "run this as root")
+        return
     for each in wrong:
         text = f"{each.holder or 'another program'} has port {each.port}"
         fix = "stop it" if each.holder else f"find it with `sudo ss -ltnp sport = :{each.port}`, and stop it"
         if each.is_privileged:
             text = f"only root may listen at port {each.port}"
             fix = f"sudo sysctl net.ipv4.ip_unprivileged_port_start={each.port}"
-        other = "another port" if each.port in facts.asked else OTHER_PORTS
-        yield Finding("ports", Level.PROBLEM, text, f"{fix}; or use {other}")
+        other = "another port" if each.port in facts.asked else "" if facts.address else OTHER_PORTS
+        yield Finding("ports", Level.PROBLEM, text, f"{fix}; or use {other}" if other else fix)
     if not wrong:
+        where = f" of {facts.address}" if facts.address else ""
         how = "free, or Synod's" if facts.taken or facts.has_cluster else "free"
-        yield Finding("ports", Level.OK, f"{len(facts.ports)} ports are {how}")
+        yield Finding("ports", Level.OK, f"{len(facts.ports)} ports{where} are {how}")
 
 
 def _program(check: str, program: Program, effect: str) -> Finding:

@@ -75,15 +75,23 @@ def own_address() -> str:
     return found[0]
 
 
+def bind_error(address: str, port: int) -> int:
+    """Return the ``errno`` that a program would get if it listened there; 0 if none."""
+    try:
+        socket.create_server(
+            (address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET
+        ).close()
+    except OSError as error:
+        return error.errno or errno.EINVAL
+    return 0
+
+
 def require_ports(machine: Machine, programs: Iterable[str]) -> None:
     """Raise ``MachineError`` if one of the programs could not listen."""
-    family = socket.AF_INET6 if ":" in machine.address else socket.AF_INET
     for program in programs:
         for port in ports_of(program):
-            try:
-                socket.create_server((machine.address, port), family=family).close()
-            except OSError as error:
-                if error.errno == errno.EADDRNOTAVAIL:
-                    raise MachineError(f"{machine.address} is no address of this machine", NAME_IT) from None
-                why = os.strerror(error.errno or 0)
-                raise MachineError(f"the {program} cannot listen on {machine.at(port)}: {why}") from None
+            error = bind_error(machine.address, port)
+            if error == errno.EADDRNOTAVAIL:
+                raise MachineError(f"{machine.address} is no address of this machine", NAME_IT)
+            if error:
+                raise MachineError(f"the {program} cannot listen on {machine.at(port)}: {os.strerror(error)}")

@@ -23,7 +23,7 @@ from journal.status import NodeMember, NodeStatus
 from synod.admin.identities import identities, revoke
 from synod.admin.members import ensure, settled, statuses_of
 from synod.local.processes import Children
-from synod.local.tasks import stop_tasks
+from synod.local.tasks import instance_of, stop_tasks
 from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.host import DOCKER_SOCKET
@@ -177,6 +177,8 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
         Haproxy(folder.path / "balancer").stop()
     engine = str(DOCKER_SOCKET) if "docker" in machine.runtime else ""
     stop_tasks([(folder.path / "agent", engine)], Children())
+    if engine and (instance := instance_of(folder.path / "agent")):
+        _remove_containers(instance)
     kept = folder.path / time.strftime("left-%Y%m%d-%H%M%S")
     kept.mkdir(mode=0o700, exist_ok=True)
     for name in ("agent", "backups"):
@@ -189,3 +191,16 @@ def uninstall(folder: MachineFolder, manager: Manager) -> Path:
         disk.wipe(folder.path / name)
     folder.file.unlink()
     return kept
+
+
+def _remove_containers(instance: str) -> None:
+    from agent.docker.api import DockerAway, DockerError
+    from agent.docker.stopping import remove_all
+
+    try:
+        remove_all(DOCKER_SOCKET, instance)
+    except DockerAway:  # it may have been uninstalled
+        pass
+    except DockerError as error:
+        hint = "Run `synod machine leave --force` when that is put right."
+        raise MachineError(f"Docker did not remove the tasks' containers: {error}", hint) from None

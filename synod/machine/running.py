@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from journal.client import Journal
 from journal.once import statuses
@@ -56,9 +56,16 @@ def set_up(folder: MachineFolder, manager: Manager, say: Say) -> None:
             wait_ready(folder, manager, program, say)
     members = look_after(folder)
     if SERVER in machine.roles:
-        voters = sum(member.voter for member in members)
-        say(tolerance(voters, len(members) - voters))
+        say(_tolerance(folder, members))
     manager.start(TEND, ["tend"])
+
+
+def _tolerance(folder: MachineFolder, members: Sequence[NodeMember]) -> str:
+    learners = {each.endpoint: each.node for each in members if not each.voter}
+    access = find_access(folder.identity("operator"), "require")
+    answers = statuses(list(learners), folder.read().cluster, ASK_S, access) if learners else {}
+    down = [learners[endpoint] for endpoint, status in answers.items() if isinstance(status, str)]
+    return tolerance(len(members) - len(learners), len(learners), down)
 
 
 def explained(said: str, machine: Machine) -> str:

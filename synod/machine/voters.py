@@ -18,10 +18,11 @@ def next_voter(voters: int, ready: Collection[int]) -> int | None:
     return min(ready) if len(ready) >= needed and voters + needed <= VOTERS_MAX else None
 
 
-def tolerance(voters: int, learners: int) -> str:
-    """Say how many servers a cluster can lose."""
+def tolerance(voters: int, learners: int, down: Collection[int]) -> str:
+    """Say how many servers a cluster can lose. ``down``: those of the learners that do not answer."""
     spare = (voters - 1) // 2
     if spare:
         return f"{voters} of {voters + learners} servers vote: the cluster survives the loss of {spare}"
-    more = max(3 - voters - learners, 1)
-    return f"the cluster does not survive the loss of a voting server yet: join {more} more"
+    more = max(3 - voters - learners + len(down), 1)
+    absent = f" (down: {', '.join(f'node {node}' for node in sorted(down))})" if down else ""
+    return f"the cluster does not survive the loss of a voting server yet: join {more} more{absent}"

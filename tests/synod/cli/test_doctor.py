@@ -56,6 +56,7 @@ def test_a_sound_machine_has_nothing_to_fix(facts: Facts) -> None:
             "=80; or use another port",
         ),
         ({"taken": OURS, "has_cluster": True}, "ports", "problem", "--base-port"),
+        ({"taken": (Taken(7401),), "address": "10.0.0.1", "is_root": False}, "ports", "unknown", "as root"),
         (
             {"docker": Program("", "not found", "get it"), "has_live_restore": False},
             "docker",

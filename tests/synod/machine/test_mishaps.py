@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import os
+import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from agent.docker.api import DockerApi
+from agent.docker.spec import INSTANCE
+from journal.status import NodeMember
 from synod.cli.common import LOCAL_FOLDER, machine_here
 from synod.cli.systemd import machine_units
-from synod.machine import host, running
+from synod.machine import host, leaving, running
 from synod.machine.folder import MachineError, MachineFolder
 from synod.machine.foreground import Foreground
 from synod.machine.managers import Systemd
 from synod.machine.plan import Machine
+from tests.dockerd import IMAGE, Dockerd
 from tests.support.waiting import until
 from tests.synod.cli.conftest import synod_alone
 
@@ -53,6 +59,47 @@ def test_the_doctor_times_the_disk_of_a_machines_journal(
     folder.write(MACHINE.with_roles("server"))
     (folder.path / "node").mkdir()
     assert f"{folder.path}/node" in synod_alone("doctor", "--docker-socket", "none").out
+
+
+def test_the_doctor_tries_a_machines_own_ports_at_its_address(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SYNOD_DIR", raising=False)
+    folder.write(MACHINE._replace(address="127.0.0.9").with_roles("worker"))
+    with socket.create_server(("127.0.0.9", 7702)):
+        said = synod_alone("doctor", "--docker-socket", "none").out
+    assert "has port 7702" in said and "synod up" not in said.partition("docker")[0]
+    folder.write(folder.read()._replace(address="192.0.2.1"))
+    assert "192.0.2.1, and no longer has it" in synod_alone("doctor", "--docker-socket", "none").out
+
+
+def test_a_learner_that_is_down_is_not_counted_on(
+    folder: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder.write(MACHINE)
+    members = [NodeMember(node=node, endpoint=f"127.0.0.1:{node}", voter=node == 1) for node in (1, 2)]
+    monkeypatch.setattr(running, "find_access", lambda *_: None)
+    monkeypatch.setattr(running, "statuses", lambda asked, *_: dict.fromkeys(asked, "no answer"))
+    assert running._tolerance(folder, members).endswith("join 2 more (down: node 2)")
+    monkeypatch.setattr(running, "statuses", lambda asked, *_: dict.fromkeys(asked))
+    assert running._tolerance(folder, members).endswith("join 1 more")
+
+
+def test_leaving_removes_this_agents_containers_only(
+    folder: MachineFolder, docker: Dockerd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leaving, "DOCKER_SOCKET", docker.socket)
+    folder.write(MACHINE._replace(runtime="docker").with_roles("worker"))
+    (folder.path / "agent").mkdir()
+    (folder.path / "agent/agent.json").write_text('{"containerInstance": "leaves"}')
+    for name in ("leaves", "stays"):
+        config = {"Image": IMAGE, "Cmd": ["true"], "Labels": {INSTANCE: name}}
+        docker.call(partial(DockerApi.create, name=name, config=config))
+    with closing(Foreground(folder)) as manager:
+        leaving.uninstall(folder, manager)
+    assert docker.call(lambda api: api.inspect("leaves")) is None
+    assert docker.call(lambda api: api.inspect("stays")) is not None
+    docker.call(lambda api: api.remove("stays"))
 
 
 def test_a_machine_is_found_from_a_directory_that_may_not_be_read(
