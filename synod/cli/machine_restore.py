@@ -69,6 +69,11 @@ def restore(
             _go_over(folder, manager, more, force)
             _finish(folder, manager)
         return
+    if not file.exists():
+        beside = sorted(file.parent.glob("*.synod"), key=lambda each: each.stat().st_mtime)
+        raise MachineError(
+            f"there is no file {file}", "".join(f"The newest beside it is {it}" for it in beside[-1:])
+        )
     backup = restoring.read_backup(file)
     with changing(folder, partial(_plan, folder, backup, keys_dir, roles, address, foreground)) as manager:
         is_half_done = not force and restoring.is_half_done(folder, backup)
@@ -77,8 +82,8 @@ def restore(
         if is_half_done:
             say(f"continuing the interrupted restore of {file}")
         else:
-            keys_dir = keys_dir or folder.identity("node")
-            restoring.restore_node(folder, manager, backup, keys_dir, UnknownTasks(unknown_tasks.upper()))
+            keys = keys_dir or folder.identity("node")
+            restoring.restore_node(folder, manager, backup, keys, UnknownTasks(unknown_tasks.upper()))
             say(f"restored revision {backup.header.revision} from {file}")
         manager.start("node", options_of(folder.read(), "node", str(folder.path)))
         running.wait_ready(folder, manager, "node", say)
@@ -86,6 +91,8 @@ def restore(
         say("Run `synod machine restore` on each other server. Workers and edges follow by themselves.")
         if (it := folder.read()).at(NODE_PORT) not in backup.endpoints:
             say(f"This address may be new to them: then run it with `--server {it.address}` on all.")
+        if keys_dir is not None and not it.keys_dir:
+            say("This machine keeps no copy of the keys yet: run `synod machine backup --to DIR --keys DIR`.")
 
 
 def _plan(

@@ -63,7 +63,8 @@ def test_a_new_machine_restores_with_the_keys_and_not_beside_a_leader(site: Site
     new.said(new.start(restore), "restored revision")
     new.interrupt()
     first = mark(new)
-    assert "continuing the interrupted restore" in new.said(new.start(restore))
+    said = new.said(new.start(restore))
+    assert "continuing the interrupted restore" in said and "keeps no copy of the keys yet" in said
     assert mark(new) == first != ""
 
 

@@ -186,9 +186,10 @@ def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
 
 def test_bad_input_changes_nothing(server: MachineFolder, backup: restoring.Backup, tmp_path: Path) -> None:
     (tmp_path / "cut").write_bytes(backup.file.read_bytes()[:-9])
+    (tmp_path / "a.synod").touch()
     before = server.write(server.read()._replace(cluster="prod"))
     for words, why in (
-        ([tmp_path / "none"], "No such file"),
+        ([tmp_path / "none"], f"no file {tmp_path}/none\n  The newest beside it is {tmp_path}/a.synod"),
         ([tmp_path / "cut"], "cut"),
         ([backup.file], "is a backup of old, not of prod"),
         ([backup.file, "--keys", tmp_path], "holds no keys"),
