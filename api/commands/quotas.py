@@ -41,7 +41,7 @@ async def list_quotas(session: Session, *, cluster: str) -> Json:
     state = (await session.feed()).state
     rows = [
         row
-        for row in _rows(session, state, cluster)
+        for row in _rows(state, cluster, session.wall())
         if permissions.may_work("ecs:ListTasks", cluster, row["team"])
     ]
     return {
@@ -94,7 +94,9 @@ async def put_quota(
     is_changed = await change(session.journal, feed, decide)
     for warning in _warnings(feed.state, cluster, team):
         session.note(f"synod: warning: {warning}")
-    row = next((row for row in _rows(session, feed.state, cluster) if row["team"] == team), {"team": team})
+    row = next(
+        (row for row in _rows(feed.state, cluster, session.wall()) if row["team"] == team), {"team": team}
+    )
     return {"cluster": cluster, **row, "changed": is_changed}
 
 
@@ -188,10 +190,10 @@ def _work(state: ClusterState, cluster: str, team: str, rules: int) -> Iterator[
     return (f"{count} {kind}{'s' * (count > 1)}" for kind, count in counts.items() if count)
 
 
-def _rows(session: Session, state: ClusterState, cluster: str) -> Iterator[Json]:
+def _rows(state: ClusterState, cluster: str, now: float) -> Iterator[Json]:
     """``waiting`` counts the tasks that are ready and find no place, not those that wait for others."""
     total, ready = total_of(state, cluster), Counter[str]()
-    for each in waiting(state, cluster, session.wall()):
+    for each in waiting(state, cluster, now):
         ready[each.team] += each.count * each.is_ready
     offered: dict[str, Counter[str]] = {}
     for hold in (at.record for of in state.resource_offers(cluster).values() for at in of.values()):

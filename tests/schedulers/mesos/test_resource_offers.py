@@ -98,7 +98,7 @@ def test_people_see_what_is_offered():
     world.run()
     world.submit("j", world.step())
     assert "room is held for framework/f" in waiting(world.state, C, world.now)[0].reason
-    rows = {row["team"]: row.get("offered") for row in quotas._rows(world.state, C)}
+    rows = {row["team"]: row.get("offered") for row in quotas._rows(world.state, C, world.now)}
     assert rows == {"": None, "a": {"cpu": 4 * SLOT, "memory": 4096}}
 
 
