@@ -21,7 +21,7 @@ from cluster.records import NetworkMode, TaskDefinition
 PREFIX = "sytn"
 INSIDE = PREFIX + "0"
 """The name that a task's link has in its own namespace."""
-OF_ENGINE = "br-sy"
+OF_ENGINE = "br-" + PREFIX
 """How the bridges of an engine's networks begin (``agent.docker.bridges``), whichever agent made them."""
 PROTOCOL = 83
 """Of our routes, as the kernel keeps it of each: who made it."""

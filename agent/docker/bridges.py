@@ -201,7 +201,7 @@ class Bridges:
             "Internal": is_internal,
             "Labels": {CLUSTER: self._cluster, NETWORK: network, KEY: key, TENANT: tenant},
             # Two agents may ask at once, but the engine never creates two networks on one bridge.
-            "Options": {OPTION + "name": OF_ENGINE + key[:10]},
+            "Options": {OPTION + "name": OF_ENGINE + key[:8]},
         }
         while not (found := [it for it in self._known.values() if it["Labels"].get(KEY) == key]):
             if tenant:

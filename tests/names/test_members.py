@@ -142,6 +142,12 @@ def test_tasks_of_the_bridge_begin_a_block_only_when_the_others_are_full() -> No
         assert (len(links), len(free)) == (count, 3 if count <= 62 else 2)
 
 
+def test_no_rule_is_about_a_link_that_others_may_have_named() -> None:
+    network = Network(name="sytn0", subnet=IPv4Network("10.5.1.0/24"), admitted=frozenset())
+    patterns = {word for command in mending(network, Found()) for word in command if word.endswith("+")}
+    assert patterns and all("sytn" in each for each in patterns)  # br-sy+ would match br-system
+
+
 def test_an_agent_reads_back_whom_an_earlier_one_admitted() -> None:
     pairs = frozenset({(OTHER.subnet, FRONT.subnet)})
     network = Network(name="sytn0", subnet=IPv4Network("10.5.1.0/24"), admitted=pairs)
