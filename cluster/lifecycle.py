@@ -49,6 +49,14 @@ def is_unstartable(state: ClusterState, view: ServiceView) -> bool:
     return bool(statuses) and all(it.stop_code is StopCode.TASK_FAILED_TO_START for it in statuses)
 
 
+def ran_last(state: ClusterState, view: ServiceView) -> str:
+    """Return ``Rollout.ran_last`` as it is now."""
+    tasks = state.tasks(view.cluster, group=view.service.group) if view.service.restart else ()
+    ran = (it.task for it in tasks if it.status and it.status.started_at is not None)
+    newest = max(ran, key=lambda task: task.created_at, default=None)
+    return newest.started_by if newest else view.rollout.ran_last
+
+
 def awaited(state: ClusterState, view: ServiceView) -> Wait | None:
     """Return what keeps a service's primary deployment from starting tasks: first what is hopeless."""
     if not view.service.starts_after or progress_of(view).is_released:

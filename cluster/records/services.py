@@ -272,6 +272,8 @@ class Rollout(Record):
     retired: tuple[Deployment, ...] = ()
     """The last few good deployments that have left the service's record, the newest first: a rollback must
     not depend on history, which is compacted."""
+    ran_last: str = ""
+    """Under a restart rule, the deployment of the newest task that has run. It outlasts the task."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from cluster.image_volumes import keeping_project
-from cluster.lifecycle import WAITS, awaited, is_unstartable
+from cluster.lifecycle import WAITS, awaited, is_unstartable, ran_last
 from cluster.offers import Placing, release_hold
 from cluster.records import (
     Deployment,
@@ -159,6 +159,7 @@ def reconcile(
     healthy_after_s = healthy_after(view.service, healthy_after_s)
     if view.service.status is ServiceStatus.ACTIVE:
         _count_ends(state, cluster, progress, healthy_after_s)
+        progress.ran_last = ran_last(state, view)
         images.pin(state, cluster, progress)
     tasks = tasks_of(
         state,

@@ -48,6 +48,7 @@ class Progress:
         self.steady = rollout.steady
         self.counted_to = rollout.counted_to
         self.registered = rollout.registered
+        self.ran_last = rollout.ran_last
         self.broke = False
         """Whether the circuit breaker gave a deployment up or rolled it back in this very step."""
         self._before = rollout
@@ -110,6 +111,7 @@ class Progress:
             counted_to=self.counted_to,
             registered=self.registered,
             retired=self._retired(),
+            ran_last=self.ran_last,
         )
 
     def _retired(self) -> tuple[Deployment, ...]:
@@ -235,12 +237,11 @@ class Progress:
     def may_run_again(self, deployment: str, members: Sequence[Member], *, is_unstartable: bool) -> bool:
         """Say whether an older deployment may get new tasks. Under a restart rule, only while it still has
         some and none has ended for good: the migration of an earlier release must not run again. It needs no
-        task if the primary ``is_unstartable``, for nothing newer has run."""
+        task if the primary ``is_unstartable`` and no other release has run since."""
         known = self._deployments[deployment]
         has_tasks = any(member.active and member.deployment == deployment for member in members)
-        return self.service.restart is None or (
-            (has_tasks or is_unstartable) and not known.succeeded + known.given_up
-        )
+        is_latest = has_tasks or (is_unstartable and self.ran_last == deployment)
+        return self.service.restart is None or (is_latest and not known.succeeded + known.given_up)
 
     # -- failures -------------------------------------------------------------------
 

@@ -136,6 +136,16 @@ def test_a_release_that_cannot_start_brings_the_one_before_it_back():
     world.run_until(lambda: len(placed(world, "web:1")) == 2 and world.running(), 600)
 
 
+def test_a_release_does_not_come_back_once_a_later_one_has_run():
+    world = world_where({"web:2": (0.1, [1]), "web:3": (0, [128] * 99)})
+    world.create(desired=1, restart=NEVER, minimum=0, maximum=100)
+    for _ in range(2):
+        world.run(60)
+        world.update(definition=world.define())
+    world.run(600)
+    assert len(placed(world, "web:3")) > 3 and len(placed(world, "web:1")) == 1
+
+
 def test_each_condition_orders_the_start():
     world = world_where({"seed:1": (20, [0])})
     world.well = lambda _view: None
