@@ -13,6 +13,7 @@ Afterwards ``takes_back`` refuses a rollback to the old writer.
 from __future__ import annotations
 
 import posixpath
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
@@ -49,11 +50,25 @@ def uses_of(definition: TaskDefinition) -> set[Use]:
     return found
 
 
-def overlaps(data: str, others: Iterable[str]) -> bool:
-    """Say whether data is one of the others, or a host path that is inside or around one of them."""
-    own = f"{data.rstrip('/')}/"
-    folders = (f"{other.rstrip('/')}/" for other in others)
-    return any(own.startswith(other) or other.startswith(own) for other in folders)
+class Overlapping:
+    """Contains some data, and each host path that is inside or around one of its own."""
+
+    def __init__(self, data: Iterable[str]) -> None:
+        self._own = sorted({_as_folder(each) for each in data})
+        self._outermost: list[str] = []
+        for each in self._own:  # what is in a folder comes right after it
+            if not (self._outermost and each.startswith(self._outermost[-1])):
+                self._outermost.append(each)
+
+    def __contains__(self, data: str) -> bool:
+        folder = _as_folder(data)
+        after, before = bisect_left(self._own, folder), bisect_right(self._outermost, folder)
+        is_around = after < len(self._own) and self._own[after].startswith(folder)
+        return is_around or (before > 0 and folder.startswith(self._outermost[before - 1]))
+
+
+def _as_folder(data: str) -> str:
+    return f"{data.rstrip('/')}/"
 
 
 def uses_in(state: ClusterState, definitions: Iterable[str]) -> set[Use]:
@@ -92,9 +107,9 @@ def handover(
     given_up: dict[str, set[Use]] = {}
     awaited: dict[str, set[str]] = {}
     for taker, uses in after.items():
-        taken = {use.data for use in uses - running.get(taker, set())}
+        taken = Overlapping(use.data for use in uses - running.get(taker, set()))
         for giver in left:
-            if moved := {use for use in left[giver] if overlaps(use.data, taken)}:
+            if moved := {use for use in left[giver] if use.data in taken}:
                 given_up.setdefault(giver, set()).update(moved)
                 for name in (taker, giver):
                     if any(not use.data.startswith(_CONTAINER) for use in after.get(name, ())):
@@ -111,8 +126,8 @@ def takes_back(state: ClusterState, view: ServiceView, definition: str) -> str:
             continue
         tasks = unstopped(state, other.cluster, other.name)
         theirs = _deployed(state, other) | uses_in(state, (task.task.task_definition for task in tasks))
-        held = {use.data for use in theirs}
-        for use in sorted(each for each in new if overlaps(each.data, held)):
+        held = Overlapping(use.data for use in theirs)
+        for use in sorted(each for each in new if each.data in held):
             if not use.data.startswith(_CONTAINER):
                 return f"would write to {use.data}, as service {other.name} does"
             if other.name == f"{project}-{use.container}".replace(".", "-"):

@@ -11,13 +11,19 @@ from dataclasses import replace
 from typing import Any
 
 from api.apply.steps import PlanInvalid
-from cluster.handover import overlaps, unstopped, uses_in, uses_of
+from cluster.handover import Overlapping, unstopped, uses_in, uses_of
 from cluster.projects import is_active, service_name, services_of
-from cluster.records import TaskDefinition
-from cluster.records.pins import COMPOSE_MEMORY_MIB, has_own_volume, pinned_volumes, shared_volumes
-from cluster.runtimes import PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
+from cluster.records import InstanceStatus, TaskDefinition
+from cluster.records.pins import (
+    COMPOSE_MEMORY_MIB,
+    has_own_volume,
+    host_paths_name,
+    pinned_volumes,
+    shared_volumes,
+)
+from cluster.runtimes import DOCKER, PROCESS, kinds_in, needs_container, runtime_for, runtimes_of
 from cluster.state import ClusterState, ServiceView
-from cluster.volumes import Whereabouts
+from cluster.volumes import Whereabouts, named
 from journal.offers import Offer
 
 _BY_CONTAINER = ("loadBalancers", "serviceRegistries")
@@ -79,9 +85,9 @@ def is_succeeded(state: ClusterState, view: ServiceView, wanted: Mapping[str, Ta
 
     Nothing else shows that it came from this file: two folders may have had the same name.
     """
-    data = {use.data for definition in wanted.values() for use in uses_of(definition)}
+    data = Overlapping(use.data for definition in wanted.values() for use in uses_of(definition))
     names = [view.service.task_definition, *(each.task_definition for each in view.service.deployments)]
-    return view.name in wanted or any(overlaps(use.data, data) for use in uses_in(state, names))
+    return view.name in wanted or any(use.data in data for use in uses_in(state, names))
 
 
 def holders(state: ClusterState, views: Sequence[ServiceView], wanted: TaskDefinition) -> list[ServiceView]:
@@ -146,6 +152,40 @@ def anonymous_data(
                 raise PlanInvalid(f"volume {volume.name} {location.problem}")
             pins += where.found()
     return pins, notes
+
+
+def host_path_data(
+    state: ClusterState,
+    cluster: str,
+    project: str,
+    views: Sequence[ServiceView],
+    wanted: Mapping[str, TaskDefinition],
+) -> tuple[list[Offer], list[str]]:
+    """Return the offers that give a project's new volume for host paths its home where they are written
+    until now, and notes. Placement would choose any machine, and keep the services away from their data."""
+    name = host_paths_name(project)
+    users = [(it, volume) for it in wanted.values() for volume in pinned_volumes(it) if volume.name == name]
+    if not users:
+        return [], []
+    where = Whereabouts(state, cluster, [users[0][1]])
+    paths = Overlapping(use.data for it, _ in users for use in uses_of(it) if use.data.startswith("/"))
+    hosts = {
+        task.instance
+        for view in views
+        for task in (unstopped(state, cluster, view.name) if view.service.is_replica else ())
+        if any(use.data in paths for use in uses_in(state, [task.task.task_definition]))
+    }
+    if not hosts or any(it.instance or it.problem for it in where.locations):
+        return [], []
+    host = state.instance(cluster, min(hosts))
+    assert host is not None
+    can_run = DOCKER in runtimes_of(host.attributes) or not any(needs_container(it) for it, _ in users)
+    if len(hosts) == 1 and can_run and host.status is InstanceStatus.ACTIVE:
+        return list(where.conditions(host.id)), []
+    return [], [
+        f"host paths are written on instance {named(sorted(hosts))} until now, and their services may move"
+        f" to another, without the data; `synod volume list` shows where {name} keeps them"
+    ]
 
 
 def image_data_notes(

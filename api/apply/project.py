@@ -122,6 +122,11 @@ class _Planning:
             with _about(name):
                 definition = await self._definition(member)
                 await self._service(member, described[name], definition, moves)
+        pins, notes = adoption.host_path_data(
+            self._state, self._cluster, self._spec.name, self._views, self._wanted
+        )
+        self._do.offers += pins
+        self._plan.notes += notes
         for view in self._views:
             if view.name not in self._members and is_active(view):
                 await self._do.delete(_of_project(view, self._spec.name))

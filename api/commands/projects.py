@@ -58,7 +58,7 @@ async def apply_compose(
     session: Session, *, cluster: str, text: str, name: str = "", team: str = "", dry_run: bool = False
 ) -> Json:
     """Apply a pasted Compose file, without variables or other files. Returns as ``apply_project``."""
-    from api.compose.files import project_of
+    from api.compose.files import project_of, start_first
     from api.compose.load import File, Source, load
 
     await session.permissions.require_own_work("ecs:ListServices", cluster)
@@ -67,9 +67,13 @@ async def apply_compose(
         raise Misused(f"the file has more than {PASTED_BYTES_MAX >> 10} KiB", "Use `synod apply`.")
     with validating():
         source = Source(name=name, values_max=PASTED_VALUES_MAX)
-        made = await _off_loop(lambda: project_of(files, load(files, source)))
+        loaded = await _off_loop(lambda: load(files, source))
+        state, model = (await session.feed()).state, loaded.model
+        stays = runs_as_processes(state, cluster, model["name"], model["services"], start_first(model))
+        made = await _off_loop(lambda: project_of(files, loaded, processes=stays))
     result = await _apply(session, cluster, made.spec, team, dry_run)
-    return result | {"notes": [*made.notes, *result["notes"]]}
+    said = ["the project runs as processes, and stays so until `synod apply --containers`"] if stays else []
+    return result | {"notes": [*made.notes, *said, *result["notes"]]}
 
 
 async def describe_project_runtime(

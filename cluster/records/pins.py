@@ -150,6 +150,11 @@ def anonymous_name(project: str, container: str, path: str) -> str:
     return derived_name(project, path_name(f"{container}-{path}"), f"{container}:{posixpath.normpath(path)}")
 
 
+def host_paths_name(project: str) -> str:
+    """Return the name of the empty volume that keeps a project's services with their host paths."""
+    return derived_name(project, "host-paths", "")
+
+
 def derived_name(project: str, name: str, identity: str) -> str:
     digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()
     return f"{project_prefix(project)}{name[:100]}-{digest[:8]}"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from contextlib import asynccontextmanager
+from pathlib import PurePosixPath
 from unittest.mock import AsyncMock
 
 import pytest
@@ -16,8 +18,11 @@ from api.commands.session import Misused
 from api.compose.project import GRACE, GRACE_S
 from cluster.confinement import CONFINES
 from cluster.demands import MESOS_SANDBOXES
+from cluster.handover import Overlapping
 from cluster.lifecycle import awaited
 from cluster.records import HealthStatus, ServiceStatus
+from cluster.records.definitions import PINNED, YES
+from cluster.records.pins import host_paths_name
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.projects import STOP_FIRST, definition, member, spec
 from tests.support.api.tenants import Refused, allowing, shared_cluster
@@ -401,7 +406,13 @@ async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_
             assert said["failure"].partition(":")[0] == failure
 
 
-async def test_a_pasted_file(tmp_path, autojump_clock):
+@pytest.fixture
+def no_thread(monkeypatch):
+    """Virtual time would run on while a thread works, and end the agents' leases."""
+    monkeypatch.setattr("api.commands.projects._off_loop", AsyncMock(side_effect=lambda work: work()))
+
+
+async def test_a_pasted_file(tmp_path, autojump_clock, no_thread):
     text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
     async with site(tmp_path) as it:
         said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
@@ -419,6 +430,44 @@ async def test_a_pasted_file(tmp_path, autojump_clock):
                 await it.command("admin", "ApplyCompose", **params)
 
 
+async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clock, no_thread):
+    async with site(tmp_path) as it:
+        await it.apply(member("web"))
+        text = "services: {web: {image: x, command: [y]}}"
+        said = await it.command("admin", "ApplyCompose", text=text, name="shop")
+        assert any("runs as processes, and stays so" in note for note in said["notes"])
+
+
+@pytest.mark.parametrize("count", [1, 2])
+async def test_a_service_stays_where_it_has_written_its_host_path(tmp_path, autojump_clock, count):
+    anchor = host_paths_name("shop")
+    volume = {"scope": "shared", "autoprovision": True, "labels": {PINNED: YES}}
+
+    def db(project):
+        made = member("db", writes=["/srv"], count=1)(project)
+        made["definition"]["volumes"].append({"name": anchor, "dockerVolumeConfiguration": volume})
+        return made
+
+    async with site(tmp_path) as it:
+        await it.start("d")
+        apart = [{"type": "distinctInstance"}]
+        await it.merged("shop-db", ("db", ["/srv"], {}), count=count, placementConstraints=apart)
+        hosts = {task.instance for task in it.running()}
+        await it.apply(db, settle=False)
+        await it.shared.here.feed.until(lambda _: it.service("shop-db").project)
+        home = it.shared.state.volume(CLUSTER, anchor)
+        is_warned = any("without the data" in note for note in it.said["notes"])
+        assert is_warned if count == 2 else not is_warned and home and {home.record.instance} == hosts
+
+
+def test_host_paths_overlap_inside_and_around_each_other():
+    paths = ["/", "/a", "/a/b", "/a/b/c", "/a/c", "/a-b", "/ab", "/b", "volume a"]
+    for own in itertools.combinations(paths, 3):
+        for path in map(PurePosixPath, paths):
+            expected = any(path.is_relative_to(it) or PurePosixPath(it).is_relative_to(path) for it in own)
+            assert (str(path) in Overlapping(own)) == expected, (path, own)
+
+
 async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
     def load(*_):
         raise ValueError(f"on the loop: {trio.lowlevel.in_trio_task()}")
@@ -428,7 +477,7 @@ async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
         await apply_compose(AsyncMock(), cluster=CLUSTER, text="")
 
 
-async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock):
+async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock, no_thread):
     merged = definition("shop-web", ("web", [], {}), ("db", ["/db--d"], {}))
     merged["volumes"] = [{"name": "db--d", "host": {}}]
     text = "services: {db: {image: x, volumes: [/d]}}"

@@ -58,7 +58,7 @@ def describe(draft: Draft) -> None:
 
 def _ports(draft: Draft) -> None:
     addresses: dict[tuple[int, int, str], list[str]] = {}
-    names: dict[tuple[int, int, str], dict[str, str]] = {}
+    named: dict[str, tuple[int, int, str]] = {}
     for each in draft.given.parts("ports"):
         published = _PUBLISHED.fullmatch(each.text("published") or "0")
         if published is None:
@@ -69,10 +69,11 @@ def _ports(draft: Draft) -> None:
             raise each.refuse("target", "missing")
         port = (int(published[1]), target, each.choice("protocol", ("tcp", "udp")) or "tcp")
         addresses.setdefault(port, []).append(each.text("host_ip").strip("[]"))
-        if _PORT_NAME.fullmatch(name := each.text("name")) and {"name": name} not in names.values():
-            names[port] = {"name": name}  # by which Service Connect refers to it
+        if _PORT_NAME.fullmatch(name := each.text("name")):
+            named.setdefault(name, port)  # by which Service Connect refers to it
         if port[0] and (draft.replicas or 0) > 1:
             each.note("", f"a machine has one port {port[0]}, so each replica needs its own machine")
+    names = {port: {"name": name} for name, port in named.items()}
     draft.set(
         portMappings=[
             {"containerPort": c, "hostPort": h, "protocol": p, **names.get((h, c, p), {})}

@@ -21,7 +21,7 @@ from cluster.records.pins import (
     COMPOSE_VOLUME,
     REPLACES,
     anonymous_name,
-    derived_name,
+    host_paths_name,
     path_name,
 )
 
@@ -219,7 +219,7 @@ class Volumes:
                 sharers[outer] |= users[path]
                 sharers[path] |= users[outer]
             around.append(path)
-        anchor = self._pinned(derived_name(self._project, "host-paths", ""), {PINNED: YES})
+        anchor = self._pinned(host_paths_name(self._project), {PINNED: YES})
         kept.update(*(sharers[it] for it in written if len(sharers[it]) > 1))
         for name in kept:
             self._drafts[name].volumes[anchor["name"]] = anchor
