@@ -406,15 +406,9 @@ async def test_waiting_for_apps_follows_their_order_and_ends_with_a_failure(tmp_
             assert said["failure"].partition(":")[0] == failure
 
 
-@pytest.fixture
-def no_thread(monkeypatch):
-    """Virtual time would run on while a thread works, and end the agents' leases."""
-    monkeypatch.setattr("api.commands.projects._off_loop", AsyncMock(side_effect=lambda work: work()))
-
-
-async def test_a_pasted_file(tmp_path, autojump_clock, no_thread):
+async def test_a_pasted_file(tmp_path, autojump_clock):
     text = "services: {web: {image: nginx, environment: {A: $UNSET}}}"
-    async with site(tmp_path) as it:
+    async with shared_cluster(tmp_path) as it:  # a site's own agent counts as one with Docker
         said = await it.command("admin", "ApplyCompose", text=text, name="shop", dry_run=True)
         assert [step["name"] for step in said["steps"]] == ["shop-web:1", "shop-web"]
         assert "UNSET is not set" in said["notes"][0] and "has Docker" in said["notes"][-1]
@@ -430,7 +424,7 @@ async def test_a_pasted_file(tmp_path, autojump_clock, no_thread):
                 await it.command("admin", "ApplyCompose", **params)
 
 
-async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clock, no_thread):
+async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clock):
     async with site(tmp_path) as it:
         await it.apply(member("web"))
         text = "services: {web: {image: x, command: [y]}}"
@@ -477,7 +471,7 @@ async def test_a_pasted_file_is_parsed_off_the_event_loop(monkeypatch):
         await apply_compose(AsyncMock(), cluster=CLUSTER, text="")
 
 
-async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock, no_thread):
+async def test_an_anonymous_volume_that_may_start_empty_is_named(tmp_path, autojump_clock):
     merged = definition("shop-web", ("web", [], {}), ("db", ["/db--d"], {}))
     merged["volumes"] = [{"name": "db--d", "host": {}}]
     text = "services: {db: {image: x, volumes: [/d]}}"
