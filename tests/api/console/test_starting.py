@@ -159,4 +159,5 @@ def test_a_pasted_compose_file_is_previewed_applied_opened_and_taken_down(me, st
     me.the("link", "Services").click()
     me.the("link", "shop").first.click()
     me.does("Take down", "synod project down shop")
-    expect(me.the("table", "services")).not_to_contain_text("shop")
+    expect(me.the("heading", "Services")).to_be_visible()
+    expect(me.page.get_by_role("main")).not_to_contain_text("shop-")  # the table goes with its last service
