@@ -168,6 +168,8 @@ class SnapshotHost:
         except RecordDamaged as damage:
             self._logger.error("snapshot.damaged", asker=asker, reason=str(damage))
             answer = SnapshotRefused(ask.view, True, "a record is damaged here")
+        if server is self.clients_views and isinstance(answer, SnapshotChunk) and answer.end:
+            server.finished(asker)  # a peer still needs the log after its view
         reply(answer, found.state)
 
     # -- clients ----------------------------------------------------------------------

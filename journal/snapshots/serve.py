@@ -147,6 +147,7 @@ class Server:
         self._window = window_slots_max
         self._open: dict[NodeId, tuple[int, Source]] = {}
         self._used: dict[NodeId, float] = {}
+        self._finished: set[NodeId] = set()
 
     def source(self) -> Source | None:
         """Take a view now; None where nothing is folded yet. The caller closes it."""
@@ -164,6 +165,8 @@ class Server:
             if ask.after:
                 return SnapshotRefused(ask.view, True, "the view is no longer open")
             self._close(asker)  # it has begun again
+            if self._finished and len(self._open) >= self._limits.snapshot_views_max:
+                self._close(min(self._finished, key=self._used.__getitem__))
             if len(self._open) >= self._limits.snapshot_views_max:
                 limit = self._limits.snapshot_views_max
                 return SnapshotRefused(ask.view, False, f"snapshot_views_max={limit} is reached")
@@ -186,6 +189,11 @@ class Server:
         """Return the answer to a question, at once."""
         found = self.open_for(asker, ask, now)
         return self.chunk(found, ask) if isinstance(found, Source) else found
+
+    def finished(self, asker: NodeId) -> None:
+        """Note that a client was sent the end. It may ask again, but only until another needs its place."""
+        if asker in self._open:
+            self._finished.add(asker)
 
     def caught_up(self, known: Mapping[NodeId, Slot], enough: int, now: float) -> None:
         """Give up the views of those that are known to be at ``enough`` and past the view, and ask for it no
@@ -220,5 +228,6 @@ class Server:
     def _close(self, asker: NodeId) -> None:
         _view, source = self._open.pop(asker, (0, None))
         self._used.pop(asker, None)
+        self._finished.discard(asker)
         if source is not None:
             source.close()

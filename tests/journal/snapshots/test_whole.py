@@ -327,6 +327,18 @@ def test_a_snapshot_does_not_end_where_a_record_cannot_be_read() -> None:
 # -- views ------------------------------------------------------------------------------------------------
 
 
+def test_a_finished_view_gives_way_only_when_its_place_is_needed() -> None:
+    server = Server(some_world().storage, Limits(snapshot_views_max=2), FIRST, 32)
+
+    def is_given(asker: int) -> bool:
+        return isinstance(server.answer(NodeId(asker), SnapshotAsk(1, b""), 0.0), SnapshotChunk)
+
+    assert is_given(1)
+    server.finished(NodeId(1))
+    assert is_given(2) and server.open == 2
+    assert is_given(3) and not is_given(4)
+
+
 def test_views_are_few_and_end_when_nobody_asks() -> None:
     world = some_world()
     limits = Limits(snapshot_views_max=2, snapshot_idle_s=10.0, snapshot_chunk_bytes_max=100)
