@@ -31,10 +31,22 @@ def is_due(folder: MachineFolder, machine: Machine) -> bool:
 
 def back_up(folder: MachineFolder) -> Path:
     """Save and verify a snapshot, note that in the journal, and delete the oldest ones."""
+    with folder.locked("backup-lock", waits=True):  # a scheduled one may be under way
+        return _back_up(folder)
+
+
+def new_file(place: Path, machine: Machine, now: float) -> Path:
+    """Return the name for a backup: that of this second, or of the next one that has none."""
+    while (file := place / time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime(now))).exists():
+        now += 1
+    return file
+
+
+def _back_up(folder: MachineFolder) -> Path:
     machine = folder.read()
     place = _place(folder, machine)
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
-    file = place / time.strftime(f"{machine.name}-%Y%m%dT%H%M%SZ.synod", time.gmtime())
+    file = new_file(place, machine, time.time())
 
     async def run(journal: Journal) -> None:
         needed, free = 2 * (await journal.status()).disk_bytes + SPARE_BYTES, shutil.disk_usage(place).free

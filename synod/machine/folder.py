@@ -88,7 +88,7 @@ class MachineFolder:
         return self.identity("operator" if SERVER in roles else "agent" if WORKER in roles else "balancer")
 
     @contextlib.contextmanager
-    def locked(self, name: str = "lock") -> Iterator[None]:
+    def locked(self, name: str = "lock", *, waits: bool = False) -> Iterator[None]:
         """Keep out other commands that change the machine."""
         for each in (self.path, self.path / "identity"):
             each.mkdir(parents=True, exist_ok=True)
@@ -96,7 +96,7 @@ class MachineFolder:
         with (self.path / name).open("w") as lock:
             os.fchmod(lock.fileno(), 0o600)
             try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(lock, fcntl.LOCK_EX | (0 if waits else fcntl.LOCK_NB))
             except BlockingIOError:
                 raise MachineError("another command is changing this machine", "Wait for it.") from None
             yield

@@ -184,6 +184,20 @@ def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
             backups.check_keys_place(server, place)
 
 
+def test_backups_take_turns_and_two_in_one_second_both_get_a_name(
+    server: MachineFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def save(*_: object) -> None:
+        with pytest.raises(MachineError, match="another command"), server.locked("backup-lock"):
+            pass
+
+    monkeypatch.setattr("synod.machine.roster.on_journal", save)
+    monkeypatch.setattr("time.time", lambda: 1_800_000_000.0)
+    first = backups.back_up(server)
+    first.touch()
+    assert backups.back_up(server) > first
+
+
 def test_bad_input_changes_nothing(server: MachineFolder, backup: restoring.Backup, tmp_path: Path) -> None:
     (tmp_path / "cut").write_bytes(backup.file.read_bytes()[:-9])
     (tmp_path / "a.synod").touch()
