@@ -48,7 +48,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         old, worker, new = (stack.enter_context(closing(Host(folder, switch, n))) for n in (1, 2, 3))
         created = old.said(old.start(f"{SYNOD} machine create --roles server"))
         [token] = re.findall(r"sudo synod join (\S+)", created)
-        old.ok(f"{SYNOD} machine backup")  # with the scheduled one, the next is the third within a minute
+        old.ok(f"{SYNOD} machine backup && {SYNOD} machine backup")  # a node has places for two snapshots
         saved = old.ok(f"{SYNOD} machine backup --to {folder}/backups --keys {folder}/keys")
         worker.said(worker.start(f"{SYNOD} join {token} --roles worker"))
         old.ok(f"{SYNOD} run -- sleep 987")
