@@ -55,7 +55,8 @@ export function serviceActions({ id, wanted, daemon, deleted, definition }) {
     {
       verb: "Delete",
       subject: id,
-      effect: "Its tasks stop, and a route created with it goes unless it has a host. Definitions and volumes stay.",
+      effect:
+        "Its tasks stop, and a route created with it goes unless it has a host. Definitions and volumes stay.",
       operation: "DeleteService",
       send: () => operate("DeleteServices", { names: [id], force: true }),
       next: () => href("services"),
