@@ -20,14 +20,18 @@ WAIT_S = 3.0
 def upgrading(journal: SyncJournal, name: str) -> Iterator[None]:
     """Hold the lock for the machine ``name``, whose directory is locked. Raises if another has it."""
     _refuse(journal.call(_others, name))
-    # A lease is lost while too few nodes run, and then no other server gets past its look at the voters.
-    with suppress(LeaseLost), ExitStack() as stack:
-        try:
-            stack.enter_context(lock(journal, UPGRADE, value=name.encode(), ttl_s=TTL_S, timeout_s=WAIT_S))
-        except (NotInTime, LeaseLost):
-            _refuse(journal.call(_others, name))
-            raise MachineError("the journal gave no lock for the upgrade", "Try again.") from None
+    held = ExitStack()
+    try:
+        held.enter_context(lock(journal, UPGRADE, value=name.encode(), ttl_s=TTL_S, timeout_s=WAIT_S))
+    except (NotInTime, LeaseLost):
+        _refuse(journal.call(_others, name))
+        raise MachineError("the journal gave no lock for the upgrade", "Try again.") from None
+    try:
         yield
+    finally:
+        # A lease is lost while too few nodes run, and then no other server gets past its look at the voters.
+        with suppress(LeaseLost):  # only here: it must not take the place of the upgrade's own error
+            held.close()
 
 
 async def _others(journal: Journal, name: str) -> list[str]:

@@ -1,0 +1,29 @@
+"""What an upgrade reports when its lock is lost. No cluster runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import Mock
+
+import pytest
+
+from journal.client import LeaseLost
+from synod.machine import turns
+from synod.machine.folder import MachineError
+
+
+def test_a_lost_lock_is_no_failure_and_hides_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    @contextmanager
+    def lost(*_: object, **__: object) -> Iterator[None]:
+        try:
+            yield
+        finally:  # as in a synchronous client, whose block cannot be cancelled
+            raise LeaseLost(1)
+
+    monkeypatch.setattr("synod.machine.turns.lock", lost)
+    journal = Mock(call=Mock(return_value=[]))
+    with turns.upgrading(journal, "db1"):
+        pass
+    with pytest.raises(MachineError, match="not ready"), turns.upgrading(journal, "db1"):
+        raise MachineError("the node is not ready")
