@@ -7,9 +7,10 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from journal.client import Journal, LeaseLost
 from journal.recipes import NotInTime, lock
-from journal.recipes.places import line
+from journal.recipes.places import in_time, line
 from journal.sync import SyncJournal
 from synod.machine.folder import MachineError
+from synod.machine.roster import CALL_S
 
 UPGRADE = b"synod/upgrade"
 TTL_S = 60.0
@@ -36,7 +37,8 @@ def upgrading(journal: SyncJournal, name: str) -> Iterator[None]:
 
 async def _others(journal: Journal, name: str) -> list[str]:
     """Return the other machines that want the lock. A place of this one is of a command that was killed."""
-    _, places = await line(journal, UPGRADE)
+    with in_time(CALL_S, "no leader of the journal answered"):
+        _, places = await line(journal, UPGRADE)
     for key, record in places:
         if record.value == name.encode():
             await journal.delete(key)

@@ -1,4 +1,4 @@
-"""What an upgrade reports when its lock is lost. No cluster runs."""
+"""What an upgrade reports when its lock is lost, or cannot be had. No cluster runs."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from contextlib import contextmanager
 from unittest.mock import Mock
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from journal.client import LeaseLost
+from journal.recipes import NotInTime
 from synod.machine import turns
 from synod.machine.folder import MachineError
 
@@ -27,3 +30,13 @@ def test_a_lost_lock_is_no_failure_and_hides_none(monkeypatch: pytest.MonkeyPatc
         pass
     with pytest.raises(MachineError, match="not ready"), turns.upgrading(journal, "db1"):
         raise MachineError("the node is not ready")
+
+
+def test_it_does_not_wait_for_a_leader_for_ever() -> None:
+    async def unanswered(*_: object, **__: object) -> None:
+        await trio.sleep(3600)
+
+    leaderless, clock = Mock(scan=unanswered), MockClock(autojump_threshold=0)
+    journal = Mock(call=lambda ask, name: trio.run(ask, leaderless, name, clock=clock))
+    with pytest.raises(NotInTime, match="no leader"), turns.upgrading(journal, "db1"):
+        pass
