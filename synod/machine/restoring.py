@@ -191,8 +191,8 @@ def restore_node(
         )
     )
     machine = _give_up_node(folder, manager)
-    if not machine.roles:  # of an attempt with other keys
-        shutil.rmtree(own_keys, ignore_errors=True)
+    if not machine.roles and not keys_dir.resolve().is_relative_to(own_keys.resolve()):
+        shutil.rmtree(own_keys, ignore_errors=True)  # of an attempt with other keys
     Registrar(keys_dir).write(identity(machine.cluster, Role.NODE, str(node)), [machine.address], own_keys)
     if not machine.roles:
         Registrar(own_keys).keyring.note_issued(

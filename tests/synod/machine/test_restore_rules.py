@@ -184,6 +184,14 @@ def test_the_copy_of_the_keys_follows_a_rotation_and_overwrites_nothing(
             backups.check_keys_place(server, place)
 
 
+def test_a_new_machine_does_not_delete_the_keys_that_it_restores_with(
+    server: MachineFolder, backup: restoring.Backup
+) -> None:
+    server.write(server.read()._replace(roles=(), wanted=("server",)))  # as after an attempt that failed
+    restore(server, backup)
+    restored(server)
+
+
 def test_backups_take_turns_and_two_in_one_second_both_get_a_name(
     server: MachineFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
