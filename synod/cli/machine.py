@@ -279,8 +279,10 @@ def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir
             backups.check_keys_place(folder, keys_dir)
             it = it._replace(keys_dir=str(keys_dir.absolute()))
         if place is not None:
-            place.mkdir(mode=0o700, parents=True, exist_ok=True)
             it = it._replace(backup_dir=str(place.absolute()))
+        backups.check_apart(folder, it)
+        if place is not None:
+            place.mkdir(mode=0o700, parents=True, exist_ok=True)
         folder.write(
             it._replace(backup_every_s=every_s or it.backup_every_s, backups_kept=keep or it.backups_kept)
         )

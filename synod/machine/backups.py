@@ -81,6 +81,14 @@ def check_keys_place(folder: MachineFolder, place: Path) -> None:
         raise MachineError(f"{place} holds something other than this cluster's keys", hint)
 
 
+def check_apart(folder: MachineFolder, machine: Machine) -> None:
+    """Refuse to keep the keys among the backups: whoever is given those would have them too."""
+    place = _place(folder, machine)
+    if machine.keys_dir and Path(machine.keys_dir).resolve().is_relative_to(place.resolve()):
+        hint = "Name a directory for --keys that is outside that of --to."
+        raise MachineError(f"the keys in {machine.keys_dir} would be among the backups in {place}", hint)
+
+
 def copy_keys(folder: MachineFolder, place: Path) -> None:
     """Bring a copy of the CA's keys and the sealing keys up to date. It keeps every sealing key."""
     own = Registrar(folder.identity("node"))

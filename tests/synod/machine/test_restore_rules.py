@@ -192,6 +192,14 @@ def test_a_new_machine_does_not_delete_the_keys_that_it_restores_with(
     restored(server)
 
 
+def test_the_keys_are_not_put_among_the_backups(server: MachineFolder, tmp_path: Path) -> None:
+    place, before = tmp_path / "safe", server.read()
+    for copy in (place, place / "keys"):
+        done = synod_alone("machine", "backup", "--to", str(place), "--keys", str(copy))
+        assert done.code and "among the backups" in done.err, done
+    assert server.read() == before and not place.exists()
+
+
 def test_backups_take_turns_and_two_in_one_second_both_get_a_name(
     server: MachineFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
