@@ -175,8 +175,15 @@ def host_path_data(
         for task in (unstopped(state, cluster, view.name) if view.service.is_replica else ())
         if any(use.data in paths for use in uses_in(state, [task.task.task_definition]))
     }
-    if not hosts or any(it.instance or it.problem for it in where.locations):
+    if any(it.instance or it.problem for it in where.locations):
         return [], []
+    if not hosts:
+        earlier = uses_in(state, (it.service.task_definition for it in views if not it.service.project))
+        lost = (
+            "no task runs that shows where the host paths were written, so their services may start on"
+            f" another machine, without the data; `synod volume list` shows where {name} keeps them"
+        )
+        return [], [lost] if any(use.data in paths for use in earlier) else []
     host = state.instance(cluster, min(hosts))
     assert host is not None
     can_run = DOCKER in runtimes_of(host.attributes) or not any(needs_container(it) for it, _ in users)

@@ -227,7 +227,7 @@ def leave(force: bool) -> None:
 def _remove_self(folder: MachineFolder, it: Machine) -> None:
     running.look_after(folder)
     others = tuple(each for each in folder.endpoints() if each != it.at(NODE_PORT)) or folder.endpoints()
-    target = Target(others, it.cluster, roster.CALL_S, False, None, folder.identity("operator"), "require")
+    target = Target(others, it.history, roster.CALL_S, False, None, folder.identity("operator"), "require")
     if known := with_journal(target, leaving.machines).get(it.name):
         _remove(target, known, force=False)
     try:
@@ -283,6 +283,8 @@ def backup(place: Path | None, every_s: float | None, keep: int | None, keys_dir
         backups.check_apart(folder, it)
         if place is not None:
             place.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if keys_dir is not None:  # before it is kept for every later backup
+            backups.copy_keys(folder, keys_dir)
         folder.write(
             it._replace(backup_every_s=every_s or it.backup_every_s, backups_kept=keep or it.backups_kept)
         )

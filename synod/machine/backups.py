@@ -60,10 +60,12 @@ def _back_up(folder: MachineFolder) -> Path:
             now = server._replace(backup_every_s=machine.backup_every_s, backup_due_since=time.time())
             await roster.note(journal, machine.name, now)
 
-    roster.on_journal(folder, run)
-    others = [each for each in saved(folder, machine) if each != file]
-    for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
-        old.unlink()
+    try:
+        roster.on_journal(folder, run)
+    finally:  # also if the keys could not be copied: that may go on for long
+        others = [each for each in saved(folder, machine) if each != file] if file.exists() else []
+        for old in others[: max(len(others) + 1 - machine.backups_kept, 0)]:
+            old.unlink()
     return file
 
 

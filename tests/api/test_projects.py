@@ -432,7 +432,7 @@ async def test_a_pasted_file_leaves_processes_as_they_are(tmp_path, autojump_clo
         assert any("runs as processes, and stays so" in note for note in said["notes"])
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("count", [0, 1, 2])
 async def test_a_service_stays_where_it_has_written_its_host_path(tmp_path, autojump_clock, count):
     anchor = host_paths_name("shop")
     volume = {"scope": "shared", "autoprovision": True, "labels": {PINNED: YES}}
@@ -451,7 +451,7 @@ async def test_a_service_stays_where_it_has_written_its_host_path(tmp_path, auto
         await it.shared.here.feed.until(lambda _: it.service("shop-db").project)
         home = it.shared.state.volume(CLUSTER, anchor)
         is_warned = any("without the data" in note for note in it.said["notes"])
-        assert is_warned if count == 2 else not is_warned and home and {home.record.instance} == hosts
+        assert is_warned if count != 1 else not is_warned and home and {home.record.instance} == hosts
 
 
 def test_host_paths_overlap_inside_and_around_each_other():

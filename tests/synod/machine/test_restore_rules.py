@@ -214,6 +214,29 @@ def test_backups_take_turns_and_two_in_one_second_both_get_a_name(
     assert backups.back_up(server) > first
 
 
+def test_old_backups_go_although_the_keys_cannot_be_copied(server, monkeypatch, tmp_path):
+    def save_and_fail(*_):
+        backups.new_file(tmp_path, machine, 1_800_000_000.0).touch()
+        raise OSError("the place for the keys is gone")
+
+    machine = server.write(server.read()._replace(backup_dir=str(tmp_path), backups_kept=1))
+    backups.new_file(tmp_path, machine, 1_700_000_000.0).touch()
+    monkeypatch.setattr("time.time", lambda: 1_800_000_000.0)
+    for failure, year in ((Mock(side_effect=OSError), "2023"), (save_and_fail, "2027")):
+        monkeypatch.setattr("synod.machine.roster.on_journal", failure)
+        with pytest.raises(OSError):
+            backups.back_up(server)
+        [left] = backups.saved(server, machine)
+        assert f"-{year}" in left.name
+
+
+def test_a_place_for_the_keys_that_takes_none_is_not_kept(server, tmp_path):
+    (tmp_path / "file").touch()
+    before = server.read()
+    done = synod_alone("machine", "backup", "--keys", str(tmp_path / "file" / "keys"))
+    assert done.code and "Traceback" not in done.err and server.read() == before, done
+
+
 def test_bad_input_changes_nothing(server: MachineFolder, backup: restoring.Backup, tmp_path: Path) -> None:
     (tmp_path / "cut").write_bytes(backup.file.read_bytes()[:-9])
     (tmp_path / "a.synod").touch()
