@@ -22,6 +22,7 @@ from agent.directories.shared import THREADS, SharedStore
 from agent.directories.sources import Sources
 from agent.directories.store import LocalStore
 from agent.host import job_directories
+from agent.volumes.channel import Channel
 from cluster.records import ContainerStatus, LastStatus, TaskStatus
 from cluster.records.jobs import JobState, Outcome
 from cluster.records.tasks import JobTask
@@ -147,7 +148,8 @@ async def test_a_hung_mount_takes_few_threads_and_is_used_again_when_it_answers(
     # Another agent is not told that the archive is missing.
     server = ArchiveServer(Mock(), CLUSTER, LocalStore(tmp_path, 1), shared, Mock(), secure=False)
     ours, theirs = memory_stream_pair()
-    await server._serve(ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)]), theirs)
+    asked = ArchiveRequest.of(CLUSTER, [Source(ARCHIVE, "me", 1)])
+    await server._serve(asked, Mock(), Channel(theirs, frozenset()))
     await theirs.aclose()
     assert await ours.receive_some() == b""
 
