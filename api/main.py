@@ -137,7 +137,7 @@ async def _run(
             calm_the_collector()
             watched.replica = lambda: feed.revision
             app = _bare_app(options, journal, LiveState(journal, feed), access, gate, clock)
-            _start(background, app.api, services, feed, watched)
+            _start(background, app.api, services, feed, watched, access)
             door = Door(access, gate.is_revoked, allows_plain=options.allow_plaintext)
             if access and options.allow_plaintext:
                 program.log.warning(
@@ -148,7 +148,12 @@ async def _run(
 
 
 def _start(
-    nursery: trio.Nursery, api: Api, services: Sequence[Service[Any]], feed: SharedFeed, watched: Watched
+    nursery: trio.Nursery,
+    api: Api,
+    services: Sequence[Service[Any]],
+    feed: SharedFeed,
+    watched: Watched,
+    access: Access | None,
 ) -> None:
     """Start the services' background work. All of it acts on the time, and waits until that is known."""
     controllers: list[Controller] = [replays.Sweep()]
@@ -157,7 +162,7 @@ def _start(
         watched.metrics.append(work.metrics)
         for task in work.tasks:
             nursery.start_soon(watched.clock.when_certain, task)
-    runtime = Runtime(api.journal, feed, controllers, rng=api.rng, wall=api.wall, log=api.log)
+    runtime = Runtime(api.journal, feed, controllers, rng=api.rng, wall=api.wall, log=api.log, access=access)
     nursery.start_soon(run_watched, runtime, watched)
 
 

@@ -17,6 +17,7 @@ Reading and writing:
 * ``controller``: the runtime of everything that follows the state, decides and offers.
 * ``ops``: look something up, stop a task, drain an instance. ``rollback``: find a service's earlier release.
 * ``sql``: the state as a read-only database. ``metrics``: the state as metrics.
+* ``measure``: what tasks use, what balancers serve, and every other metric that has a history.
 
 Derived from the state:
 

@@ -45,7 +45,13 @@ async def _run(
         async with share(journal, also=prefixes_of(controllers)) as feed:
             calm_the_collector()
             runtime = Runtime(
-                journal, feed, controllers, rng=random.SystemRandom(), wall=watched.clock.now, log=log
+                journal,
+                feed,
+                controllers,
+                rng=random.SystemRandom(),
+                wall=watched.clock.now,
+                log=log,
+                access=program.access,
             )
             watched.replica = lambda: feed.revision
             watched.metrics.append(partial(metrics, runtime))

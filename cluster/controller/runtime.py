@@ -7,6 +7,7 @@ round begins when the state shows what became of them. Nothing that a controller
 from __future__ import annotations
 
 import random
+from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -24,6 +25,7 @@ from journal.client import Journal, OffersUnresolved, OfferUnknown
 from journal.commits import Commit
 from journal.errors import JournalError, Overloaded, Unavailable
 from journal.offers import Expired, Offer, Rejected, Verdict
+from journal.security.access import Access
 
 ROUND_OFFERS_MAX = 256
 """A round takes no further key once it has this many offers."""
@@ -33,6 +35,9 @@ CLOCK_STEP_S = 1.0
 """A larger step of the wall clock makes every timer wrong."""
 WAKE_MIN_S = 0.001
 LABELS_LOGGED = 8
+SHELL_AGAIN_S = 5.0
+SHELL_RECOVERED_S = 60.0
+"""For so long after a shell has raised, its error is listed."""
 
 
 class Reading(Controller):
@@ -40,6 +45,30 @@ class Reading(Controller):
 
     async def read(self, journal: Journal, context: Context, key: Key) -> None:
         """Fetch and keep what ``reconcile`` needs for this key. It must not write."""
+
+
+class Surroundings(NamedTuple):
+    """What a controller's shell works with."""
+
+    journal: Journal
+    feed: SharedFeed
+    access: Access | None
+    """As whom the process asks agents and balancers; None: as nobody."""
+    wall: Callable[[], float]
+    log: FilteringBoundLogger
+    wake: Callable[[Key], None]
+    """Has a key reconciled soon."""
+
+
+class Shelled(Controller):
+    """A controller that depends on the world outside the journal, such as what tasks use."""
+
+    @abstractmethod
+    async def shell(self, surroundings: Surroundings) -> None:
+        """Do the I/O that ``reconcile`` must not, until cancelled. If it raises, it is started again.
+
+        It leaves what it has observed where ``reconcile`` reads it, and wakes the key.
+        """
 
 
 class _Attempt(NamedTuple):
@@ -63,7 +92,9 @@ class Runtime:
         rng: random.Random,
         wall: Callable[[], float],
         log: FilteringBoundLogger,
+        access: Access | None = None,
     ) -> None:
+        self.access = access
         self.journal, self.feed, self.rng, self.wall, self.log = journal, feed, rng, wall, log
         self.workers = [Worker(self, controller) for controller in controllers]
         self._hears_state = any(worker.controller.kinds for worker in self.workers)
@@ -80,6 +111,7 @@ class Runtime:
             for worker in self.workers
             for key, reason in sorted(worker.queue.failing())
         ]
+        failing += filter(None, (worker.shell_error() for worker in self.workers))
         invalid = sorted(self.feed.state.invalid_so_far.items())
         return failing + [f"record {key.decode()} is set aside: {reason}" for key, reason in invalid]
 
@@ -91,6 +123,8 @@ class Runtime:
                 async with trio.open_nursery() as nursery:
                     for worker in self.workers:
                         nursery.start_soon(worker.run, rounds_of(worker.controller.name))
+                        if isinstance(worker.controller, Shelled):
+                            nursery.start_soon(worker.run_shell, worker.controller)
         finally:
             stop_listening()
 
@@ -113,6 +147,7 @@ class Worker:
         self._runtime = runtime
         self._kinds, self._prefixes = frozenset(controller.kinds), tuple(controller.prefixes)
         self._news = trio.Event()
+        self._shell_failed: tuple[str, float] | None = None
 
     def hear(self, context: Context, changed: Sequence[tuple[bytes, keys.Parsed | None]] | None) -> None:
         """Queue the keys that changed records concern. None: anything may have changed."""
@@ -149,6 +184,30 @@ class Worker:
             self._news = trio.Event()
             with trio.move_on_at(min(self.queue.next_at(), tick_at)):
                 await self._news.wait()
+
+    def wake(self, key: Key) -> None:
+        self.queue.add(*_checked([key]))
+        self._news.set()
+
+    async def run_shell(self, controller: Shelled) -> None:
+        runtime = self._runtime
+        around = Surroundings(
+            runtime.journal, runtime.feed, runtime.access, runtime.wall, runtime.log, self.wake
+        )
+        while True:
+            try:
+                return await controller.shell(around)
+            except Exception as error:
+                reason = f"{controller.name}: {type(error).__name__}: {error}"
+                if reason != self.shell_error():
+                    runtime.log.error("controller.shell", controller=controller.name, exc_info=error)
+                self._shell_failed = reason, trio.current_time()
+            await trio.sleep(SHELL_AGAIN_S)
+
+    def shell_error(self) -> str:
+        """Return what its shell has raised lately, if anything."""
+        failed = self._shell_failed
+        return failed[0] if failed and trio.current_time() - failed[1] < SHELL_RECOVERED_S else ""
 
     # -- deciding ---------------------------------------------------------------------
 

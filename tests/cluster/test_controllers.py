@@ -15,6 +15,7 @@ from api.services import SERVICES
 from cluster import keys
 from cluster.controller import Controller, Result
 from cluster.controller.metrics import metrics_of
+from cluster.controller.runtime import SHELL_AGAIN_S, SHELL_RECOVERED_S, Shelled
 from cluster.controller.work import BACKOFF_MAX_S, RETRY_MAX_S, YIELD_S, Failure, WorkQueue
 from cluster.keys import Kind
 from cluster.messages import offers as messages
@@ -347,6 +348,38 @@ async def test_a_value_of_the_wrong_type_is_listed_and_delays_no_other(key, resu
         await here.journal.offer(puts(cluster_of("c")))
         await trio.sleep(5)
         assert len(runtimes[0].errors()) == 1 and await here.journal.get(b"done")
+
+
+async def test_a_shell_wakes_its_key_and_one_that_raises_is_listed_and_started_again(
+    tmp_path, autojump_clock
+):
+    class Polling(Shelled):
+        name, starts, seen, decided = "polling", 0, None, trio.Event()
+
+        def keys(self, context):
+            return []
+
+        async def shell(self, surroundings):
+            self.starts += 1
+            if self.starts == 1:
+                raise OSError("no route")
+            self.seen = 7
+            surroundings.wake(("k",))
+            await trio.sleep_forever()
+
+        def reconcile(self, context, key):
+            assert (key, self.seen) == (("k",), 7)
+            self.decided.set()
+            return Result()
+
+    polling, runtimes = Polling(), []
+    async with stage(tmp_path) as here:
+        here.nursery.start_soon(lambda: run_controllers(here.journal, [polling], started=runtimes.append))
+        with trio.fail_after(SHELL_AGAIN_S + 1):
+            await polling.decided.wait()
+        assert runtimes[0].errors() == ["polling: OSError: no route"]
+        await trio.sleep(SHELL_RECOVERED_S)
+        assert runtimes[0].errors() == []
 
 
 def test_a_copy_that_lost_yields_while_the_winner_makes_steps_and_no_longer():

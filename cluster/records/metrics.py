@@ -1,0 +1,32 @@
+"""How a metric is named, and asked for, in the records of alarms and scaling policies. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from cluster.codec import Record, empty_map
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Metric(Record):
+    """As in CloudWatch, other dimensions make another metric."""
+
+    namespace: str
+    name: str
+    dimensions: Mapping[str, str] = empty_map()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MetricQuery(Record):
+    """CloudWatch's MetricDataQuery: a statistic of one metric, or an expression over other queries."""
+
+    id: str
+    metric: Metric | None = None
+    stat: str = ""
+    unit: str = ""
+    period_s: int | None = None
+    expression: str = ""
+    label: str = ""
+    return_data: bool | None = None
+    """None: true."""
