@@ -265,6 +265,12 @@ class Kind(StrEnum):
         "balancer/process/<process>", "records.BalancerProcess", "a live balancer; bound to its lease",
         balancer="put delete")
 
+    # Providers of pools' machines
+    PROVIDER = "provider", Declaration(
+        "provider/<pool>/<scheduler>", "records.providers.Provider",
+        "a live scheduler has a program for the pool; bound to its lease", api=False, reset=False,
+        scheduler="put delete")
+
     # Service discovery
     NAMESPACE = "namespace", Declaration(
         "names/namespace/<namespace>", "records.Namespace", "a Cloud Map namespace", agent_reads="names/**")

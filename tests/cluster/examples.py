@@ -236,6 +236,7 @@ RECORDS: dict[bytes, Any] = {
         "targets": [{"group": "web", "state": "healthy", "address": "10.0.0.2", "port": 80}]
     },
     keys.balancer_process(BALANCER): {"serves": True, "ports": [80]},
+    Kind.PROVIDER.key("p", "s"): {"cpu": 1024, "memory": 2048, "machinesMax": 4},
     keys.namespace(NAMESPACE): {"name": "local", "negativeTtl": 5},
     keys.registry(REGISTRY): {"name": "web", "namespace": NAMESPACE, "ttls": {"A": 5}},
     Kind.ENDPOINT.key(REGISTRY, "e"): {"id": "e", "address": "10.0.0.9", "port": 80},

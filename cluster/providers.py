@@ -1,0 +1,17 @@
+"""What the state says of providers: the programs that start and stop a pool's machines. PURE."""
+
+from __future__ import annotations
+
+from cluster.kinds import Kind
+from cluster.records.providers import Provider
+from cluster.state import ClusterState
+
+
+def providers_of(state: ClusterState, pool: str) -> list[Provider]:
+    """Return one for each live scheduler that has a program for the pool, whether that works or not."""
+    return [at.record for at in state.records(Kind.PROVIDER, pool).values()]
+
+
+def provider_of(state: ClusterState, pool: str) -> Provider | None:
+    """Return what the pool's new machines look like; None: nobody can start one now."""
+    return next((each for each in providers_of(state, pool) if each.is_described), None)
