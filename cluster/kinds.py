@@ -245,6 +245,13 @@ class Kind(StrEnum):
         "batch/policy/<scheduling policy>", "records.batch.SchedulingPolicy",
         "makes a queue's share identifiers take turns")
 
+    # CloudWatch's alarms
+    ALARM = "alarm", Declaration("alarm/rule/<digest>", "records.alarms.Alarm", "an alarm on a metric")
+    ALARM_STATE = "alarm state", Declaration(
+        "alarm/state/<digest>", "records.alarms.AlarmState", "its state; written when that changes")
+    ALARM_HISTORY = "alarm history", _on_demand(
+        "alarmhistory/<digest>/<number>", "records.alarms.AlarmHistoryItem", "one of its latest changes")
+
     # Load balancers
     SEEN_TARGETS = "target", Declaration(
         "cluster/<cluster>/target/<instance>/<task>/<process>", "records.SeenTargets",

@@ -213,6 +213,18 @@ RECORDS: dict[bytes, Any] = {
         },
         "deregisteredAt": NOW - 86_400,
     },
+    Kind.ALARM.key("busy"): {
+        "name": "busy",
+        "queries": [{"id": "m", "metric": {"namespace": "n", "name": "m"}, "stat": "Sum", "periodS": 60}],
+        "comparison": "GreaterThanThreshold",
+        "threshold": 1.0,
+        "datapointsToAlarm": 1,
+    },
+    Kind.ALARM_STATE.key("busy"): {
+        "value": "ALARM",
+        "since": THEN,
+        "datapoints": [{"startTime": THEN, "value": 2.0}],
+    },
     Kind.JOB_QUEUE.key("q"): {"cluster": C, "priority": 1, "schedulingPolicy": "p"},
     Kind.SCHEDULING_POLICY.key("p"): {"tags": {"a": "b"}},
     keys.account_setting("a"): {"name": "a", "value": "b"},
