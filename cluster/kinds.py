@@ -86,7 +86,7 @@ class Kind(StrEnum):
     INSTANCE = "instance", Declaration(
         "cluster/<cluster>/instance/<instance>", "records.ContainerInstance",
         "the agent's registration; operators set its status", agent="put",
-        agent_reads="cluster/*/instance/**")
+        scheduler="put, of a pool machine's status", agent_reads="cluster/*/instance/**")
     SETTINGS = "settings", Declaration(
         "cluster/<cluster>/settings/<instance>", "records.InstanceSettings", "custom attributes and tags",
         agent_reads="cluster/*/settings/{self}")
@@ -188,6 +188,17 @@ class Kind(StrEnum):
     HOLD_GUARD = "hold guard", Declaration(
         "cluster/<cluster>/guard/<guard>", "records.shares.HoldGuard",
         "written with new holds, so that two schedulers do not both take them", scheduler="put")
+
+    # Pools of machines
+    POOL = "pool", Declaration(
+        "pool/<pool>", "records.pools.CapacityProvider", "a capacity provider: its bounds and how it scales",
+        named_by="name")
+    POOL_STATUS = "pool status", Declaration(
+        "cluster/<cluster>/pool/<pool>", "records.pools.PoolStatus",
+        "the latest decisions on a pool; each is conditional on it", scheduler="put delete")
+    MACHINE = "machine", Declaration(
+        "cluster/<cluster>/pool/<pool>/machine/<machine>", "records.pools.Machine",
+        "a host that was requested from the pool's provider", named_by="name", scheduler="put delete")
 
     # Mesos frameworks
     FRAMEWORK = "framework", Declaration(

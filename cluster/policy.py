@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
 from cluster import keys
 from cluster.codec import RecordInvalid
 from cluster.offers.succession import TAKEN_IN
-from cluster.records import Cluster, DefinitionStatus, ServiceTask, Task, TaskDefinition
+from cluster.records import Cluster, ContainerInstance, DefinitionStatus, ServiceTask, Task, TaskDefinition
+from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.roles import (
     ALL_KEYS,
     BINDINGS,
@@ -209,11 +211,22 @@ def _is_taken_in(_name: str, mutation: Any, _read: Read) -> bool:
     return task.started_by == TAKEN_IN and not task.service
 
 
+def _is_status_of_machine(_name: str, mutation: Any, read: Read) -> bool:
+    """Whether nothing but the status changes, of an instance that a pool's provider started."""
+    stored, new = read(mutation[1]), ContainerInstance.unpack(mutation[2])
+    if stored is None or mutation[3] or not new.attribute(MACHINE_ATTRIBUTE):
+        return False
+    return new == replace(
+        ContainerInstance.unpack(stored), status=new.status, status_reason=new.status_reason
+    )
+
+
 CONDITIONS: Final[Mapping[str, Callable[[str, Any, Read], bool]]] = {
     "of its own tasks": _is_of_own_task,
     "as a bare name": _is_bare,
     "as INACTIVE": _is_ended,
     "as taken in": _is_taken_in,
+    "of a pool machine's status": _is_status_of_machine,
 }
 
 

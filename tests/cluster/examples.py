@@ -225,6 +225,18 @@ RECORDS: dict[bytes, Any] = {
         "since": THEN,
         "datapoints": [{"startTime": THEN, "value": 2.0}],
     },
+    Kind.POOL.key("p"): {
+        "name": "p",
+        "autoScalingGroupProvider": {"managedScaling": {"status": "ENABLED", "targetCapacity": 80}},
+        "minimum": 1,
+    },
+    Kind.POOL_STATUS.key(C, "p"): {
+        "surplusSince": THEN,
+        "failures": 1,
+        "retryAt": THEN,
+        "decisions": [{"number": 1, "decidedAt": THEN, "act": "REQUEST", "machines": ["m"]}],
+    },
+    Kind.MACHINE.key(C, "p", "m"): {"name": "m", "state": "JOINED", "instance": INSTANCE, "since": THEN},
     Kind.JOB_QUEUE.key("q"): {"cluster": C, "priority": 1, "schedulingPolicy": "p"},
     Kind.SCHEDULING_POLICY.key("p"): {"tags": {"a": "b"}},
     keys.account_setting("a"): {"name": "a", "value": "b"},

@@ -16,7 +16,9 @@ from cluster.policy import CONDITIONS, Roles
 from cluster.records import (
     Alive,
     Cluster,
+    ContainerInstance,
     DefinitionStatus,
+    InstanceStatus,
     LastStatus,
     Rollout,
     Service,
@@ -24,8 +26,10 @@ from cluster.records import (
     Slot,
     StopCode,
     TaskStatus,
+    attributes,
     resources,
 )
+from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.roles import BINDINGS, Write
 from journal.offers import (
     Adjust,
@@ -93,11 +97,15 @@ KEYS = [
     *("greeting", "clusters", "/", "\n"),
 ]
 ENDED = replace(DEFINITION, registered_by=TAKEN_IN, status=DefinitionStatus.INACTIVE)
+OF_A_POOL = ContainerInstance(registered_resources=(), attributes=attributes({MACHINE_ATTRIBUTE: "m"}))
+REGISTERED = {keys.instance("prod", name): OF_A_POOL.pack() for name in NAMES}
 
 
 def allowed_value(key: bytes) -> bytes:
     if key == b"cluster/a1":
         return Cluster(cluster_name="a1").pack()
+    if key.startswith(b"cluster/prod/instance/"):
+        return OF_A_POOL.pack()
     return (TAKEN if b"/task/" in key else replace(ENDED, family="a1")).pack()
 
 
@@ -117,7 +125,7 @@ def test_each_role_writes_what_the_page_says(role):
         is_readable = any("read" in line.how for line in lines)
         said = any(wanted & line.how for line in lines) and (is_readable or not is_new)
         expect = ((key.encode(), 0),) if is_new else ()
-        why = may(caller(role, name), MUTATIONS[how](key.encode()), expect=expect)
+        why = may(caller(role, name), MUTATIONS[how](key.encode()), space=REGISTERED, expect=expect)
         assert (not why) == said, f"{how} {key!r} by {role}/{name}: {why or 'allowed'}"
 
 
@@ -258,6 +266,17 @@ def test_an_agent_enters_no_definition_that_blocks_the_next_revision(name, revis
     assert may(caller("agent"), Put(key, replace(ENDED, revision=revision).pack()), expect=((key, 0),))
 
 
+def test_a_scheduler_changes_only_the_status_of_a_pools_machine():
+    who, key = caller(Role.SCHEDULER), keys.instance("prod", "a1")
+    drained = replace(OF_A_POOL, status=InstanceStatus.DRAINING)
+    by_hand = replace(OF_A_POOL, attributes=())
+    assert not may(who, Put(key, drained.pack()), space=REGISTERED)
+    assert may(who, Put(key, replace(drained, address="10.0.0.9").pack()), space=REGISTERED)
+    assert may(who, Put(key, replace(drained, attributes=()).pack()), space={key: by_hand.pack()})
+    assert may(who, Put(key, drained.pack()), space={key: by_hand.pack()})
+    assert may(who, Put(key, drained.pack()))
+
+
 def test_an_agent_creates_only_bare_clusters():
     key = keys.cluster("prod")
     configured = Cluster(cluster_name="prod", service_connect_defaults={"namespace": "mine"})
@@ -360,5 +379,6 @@ def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
     with pytest.raises(AssertionError):
         test_an_agent_ends_only_lines_of_its_own_tasks()
         test_an_agent_creates_only_bare_clusters()
+        test_a_scheduler_changes_only_the_status_of_a_pools_machine()
         test_an_agent_enters_no_definition_that_something_could_be_started_of()
         test_an_agent_enters_no_task_that_somebody_else_could_have_placed()
