@@ -17,10 +17,12 @@ from cluster.demands import Demand, demands_of
 from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, compiled, facts_of
 from cluster.reach import Reach
 from cluster.records import (
+    CapacityProviderStrategyItem,
     Claim,
     ConstraintType,
     InstanceStatus,
     PlacementConstraint,
+    Service,
     TaskDefinition,
     TaskOverride,
 )
@@ -67,6 +69,9 @@ class Need:
     """Instances whose services' tasks are being replaced: its networks do not stay with those."""
     processes_under: frozenset[tuple[str, ...]] = frozenset()
     """See ``cluster.runtimes``. There it can start while Docker is down."""
+    pools: tuple[CapacityProviderStrategyItem, ...] = ()
+    launch_type: str = ""
+    """Both as in ``cluster.strategies.strategy_in``."""
 
 
 def need_of(
@@ -79,6 +84,8 @@ def need_of(
     daemon: bool = False,
     team: str = "",
     confined: bool = False,
+    pools: Iterable[CapacityProviderStrategyItem] = (),
+    launch_type: str = "",
 ) -> Need:
     """Return what a task of a definition needs: what is asked for, and what its definition asks for.
 
@@ -95,6 +102,21 @@ def need_of(
         team=team,
         networks=definition.networks,
         daemon=daemon,
+        pools=tuple(pools),
+        launch_type=launch_type,
+    )
+
+
+def need_of_service(service: Service, definition: TaskDefinition) -> Need:
+    return need_of(
+        definition,
+        group=service.group,
+        constraints=service.placement_constraints,
+        daemon=not service.is_replica,
+        team=service.team,
+        confined=service.confined,
+        pools=service.capacity_provider_strategy,
+        launch_type=service.launch_type,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from api.console.rows import Json
-from cluster.feasible import Need, Refusal, need_of
+from cluster.feasible import Need, Refusal, need_of_service
 from cluster.health import State, last_failed, service_health
 from cluster.lifecycle import awaited, left_to_run, progress_of
 from cluster.query import QueryInvalid
@@ -40,14 +40,7 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     at = state.definition(service.task_definition)
     if at is None:
         return _no_definition(service.task_definition)
-    need = need_of(
-        as_service_runs(state, cluster, service, at.record),
-        group=service.group,
-        constraints=service.placement_constraints,
-        daemon=not service.is_replica,
-        team=service.team,
-        confined=service.confined,
-    )
+    need = need_of_service(service, as_service_runs(state, cluster, service, at.record))
     if no_room := _no_room(state, cluster, need):
         return no_room
     if health.state is not State.WAITING or len(service.deployments) > 1:

@@ -91,7 +91,7 @@ def _deployment(
     state = progress.rollout_state if progress else RolloutState.IN_PROGRESS
     reason = progress.rollout_state_reason if progress else ""
     brought: Mapping[str, Any] = record.extra or (view.service.to_map() if primary else {})
-    strategy = brought.get("capacityProviderStrategy")
+    strategy = maps(record.capacity_provider_strategy) or None
     return {
         "id": record.id,
         "status": "PRIMARY" if primary else "ACTIVE",

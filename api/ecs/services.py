@@ -64,7 +64,6 @@ BROUGHT = (
     "networkConfiguration",
     "serviceConnectConfiguration",
     "platformVersion",
-    "capacityProviderStrategy",
 )
 """Of these, what each deployment shows as it had it."""
 
@@ -194,6 +193,7 @@ def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[
         created_at=now,
         updated_at=now,
         launch_type=service.launch_type,
+        capacity_provider_strategy=service.capacity_provider_strategy,
         load_balancers=service.load_balancers,
         image_digests=digests,
         extra={name: fields[name] for name in BROUGHT if fields.get(name)},
@@ -287,7 +287,8 @@ def _deployed(service: Service) -> list[Any]:
     """Return what cannot change without a new deployment."""
     fields = service.to_map()
     fields["networkConfiguration"] = present.network(fields.get("networkConfiguration"))
-    return [fields.get(name) for name in ("taskDefinition", "loadBalancers", "serviceRegistries", *BROUGHT)]
+    names = "taskDefinition", "loadBalancers", "serviceRegistries", "capacityProviderStrategy", *BROUGHT
+    return [fields.get(name) for name in names]
 
 
 def check_targets(balancers: list[Mapping[str, Any]], definition: TaskDefinition) -> None:

@@ -82,6 +82,7 @@ class QueuedRun(Record):
     overrides: TaskOverride | None = None
     placement_constraints: tuple[PlacementConstraint, ...] = ()
     placement_strategy: tuple[PlacementStrategy, ...] = ()
+    capacity_provider_strategy: tuple[CapacityProviderStrategyItem, ...] = ()
     started_by: str = ""
     group: str = ""
     tags: tuple[Tag, ...] = ()

@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import NameInvalid, check_name
+from cluster.records.clusters import CapacityProviderStrategyItem
 from cluster.records.common import ConstraintType, PlacementConstraint, PlacementStrategy, Tag
 
 COUNT_MAX = 5_000
@@ -127,6 +128,7 @@ class Deployment(Record):
     created_at: float = 0.0
     updated_at: float = 0.0
     launch_type: str = ""
+    capacity_provider_strategy: tuple[CapacityProviderStrategyItem, ...] = ()
     load_balancers: tuple[LoadBalancer, ...] = ()
     """The service's when it was made: its tasks stay in these groups until they are replaced."""
     rolls_back: str = ""
@@ -152,6 +154,8 @@ class Service(Record):
     deployments: tuple[Deployment, ...] = ()
     """The newest first: that is PRIMARY."""
     launch_type: str = ""
+    capacity_provider_strategy: tuple[CapacityProviderStrategyItem, ...] = ()
+    """Of the PRIMARY deployment: see ``cluster.strategies``."""
     platform_version: str = ""
     role_arn: str = ""
     load_balancers: tuple[LoadBalancer, ...] = ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -41,6 +41,8 @@ class Demand:
     """Since when none of its tasks was placed, though they could have been."""
     need: Need
     strategy: tuple[PlacementStrategy, ...] = ()
+    placed: Mapping[str, int] = field(default_factory=dict)
+    """How many tasks of its step, run or service each pool has: see ``cluster.strategies``."""
     count: int
     gang: bool = False
     patience_s: float = 0.0
@@ -85,7 +87,7 @@ class Demand:
         need = self.need
         group = need.group if need.constraints else ""
         named = tuple(sorted(need.claim.resources.items()))
-        where = need.constraints, need.demands, need.volumes, need.avoid
+        where = need.constraints, need.demands, need.volumes, need.avoid, need.pools, need.launch_type
         return need.claim, named, group, *where, self.unit, self.may_borrow
 
 
@@ -163,6 +165,8 @@ def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
         constraints=constraints,
         team=team,
         confined=run.confined,
+        pools=run.capacity_provider_strategy,
+        launch_type=run.launch_type,
     )
 
 

@@ -17,6 +17,7 @@ from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, T
 from cluster.records.jobs import Attempt, Job, JobState, Step
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
+from cluster.strategies import Placed, placed_of, strategy_in
 from journal.offers import Offer
 from schedulers.job import avoid, room
 from schedulers.job.demand import (
@@ -116,6 +117,7 @@ class JobDraft(Source):
         if fresh:
             counts[avoiding(()).avoid] = counts.get(avoiding(()).avoid, 0) + fresh
         left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
+        placed = self._placed(draft, need)
         since = max(draft.ready_since, draft.record.placed_at or 0.0)
         if not fresh:
             since = max(since, min(attempt.ready_at for attempt in waiting))
@@ -133,10 +135,18 @@ class JobDraft(Source):
                     waiting_since=min(since, now),
                     need=replace(need, avoid=avoided) if avoided else need,
                     strategy=step.run.placement_strategy,
+                    placed=placed,
                     count=count,
                     gang=step.gang,
                     may_borrow=step.preemptible and not step.gang,
                 )
+
+    def _placed(self, draft: StepDraft, need: Need) -> Placed:
+        state, cluster = self._state, self._view.cluster
+        if len(strategy_in(state, cluster, need.pools, need.launch_type).items) < 2:
+            return {}
+        tasks = (state.task(cluster, attempt.task) for attempt in draft.running.values())
+        return placed_of(view.task for view in tasks if view)
 
     def _need(self, step: Step) -> Need:
         need = need_of_run(step.run, definition_of(self._state, step.run), self._view.job.team)

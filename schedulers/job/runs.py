@@ -14,6 +14,7 @@ from cluster import keys, offers
 from cluster.records import QueuedRun
 from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState
+from cluster.strategies import placed_of
 from journal.offers import Offer
 from schedulers.job.demand import (
     Demand,
@@ -85,6 +86,7 @@ class RunDraft(Source):
             waiting_since=run.submitted_at,
             need=need_of_run(run, self._definition, run.team),
             strategy=run.placement_strategy,
+            placed=placed_of(view.task for task in run.placed if (view := state.task(cluster, task))),
             count=run.count,
         )
         self.demands.append(demand)

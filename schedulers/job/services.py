@@ -7,11 +7,12 @@ for them; the offer that places a task releases its hold. Within its team, a ser
 from __future__ import annotations
 
 from cluster import keys
-from cluster.feasible import need_of
+from cluster.feasible import need_of_service
 from cluster.lifecycle import progress_of, wanted_count
 from cluster.records import RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
+from cluster.strategies import placed_of
 from cluster.volumes import as_service_runs
 from schedulers.job.demand import Demand, Source
 
@@ -37,21 +38,15 @@ class ServiceDraft(Source):
             return
         assert view.desired is not None
         self.condition = ((keys.service(view.cluster, view.name), view.desired.revision),)
-        constraints, team = service.placement_constraints, service.team
         demand = Demand(
             source=SERVICE + view.name,
-            team=team,
+            team=service.team,
             owner="",
             priority=keys.PRIORITY_MAX,
             submitted_at=service.created_at,
             waiting_since=lacking_since,
-            need=need_of(
-                as_service_runs(state, view.cluster, service, definition.record),
-                group=service.group,
-                constraints=constraints,
-                team=team,
-                confined=service.confined,
-            ),
+            need=need_of_service(service, as_service_runs(state, view.cluster, service, definition.record)),
+            placed=placed_of(it.task for it in state.service_tasks(view.cluster, view.name)),
             count=missing,
             patience_s=PATIENCE_S,
         )

@@ -69,6 +69,7 @@ def with_version(
     latest = Deployment(
         id=deployment_id(rng.getrandbits(63)),
         task_definition=service.task_definition,
+        capacity_provider_strategy=service.capacity_provider_strategy,
         created_at=now,
         updated_at=now,
         launch_type=service.launch_type,

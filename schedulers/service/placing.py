@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from cluster.feasible import Judge, Need, need_of, over_quota
+from cluster.feasible import Judge, Need, need_of_service, over_quota
 from cluster.query import QueryInvalid
 from cluster.records import InstanceStatus, PlacementStrategy, Service, StrategyType, TaskDefinition
 from cluster.records.shares import SERVICE
@@ -51,7 +51,7 @@ def choose(
     """
     request = Request(
         cluster=cluster,
-        need=replace(_need(service, definition), lost=lost),
+        need=replace(need_of_service(service, definition), lost=lost),
         count=count,
         strategy=service.placement_strategy or SPREAD,
         leaving=leaving,
@@ -93,7 +93,7 @@ def eligibility(
 ) -> Eligibility:
     views = state.instances(cluster)
     try:
-        judge = Judge(state, _need(service, definition))
+        judge = Judge(state, need_of_service(service, definition))
     except QueryInvalid as error:
         why = f"was not checked against the constraints: {error}"
         return Eligibility((), {view.id: why for view in views if view.status is InstanceStatus.ACTIVE})
@@ -127,7 +127,7 @@ def refusal(
     view = state.instance(cluster, instance)
     if view is None:
         return "is not registered"
-    refused = Judge(state, _need(service, definition)).refusal(view)
+    refused = Judge(state, need_of_service(service, definition)).refusal(view)
     return refused.reason if refused else ""
 
 
@@ -137,28 +137,28 @@ def offers_in_the_way(
     """Return what rescinds resource offers, if only they keep a DAEMON service's task off an instance."""
     if not state.holds_on(cluster, instance):
         return ()
-    return rescinds(state, cluster, instance, _need(service, definition), now)
+    return rescinds(state, cluster, instance, need_of_service(service, definition), now)
 
 
 def over_maximum(
     state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, taken: int
 ) -> str:
     """Return why the service's team may have no more than ``taken`` more of its tasks; "" if it may."""
-    return over_quota(state, cluster, _need(service, definition), taken) if service.team else ""
+    return over_quota(state, cluster, need_of_service(service, definition), taken) if service.team else ""
 
 
 def volume_conditions(
     state: ClusterState, cluster: str, service: Service, definition: TaskDefinition, instance: str
 ) -> tuple[Offer, ...]:
     """Return what to offer together with a task for an instance, for the sake of its pinned volumes."""
-    return Judge(state, _need(service, definition)).volume_conditions(cluster, instance)
+    return Judge(state, need_of_service(service, definition)).volume_conditions(cluster, instance)
 
 
 def blocked_by_volumes(
     state: ClusterState, cluster: str, service: Service, definition: TaskDefinition
 ) -> str:
     """Return why a task cannot be where its pinned volumes are, even if others make room; "" if it can."""
-    need = _need(service, definition)
+    need = need_of_service(service, definition)
     if not need.volumes:
         return ""
     try:
@@ -185,14 +185,3 @@ def _too_small(need: Need, view: InstanceView) -> str:
         if wanted > total:
             return f"has {total} {unit} in all, and a task needs {wanted} {unit}"
     return ""
-
-
-def _need(service: Service, definition: TaskDefinition) -> Need:
-    return need_of(
-        definition,
-        group=service.group,
-        constraints=service.placement_constraints,
-        daemon=not service.is_replica,
-        team=service.team,
-        confined=service.confined,
-    )

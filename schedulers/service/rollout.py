@@ -311,6 +311,7 @@ class Progress:
             deployments=(again, *others),
             task_definition=back.task_definition,
             load_balancers=back.load_balancers,
+            capacity_provider_strategy=back.capacity_provider_strategy,
         )
         known = self._deployments[back.id]
         was_healthy = known.was_healthy or known.rollout_state is RolloutState.COMPLETED

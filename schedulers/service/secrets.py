@@ -53,6 +53,7 @@ class SecretController(Controller):
             updated_at=made_at,
             launch_type=primary.launch_type,
             load_balancers=primary.load_balancers,
+            capacity_provider_strategy=primary.capacity_provider_strategy,
             extra=primary.extra,
         )
         new = replace(service, deployments=(latest, *service.deployments))
