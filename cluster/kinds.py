@@ -126,6 +126,12 @@ class Kind(StrEnum):
         "cluster/<cluster>/service/<service>/task/<task>", "records.ServiceTask",
         "the index of its tasks; put with a task, deleted with the report that it stopped",
         scheduler="put delete", agent="delete, of its own tasks")
+    SCALING = "scaling", Declaration(
+        "cluster/<cluster>/scaling/<service>", "records.scaling.Scaling",
+        "a service's bounds, scaling policies and scheduled actions", scheduler="put delete")
+    SCALING_STATUS = "scaling status", Declaration(
+        "cluster/<cluster>/scaling/<service>/status", "records.scaling.ScalingStatus",
+        "its cooldowns and latest scaling activities", scheduler="put delete")
     PROJECT = "project", Declaration(
         "cluster/<cluster>/project/<project>", "records.projects.Project",
         "the services of a Compose project", named_by="name")

@@ -194,6 +194,22 @@ RECORDS: dict[bytes, Any] = {
         "steps": [{"actions": [{"verb": "ScaleApplication", "app": "/web", "service": "web", "version": 1}]}],
     },
     keys.slot(C, "mine", "s"): {"instance": INSTANCE, "task": "new", "failures": 1},
+    Kind.SCALING.key(C, "web"): {
+        "id": "s",
+        "serviceCreatedAt": 0.0,
+        "minimum": 1,
+        "maximum": 4,
+        "policies": [
+            {"name": "cpu", "tracking": {"measure": "CPU", "target": 60.0}},
+            {"name": "up", "steps": {"steps": [{"lower": 0.0, "adjustment": 1}]}},
+        ],
+        "actions": [{"name": "a", "schedule": "rate(1 minute)", "minimum": 3, "changedAt": THEN}],
+    },
+    Kind.SCALING_STATUS.key(C, "web"): {
+        "id": "s",
+        "scaledOutAt": THEN,
+        "activities": [{"id": "a", "createdAt": THEN, "before": 1, "after": 2, "cause": "load"}],
+    },
     keys.schedule(C, "s"): {"expression": "rate(1 minute)", "overlap": "REPLACE", "run": RUN, **_TIMES},
     keys.schedule(C, "m"): {
         "expression": "cron(* * * * ? *)",
