@@ -81,7 +81,7 @@ from agent.volumes.keeper import VolumeKeeper
 from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
-from cluster.demands import FILE_SYSTEM, JOB_DIRECTORIES, OPTIONS, PROBES
+from cluster.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES
 from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
@@ -323,9 +323,10 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             tasks=lambda: agent.local,
             refresh=copies.refresh if copies else None,
         )
+        in_tasks = agent.hooks.start = in_executors(agent, _sessions(agent, folder, engine))
         port = Port(
             with_usage(files.respond, partial(_containers, agent), stats),
-            in_executors(agent, _sessions(agent, folder, engine)),
+            in_tasks,
             partial(_knows, agent, keeper),
             access,
             folder.path,
@@ -463,6 +464,7 @@ def registration_of(
         JOB_DIRECTORIES.attribute: SHARED if options.shared_jobs else "",
         PROBES.attribute: "",
         OPTIONS.attribute: "",
+        HOOKS.attribute: "",
         **{FILE_SYSTEM + name: folder for name, folder in options.task_file_systems.items()},
         **options.attributes,
     }

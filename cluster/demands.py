@@ -14,6 +14,7 @@ from cluster.confinement import CONFINED, CONFINES, Confinement, Hazards, hazard
 from cluster.images import KEEPS_IMAGES, is_built
 from cluster.networks import REACH
 from cluster.records import TaskDefinition, TaskOverride
+from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.runtimes import (
     DOCKER,
@@ -72,6 +73,7 @@ BUILT_IMAGES = Demand(
 )
 PROBES = Demand("synod.health-probes", None, reason="cannot make this health check: its agent is too old")
 """Of a health check that ECS would refuse: HTTP, HTTPS, TCP, or times outside its ranges."""
+HOOKS = Demand("synod.hooks", None, reason="cannot run a drain step or idle probe: its agent is too old")
 OPTIONS = Demand(
     "synod.container-options", None, reason="cannot set a container's options: its agent is too old"
 )
@@ -193,6 +195,8 @@ def _newer(definition: TaskDefinition) -> Iterator[Demand]:
         yield NETWORKS
     if any(OPTIONS_LABEL in it.docker_labels for it in definition.container_definitions):
         yield OPTIONS
+    if any(has_hooks(it.docker_labels) for it in definition.container_definitions):
+        yield HOOKS
 
 
 def _runtime(definition: TaskDefinition) -> Iterator[Demand]:

@@ -105,6 +105,8 @@ class TaskRow:
     health_reason: str = ""
     mesos: dict[str, str] | None = None
     """Of a framework's task: ``FrameworkTask.shown``."""
+    idle: bool | None = None
+    """What its idle probe says, if it has one."""
 
 
 def task_rows(state: ClusterState, views: Sequence[TaskView]) -> list[TaskRow]:
@@ -139,6 +141,7 @@ def task_row(view: TaskView, instance: InstanceView | None = None, health: Healt
         health=str(health.state),
         health_reason=health.reason,
         mesos=task.framework.shown if task.framework else None,
+        idle=status.idle if status else None,
     )
 
 

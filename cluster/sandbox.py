@@ -23,6 +23,7 @@ from cluster.records import (
     TaskDefinition,
     TaskOverride,
 )
+from cluster.records.container_hooks import has_hooks
 from cluster.records.container_options import OPTIONS_LABEL
 from cluster.records.sandboxes import RANGES
 
@@ -134,6 +135,8 @@ def _of_container(container: ContainerDefinition) -> Iterator[str]:
         yield f"networks (label {NETWORKS_LABEL})"
     if OPTIONS_LABEL in container.docker_labels:
         yield f"the label {OPTIONS_LABEL}"
+    if has_hooks(container.docker_labels):
+        yield "a drain step or idle probe"
     if container.readonly_root_filesystem is False:
         yield "readonlyRootFilesystem false"
     if set(container.docker_security_options) - {MARK}:

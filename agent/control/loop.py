@@ -5,6 +5,7 @@ Tasks in one nursery, and one short task per offer, start or stop under way:
 * ``Presence`` (``agent.control.presence``) keeps the instance registered and alive;
 * ``InstanceReplica`` (``agent.control.replica``) tails what is desired of this instance;
 * ``Machine`` (``agent.control.machine``) knows and changes what runs here, through the runtime;
+* ``Hooks`` (``agent.control.hooks``) runs containers' drain steps and idle probes;
 * ``Reporter`` (``agent.control.reports``) tells the journal what became of tasks;
 * ``_act`` asks ``reconcile`` what to do after every change, and does it.
 
@@ -22,6 +23,7 @@ from itertools import takewhile
 import trio
 from structlog.typing import FilteringBoundLogger
 
+from agent.control.hooks import Hooks
 from agent.control.machine import MACHINE_RETRY_S, Machine
 from agent.control.presence import Deregistered, Presence
 from agent.control.replica import InstanceReplica
@@ -35,6 +37,7 @@ from agent.decide.reconcile import (
     Action,
     Confirm,
     Decision,
+    Drain,
     FetchDefinition,
     FetchSecrets,
     ForgetFolder,
@@ -187,6 +190,10 @@ class Agent:
             runtime, under_way=self._under_way, wake=self._wake, look_at=self._look_at, log=log
         )
         self.machine.expect(self._local)
+        self.hooks = Hooks(
+            folder.path, self._local, look_at=self._look_at, wall=lambda: self.machine_wall(), log=log
+        )
+        self.machine.beside.append(self.hooks.attend)
 
     @property
     def local(self) -> Mapping[str, LocalTask]:
@@ -286,6 +293,9 @@ class Agent:
             local=self._local,
             containers=self._stamps.corrected(self.machine.containers, self.machine_wall(), self.wall()),
             signalled=self.machine.signalled,
+            unseen=self.machine.unseen,
+            drained=self.hooks.drained,
+            idle=self.hooks.idle,
             refused=self.machine.refused,
             gone=frozenset(self._records.gone),
             deregistered=self._deregistered,
@@ -353,6 +363,8 @@ class Agent:
         """Begin to do it. What is done for many tasks together is not done here."""
         try:
             match action:
+                case Drain(task, container):
+                    self.hooks.drain(task, container)
                 case Terminate(task, container):
                     self.machine.signal(task, container, kill=False)
                 case Kill(task, container):

@@ -7,7 +7,7 @@ Docker) is asked again; until it answers, a container counts as STARTING: someth
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -47,8 +47,8 @@ class Machine:
         self.runtime = runtime
         self.runtime_of: Callable[[str], Runtime] = lambda _task: self.runtime
         """Returns the runtime of a task: executors and the tasks inside them have their own."""
-        self.beside: Callable[[str, str, ContainerState], Awaitable[None]] | None = None
-        """Runs for each container of a task, by both names, and is cancelled when that container ends."""
+        self.beside: list[Callable[[str, str, ContainerState], Awaitable[None]]] = []
+        """Each runs for every container, by its task and name, and is cancelled when that container ends."""
         self.not_running: Callable[[str, str], None] = lambda _task, _container: None
         """Hears of a container for which ``beside`` does not run: it did not start, or has ended already."""
         self._under_way = under_way
@@ -67,6 +67,10 @@ class Machine:
         where = [(local.id, c.name) for local in tasks.values() for c in local.containers]
         self.containers.update(dict.fromkeys(where, ContainerState(phase=Phase.STARTING)))
         self._expected = {each: trio.Event() for each in where}
+
+    @property
+    def unseen(self) -> Collection[tuple[str, str]]:
+        return self._expected.keys()
 
     async def adopted(self, where: tuple[str, str]) -> None:
         """Wait until the state of a container from before the agent's start is known."""
@@ -159,8 +163,8 @@ class Machine:
     async def _watch(self, task: str, container: str) -> None:
         known = self.containers[task, container]
         async with trio.open_nursery() as nursery:
-            if self.beside is not None:
-                nursery.start_soon(self.beside, task, container, known)
+            for beside in self.beside:
+                nursery.start_soon(beside, task, container, known)
             while known.phase in WATCHED:
                 state = await self.runtime_of(task).changed(task, container, known)
                 self.containers[task, container] = state

@@ -27,6 +27,7 @@ The rules, in the order in which they are applied:
 12. A status that cannot be decoded is replaced while something of its task runs. Otherwise the task is left
     as it is: nobody knows whether its claim was released, and that must not happen twice.
 13. A task that its service has replaced gets SIGTERM after that service's starts (``agent.decide.bursts``).
+14. A running container with a drain step gets SIGTERM when that is over; its stopTimeout counts from then.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from dataclasses import dataclass, field, replace
 from typing import get_args
 
 from agent.decide.admission import Host, Room, is_untouched
+from agent.decide.idleness import task_idle
 from agent.decide.lifecycle import End, Wait, essential_end, may_start, may_stop, restarts, states_of
 from agent.decide.model import LEFT, ContainerState, Given, LocalTask, Phase, Signalled
 from agent.decide.statuses import is_news, never_there, stopped_last, task_status
@@ -50,6 +52,7 @@ from cluster.records import (
     TaskDefinition,
     TaskStatus,
 )
+from cluster.records.container_hooks import DRAIN_LABEL
 from cluster.records.pins import shared_volumes, with_replaced_volumes
 from cluster.runtimes import needs_container, runtime_for
 from cluster.secrets.references import needs
@@ -81,6 +84,12 @@ class View:
     containers: Mapping[tuple[str, str], ContainerState] = field(default_factory=dict)
     """By (task, container); absent: CREATED."""
     signalled: Mapping[tuple[str, str], Signalled] = field(default_factory=dict)
+    unseen: Collection[tuple[str, str]] = ()
+    """Containers from before the agent's start that were not looked at yet. They count as STARTING."""
+    drained: Set[tuple[str, str]] = frozenset()
+    """Containers whose drain step is over."""
+    idle: Mapping[tuple[str, str], bool] = field(default_factory=dict)
+    """What containers' idle probes have decided."""
     refused: Mapping[str, str] = field(default_factory=dict)
     """By task: why the machine does not start it, or say what there is of it."""
     gone: frozenset[str] = frozenset()
@@ -108,6 +117,14 @@ class View:
     confines: str = ""
     """The runtimes in which it can confine single tasks, separated by commas."""
     runtimes: tuple[str, ...] = ("",)
+
+
+@dataclass(frozen=True, slots=True)
+class Drain:
+    """Run the container's drain step, unless that is under way."""
+
+    task: str
+    container: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +214,8 @@ class ForgetFolder:
 
 
 Action = (
-    Terminate
+    Drain
+    | Terminate
     | Kill
     | Report
     | WriteDown
@@ -432,6 +450,8 @@ def _report(view: View, plan: _Plan, here: _Here, desired: At[Task], waits_for: 
         waits_for=waits_for,
         wall=view.wall,
     )
+    if (idle := task_idle(here.local, here.states, view.idle, before.idle if before else None)) is not None:
+        status = replace(status, idle=idle)
     if unreadable_at := view.unreadable_reports.get(here.local.id):
         if here.left:
             plan.actions.append(Report(here.local.id, desired, status, None, unreadable_at))
@@ -490,7 +510,7 @@ def needs_more(local: LocalTask) -> bool:
 
 
 def _stop(view: View, plan: _Plan, here: _Here) -> None:
-    """Stop each container on which none depends that is left: SIGTERM, SIGKILL after its stopTimeout."""
+    """Stop each container on which none depends that is left: drain step, SIGTERM, and later SIGKILL."""
     containers, task = here.local.containers, here.local.task
     is_replaced = task.stop_code is StopCode.SERVICE_SCHEDULER_INITIATED
     not_before = view.starting.get(task.service, view.now) if is_replaced else view.now
@@ -501,7 +521,14 @@ def _stop(view: View, plan: _Plan, here: _Here) -> None:
             continue
         sent = view.signalled.get((here.local.id, container.name))
         if sent is None:
-            if view.now < not_before and here.states[container.name].phase is Phase.RUNNING:
+            is_running = here.states[container.name].phase is Phase.RUNNING
+            where = (here.local.id, container.name)
+            must_drain = DRAIN_LABEL in container.docker_labels and where not in view.drained
+            if must_drain and where in view.unseen:
+                continue
+            if must_drain and is_running:
+                plan.actions.append(Drain(here.local.id, container.name))
+            elif view.now < not_before and is_running:
                 plan.wake(not_before)
             else:
                 plan.actions.append(Terminate(here.local.id, container.name))

@@ -89,7 +89,11 @@ def is_news(before: TaskStatus | None, status: TaskStatus, *, stopping: bool) ->
 
 
 def differs(before: TaskStatus, status: TaskStatus) -> bool:
-    return before.containers != status.containers or before.health_status is not status.health_status
+    return (
+        before.containers != status.containers
+        or before.health_status is not status.health_status
+        or before.idle is not status.idle
+    )
 
 
 def task_health(containers: Sequence[ContainerDefinition], states: States) -> HealthStatus | None:

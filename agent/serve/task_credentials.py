@@ -63,7 +63,7 @@ class TaskCredentials:
         self._secrets: dict[str, bytes] = {}
         """Of their roles, by task: keys are renewed while the journal is away."""
         agent.giver.of_role = self._variables
-        agent.machine.beside = self._serve_inside
+        agent.machine.beside.append(self._serve_inside)
         agent.machine.not_running = self._close
 
     async def serve(self) -> None:

@@ -15,6 +15,7 @@ from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import uuid_of
 from cluster.networks import NETWORKS_LABEL, is_network, names_in, networks_label
 from cluster.ops import near
+from cluster.records import container_hooks as hooks
 from cluster.records.container_options import OPTIONS_LABEL, options_in
 from cluster.records.definitions import PINNED, VOLUME_NAME, YES
 from cluster.runtimes import CONTAINER, MEMORY_MIB, RUNTIME_LABEL
@@ -55,6 +56,11 @@ class Edits(Record):
     """For a shell. Empty: no health check, not even the image's."""
     health: Mapping[str, int] = empty_map()
     """Numbers of ``healthCheck``, by ECS's names."""
+    drain_command: str | None = None
+    drain_timeout: int | None = None
+    idle_command: str | None = None
+    idle_interval: int | None = None
+    """An empty command removes the drain step, or the idle probe."""
     without_environment: tuple[str, ...] = ()
     without_secrets: tuple[str, ...] = ()
     without_volumes: tuple[str, ...] = ()
@@ -109,6 +115,7 @@ def edited(definition: Json, edits: Edits, container_name: str | None = None) ->
     _resize(definition, container, edits)
     _set_variables(container, edits)
     _set_health(container, edits)
+    _set_hooks(container, edits)
     _set_volumes(definition, container, edits)
     return definition
 
@@ -185,6 +192,24 @@ def _set_health(container: Json, edits: Edits) -> None:
         if container.get("healthCheck", {}).get("command", ["NONE"]) == ["NONE"]:
             raise Misused("the container has no health check to adjust: add --health-cmd")
         container["healthCheck"].update(edits.health)
+
+
+def _set_hooks(container: Json, edits: Edits) -> None:
+    labels = dict(container.get("dockerLabels", {}))
+    for option, label, command, time_label, seconds in (
+        ("--drain", hooks.DRAIN_LABEL, edits.drain_command, hooks.DRAIN_TIMEOUT_LABEL, edits.drain_timeout),
+        ("--idle", hooks.IDLE_LABEL, edits.idle_command, hooks.IDLE_INTERVAL_LABEL, edits.idle_interval),
+    ):
+        if command == "":
+            labels = {name: it for name, it in labels.items() if name not in (label, time_label)}
+        elif command is not None:
+            labels[label] = command
+        if seconds is not None:
+            if label not in labels:
+                raise Misused(f"the container has no {option}-cmd whose time could be set")
+            labels[time_label] = str(seconds)
+    if labels or "dockerLabels" in container:
+        container["dockerLabels"] = labels
 
 
 def _set_volumes(definition: Json, container: Json, edits: Edits) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 from cluster.codec import Record, RecordInvalid, empty_map
 from cluster.keys import NameInvalid, check_name
 from cluster.records.common import KeyValue
+from cluster.records.container_hooks import hooks_problem
 from cluster.records.container_options import NO_OPTIONS, OPTIONS_LABEL, ContainerOptions, options_in
 from cluster.records.health_checks import HealthCheck as HealthCheck
 
@@ -354,7 +355,7 @@ class ContainerDefinition(Record):
                 return f"{name} {value} must not be negative"
         if self.memory is not None and (self.memory_reservation or 0) > self.memory:
             return f"memoryReservation {self.memory_reservation} is over memory {self.memory}"
-        return None
+        return hooks_problem(self.docker_labels)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -246,6 +246,8 @@ class TaskStatus(Record):
     last_status: LastStatus
     containers: tuple[ContainerStatus, ...] = ()
     health_status: HealthStatus | None = None
+    idle: bool | None = None
+    """What its idle probes say (``container_hooks``). None: it has none, or does not run."""
     stop_code: StopCode | None = None
     stopped_reason: str | None = None
     pull_started_at: float | None = None

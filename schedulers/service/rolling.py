@@ -59,6 +59,8 @@ class Member:
     """It is not stopped while it is well: its own application asked for that."""
     ailing: bool = False
     """Its health check fails, which its grace period excuses still."""
+    idle: bool = False
+    """Its idle probe says that it has no work."""
     ill_in: str = ""
     """The ARN of a target group in which it is unhealthy."""
 
@@ -248,8 +250,8 @@ def _stand_in(members: Sequence[Member], goal: Goal, need: int | None = None) ->
 
 
 def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count: int) -> list[Member]:
-    """Choose ``count`` of the candidates: those that are ailing or leaving, then from the most crowded zone,
-    then from the most crowded instance, then the newest."""
+    """Choose ``count`` of the candidates: those that are ailing, leaving or idle, then from the most crowded
+    zone, then from the most crowded instance, then the newest."""
     left = list(candidates)
     zones = Counter(member.zone for member in among)
     instances = Counter(member.instance for member in among)
@@ -257,7 +259,15 @@ def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count:
     while left and len(chosen) < count:
         best = max(
             left,
-            key=lambda m: (m.ailing, m.leaving, zones[m.zone], instances[m.instance], m.created_at, m.id),
+            key=lambda m: (
+                m.ailing,
+                m.leaving,
+                m.idle,
+                zones[m.zone],
+                instances[m.instance],
+                m.created_at,
+                m.id,
+            ),
         )
         left.remove(best)
         chosen.append(best)

@@ -107,6 +107,7 @@ def tasks_of(
                 protected=(view.task.protected_until or 0.0) > now,
                 ailing=bool(ill_in)
                 or (view.status is not None and view.status.health_status is HealthStatus.UNHEALTHY),
+                idle=bool(view.status and view.status.idle),
                 ill_in=ill_in,
             )
         )

@@ -43,6 +43,10 @@ _EDITS = {
     "volumes": "volumes",
     "networks": "networks",
     "health_cmd": "healthCommand",
+    "drain_cmd": "drainCommand",
+    "drain_timeout": "drainTimeout",
+    "idle_cmd": "idleCommand",
+    "idle_interval": "idleInterval",
     "env_rm": "withoutEnvironment",
     "secret_rm": "withoutSecrets",
     "volume_rm": "withoutVolumes",
@@ -125,6 +129,14 @@ common = options(
     _time("--health-start-period", help="Time after a task's start in which failed checks are ignored."),
     _time("--healthy-after", help="Time until a task without any check counts as healthy; at first 5s."),
     _time("--stop-timeout", "--stop-grace-period", help="Time between SIGTERM and SIGKILL; at first 30s."),
+    option("--drain-cmd", metavar="COMMAND", help="Run this in the container before SIGTERM; '' removes it."),
+    _time("--drain-timeout", help="Time that --drain-cmd may take; at first 2m."),
+    option(
+        "--idle-cmd",
+        metavar="COMMAND",
+        help="Command that succeeds in an idle container; a scale-in stops those first. '' removes it.",
+    ),
+    _time("--idle-interval", help="Time between two runs of --idle-cmd; at first 10s."),
     option("--detach", "-d", is_flag=True, help="Return at once."),
 )
 creating = options(

@@ -251,7 +251,8 @@ def _show_run(part: Json) -> None:
 
 def _cells(row: Json) -> tuple[object, ...]:
     is_stopping = row["desired_status"] == "STOPPED" and row["last_status"] != "STOPPED"
-    reasons = dated(row["health_reason"], row["agent_away_since"]), row["reason"]
+    idle = "idle" if row.get("idle") and not is_stopping else ""
+    reasons = dated(row["health_reason"], row["agent_away_since"]), row["reason"], idle
     return (
         row["task"][:SHOWN_TASK],
         "STOPPING" if is_stopping else row["last_status"],

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from agent.volumes.engine import CLUSTER
+from cluster.records.container_hooks import DRAIN_LABEL, IDLE_INTERVAL_LABEL, IDLE_LABEL
 from cluster.runtimes import CONTAINER, RUNTIME_LABEL
 from synod.cli.common import find_target, load_state
 from synod.local import LocalCluster
@@ -237,3 +238,28 @@ def test_a_process_leaves_unrelated_docker_volumes_alone(site: Site, docker: Doc
         check("theirs", {CLUSTER: "another"})
     finally:
         restart(site.cluster, 1, docker_socket=str(docker.socket), runtime="docker,process")
+
+
+def test_idle_is_reported_and_a_drain_step_outlasts_its_agent(site: Site, tmp_path: Path) -> None:
+    """The step hangs the first time. The exit code says how often it had begun when SIGTERM came."""
+    tasks = []
+    for is_container in (False, True):
+        runs = "/runs" if is_container else str(tmp_path / "runs")
+        labels = {
+            DRAIN_LABEL: f"echo >> {runs}; [ $(wc -l < {runs}) = 2 ] || sleep 3600",
+            IDLE_LABEL: '["sh", "-c", "true"]',
+            IDLE_INTERVAL_LABEL: "1",
+        } | ({RUNTIME_LABEL: CONTAINER} if is_container else {})
+        script = f"trap 'exit $(wc -l < {runs})' TERM; : > {runs}; tail -f {runs} & wait"
+        tasks.append(start(site.ecs, site.instances[1], script, is_container=False, dockerLabels=labels))
+
+    def idle() -> set[str]:
+        return {task["id"] for task in json.loads(site.must("ps", "--json").out)["tasks"] if task.get("idle")}
+
+    until(lambda: idle() == set(tasks))
+    for task in tasks:
+        site.ecs.stop_task(task=task)
+    until(lambda: all(site.must("logs", task).out for task in tasks))
+    site.cluster.kill_agent(2)
+    restart(site.cluster, 2)
+    assert [reached(site.ecs, task, "STOPPED")["containers"][0]["exitCode"] for task in tasks] == [2, 2]

@@ -7,6 +7,7 @@ import re
 
 from api.compose.translate.draft import Draft
 from api.files.shape import said
+from cluster.records.container_hooks import HOOK_LABELS
 from cluster.records.container_options import LOG_DRIVERS, CheckTimes
 from cluster.records.health_checks import ECS_RANGES
 
@@ -62,7 +63,7 @@ def _program(draft: Draft) -> None:
     given = draft.given
     entrypoint, labels = given.texts("entrypoint"), given.settings("labels")
     for name in labels:
-        if name.startswith(_OWN_LABELS):
+        if name.startswith(_OWN_LABELS) and name not in HOOK_LABELS:
             raise given.refuse("labels", f"{said(name)}: names that begin with {_OWN_LABELS} are Synod's own")
     grace_ms = given.milliseconds("stop_grace_period")
     draft.set(
