@@ -254,7 +254,7 @@ def test_idle_is_reported_and_a_drain_step_outlasts_its_agent(site: Site, tmp_pa
         tasks.append(start(site.ecs, site.instances[1], script, is_container=False, dockerLabels=labels))
 
     def idle() -> set[str]:
-        return {task["id"] for task in json.loads(site.must("ps", "--json").out)["tasks"] if task.get("idle")}
+        return {row["task"] for row in json.loads(site.must("ps", "--json").out)["tasks"] if row.get("idle")}
 
     until(lambda: idle() == set(tasks))
     for task in tasks:
