@@ -273,9 +273,18 @@ def placement_of(
 
 
 async def stop_tasks(
-    session: Session, *, cluster: str, tasks: tuple[str, ...], reason: str, wait: bool = False
+    session: Session,
+    *,
+    cluster: str,
+    tasks: tuple[str, ...],
+    reason: str,
+    wait: bool = False,
+    scale_in: bool = False,
 ) -> Json:
-    """Stop tasks, named by prefixes of their ids. None is stopped unless all are found and allowed."""
+    """Stop tasks, named by prefixes of their ids. None is stopped unless all are found and allowed.
+
+    ``scale_in``: they are of one service, whose count is lowered by as many in the same commit.
+    """
     feed, views = await session.feed(), []
     keep = (
         session.permissions.visible("tasks", cluster) if session.permissions.who.tenant_of(cluster) else None
@@ -286,10 +295,15 @@ async def stop_tasks(
         with session.suggesting("ecs:ListTasks"):
             views.append(ops.find_task(feed.state, cluster, prefix, keep))
         await session.permissions.require("ecs:StopTask", f"task/{cluster}/{views[-1].id}", cluster)
-    revisions = [
-        await ops.stop_task(session.journal, view, now=session.wall(), reason=reason) for view in views
-    ]
-    await feed.reached(max(filter(None, revisions), default=0))
+    if scale_in and views:
+        from api.commands.scale_in import stop_and_lower
+
+        await stop_and_lower(session, cluster, views, reason)
+    else:
+        revisions = [
+            await ops.stop_task(session.journal, view, now=session.wall(), reason=reason) for view in views
+        ]
+        await feed.reached(max(filter(None, revisions), default=0))
     if wait:
         views = await _until_stopped(session, cluster, [view.id for view in views])
     views = [feed.state.task(cluster, view.id) or view for view in views]

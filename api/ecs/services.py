@@ -70,14 +70,14 @@ BROUGHT = (
 _service_parameters = acts_on(
     f"""cluster service serviceName taskDefinition desiredCount schedulingStrategy {PLACEMENT} clientToken
     forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
-    deploymentController.type
+    deploymentController.type availabilityZoneRebalancing
     deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
         deploymentCircuitBreaker(enable rollback resetOnHealthyTask thresholdConfiguration(type value)))
     loadBalancers(targetGroupArn containerName containerPort)
     serviceRegistries(registryArn port containerName containerPort)
     serviceConnectConfiguration(enabled namespace
         services(portName discoveryName clientAliases(port dnsName)))""",
-    stored="""availabilityZoneRebalancing platformVersion role
+    stored="""platformVersion role
     deploymentConfiguration.bakeTimeInMinutes loadBalancers.advancedConfiguration
     serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
         services(ingressPortOverride timeout clientAliases.testTrafficRules))""",

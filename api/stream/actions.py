@@ -20,6 +20,8 @@ _ACTIONS = (
     ("is unable to consistently start", "WARN", "SERVICE_TASK_START_IMPAIRED"),
     (f"{UNABLE} because task definition", "ERROR", "SERVICE_TASK_CONFIGURATION_FAILURE"),
     (UNABLE, "ERROR", PLACEMENT_FAILURE),
+    ("is not AZ balanced", "INFO", "SERVICE_REBALANCING_STARTED"),
+    ("has moved tasks between zones", "INFO", "SERVICE_REBALANCING_COMPLETED"),
     # ECS has the messages below, and makes no events of them.
     ("registered ", "INFO", "SERVICE_TARGETS_REGISTERED"),
     ("deregistered ", "INFO", "SERVICE_TARGETS_DEREGISTERED"),
@@ -28,6 +30,8 @@ _ACTIONS = (
     (UNHEALTHY, "WARN", "SERVICE_TASKS_UNHEALTHY"),
     ("has lost ", "WARN", "SERVICE_TASKS_LOST"),
     (STUCK, "WARN", "SERVICE_DEPLOYMENT_BLOCKED"),
+    # ECS has nothing like it.
+    ("could not move a task", "WARN", "SERVICE_REBALANCING_FAILED"),
 )
 _REASONS = (
     (r"needs \d+ CPU units|no readable capacity", "RESOURCE:CPU"),

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from cluster import keys
 from cluster.offers.common import label_of, put_if, together
-from cluster.offers.tasks import place
-from cluster.records import Rollout, Service, ServiceStatus, Task
+from cluster.offers.tasks import place, stopping
+from cluster.records import Rollout, Service, ServiceStatus, StopCode, Task
 from cluster.transitions import ROLLOUT, SERVICE, IllegalTransition, check
 from journal.offers import Delete, Offer, Put, prefix_range
 from journal.types import Revision
+
+if TYPE_CHECKING:
+    from cluster.state import ServiceView, TaskView
 
 
 class Placing(NamedTuple):
@@ -57,6 +60,19 @@ def change_service(cluster: str, old: Service, new: Service, revision: Revision)
     if old.status is ServiceStatus.INACTIVE or new.service_name != name:
         raise IllegalTransition(f"service {name} is {old.status}: only create_service replaces it")
     return put_if(keys.service(cluster, name), revision, new, f"service {name}: {new.status}")
+
+
+def scale_in(view: ServiceView, tasks: Iterable[TaskView], reason: str, now: float) -> Offer | None:
+    """Stop tasks of a service and lower its count by as many, so that none is replaced and no other goes.
+
+    Those that were asked to stop already do not count; None if that is all of them.
+    """
+    stops = [offer for task in tasks if (offer := stopping(task, StopCode.USER_INITIATED, reason, now))]
+    if not stops or view.desired is None:
+        return None
+    fewer = replace(view.service, desired_count=max(0, view.service.desired_count - len(stops)))
+    lowered = change_service(view.cluster, view.service, fewer, view.desired.revision)
+    return together(*stops, lowered, label=f"service {view.name}: scale in by {len(stops)}")
 
 
 def close_service(cluster: str, old: Service, new: Service, revision: Revision, *, at: Revision) -> Offer:

@@ -278,6 +278,10 @@ class Rollout(Record):
     not depend on history, which is compacted."""
     ran_last: str = ""
     """Under a restart rule, the deployment of the newest task that has run. It outlasts the task."""
+    moves: Mapping[str, str] = empty_map()
+    """By a new task, the one in another zone whose place it takes."""
+    unmoved_until: float | None = None
+    """A move between zones has failed: no other begins before then."""
 
     def deployment(self, deployment_id: str) -> DeploymentRollout | None:
         return next((rollout for rollout in self.deployments if rollout.id == deployment_id), None)

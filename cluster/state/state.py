@@ -279,13 +279,13 @@ class ClusterState:
 
     def instances_with(self, cluster: str, attribute: str, value: str | None = None) -> list[InstanceView]:
         """Return the instances that have an attribute (of that value; None: any), in the order of ids."""
-        label: Label = ("attribute", attribute) if value is None else ("attribute", attribute, value)
         of = self._but_tasks(cluster)
-        return [of.instances[member] for member in of.instance_index.members(label)]
+        return [of.instances[member] for member in self.instance_ids_with(cluster, attribute, value)]
 
-    def instance_ids_with(self, cluster: str, attribute: str, value: str) -> Sequence[str]:
+    def instance_ids_with(self, cluster: str, attribute: str, value: str | None = None) -> Sequence[str]:
         """Return only their ids, for a caller that may stop at the first. It goes with the state."""
-        return self._but_tasks(cluster).instance_index.members(("attribute", attribute, value))
+        label: Label = ("attribute", attribute) if value is None else ("attribute", attribute, value)
+        return self._but_tasks(cluster).instance_index.members(label)
 
     def groups_on(self, cluster: str, instance: str) -> Mapping[str, int]:
         """Return how many tasks of each group are on an instance that have not stopped."""

@@ -37,6 +37,6 @@ longer count. The others may well run, and are wanted if they do. While no agent
 Modules, all PURE: ``bounds`` (numbers), ``rolling`` (which tasks to start and stop),
 ``placing`` (where they go), ``rollout`` (failures, breaker, completion), ``events`` (what people read),
 ``registrations`` (events of targets), ``images`` (one digest for each deployment),
-``view`` (records to members), ``reconcile``, ``offer``; ``controller`` runs them.
-``absences`` and ``secrets`` are controllers of their own.
+``zones`` (moves between them), ``view`` (records to members), ``reconcile``, ``offer``;
+``controller`` runs them. ``absences`` and ``secrets`` are controllers of their own.
 """

@@ -19,6 +19,7 @@ from schedulers.placement.offered import with_rescinds
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.offer import offer_of
 from schedulers.service.reconcile import STARTS_MAX, reconcile
+from schedulers.service.zones import LOOK_AGAIN_S
 
 _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
@@ -42,6 +43,8 @@ class ServiceController(Controller):
         """Services with a task that has no room."""
         self._dependents: dict[Key, set[Key]] = {}
         """By service, those that wait for it to be ready."""
+        self._uneven_until: dict[Key, float] = {}
+        """Monotonic. Services that found no room in another zone: looking costs a pass over all instances."""
 
     def keys(self, context: Context) -> Iterable[Key]:
         self._next_loss_at = -inf
@@ -78,6 +81,8 @@ class ServiceController(Controller):
             self._losses.look(state, state.clusters, monotonic)
             self._next_loss_at = self._losses.wake_at(monotonic)
         self._waiting.discard(key)
+        if monotonic >= self._uneven_until.get(key, inf):
+            del self._uneven_until[key]
         step = reconcile(
             state,
             cluster,
@@ -87,9 +92,12 @@ class ServiceController(Controller):
             rng=context.rng,
             batch=context.batch(STARTS_MAX),
             healthy_after_s=self._healthy_after_s,
+            rebalances=key not in self._uneven_until,
         )
         if step is None:
             return Result()
+        if step.stays_uneven:
+            self._uneven_until[key] = monotonic + LOOK_AGAIN_S / 2
         if step.why:
             self._waiting.add(key)
         for dependency in step.service.starts_after if step.awaits else ():

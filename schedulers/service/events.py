@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from cluster.records.services import FAILED_HEALTH_CHECKS
 from cluster.records.services import STUCK as STUCK
@@ -80,6 +80,26 @@ def deregistered(service: str, count: int, group_arn: str) -> str:
 
 def draining(service: str, deployment: str, count: int) -> str:
     return f"(service {service}, taskSet {deployment}) has begun draining connections on {count} tasks."
+
+
+def rebalancing(service: str, tasks: Mapping[str, int]) -> str:
+    """``tasks``: how many there are, by zone."""
+    return f"(service {service}) is not AZ balanced with {_in_zones(tasks)}. AZ Rebalancing in progress."
+
+
+def rebalanced(service: str, tasks: Mapping[str, int]) -> str:
+    return f"(service {service}) has moved tasks between zones, and has {_in_zones(tasks)}."
+
+
+def not_moved(service: str, pause_s: float) -> str:
+    return (
+        f"(service {service}) could not move a task to another zone: the new one did not become healthy."
+        f" The next attempt is in {pause_s / 60:g} minutes."
+    )
+
+
+def _in_zones(tasks: Mapping[str, int]) -> str:
+    return ", ".join(f"{count} tasks in {zone}" for zone, count in sorted(tasks.items()))
 
 
 def lost(service: str, instance: str, tasks: Sequence[str]) -> str:

@@ -29,7 +29,7 @@ from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.volumes import Whereabouts, as_service_runs, replaced_volumes, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
-from schedulers.service import events, images, placing
+from schedulers.service import events, images, placing, zones
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.registrations import announce
 from schedulers.service.rolling import (
@@ -87,6 +87,8 @@ class Step:
     """Why a task that is wanted has no place."""
     awaits: bool = False
     """Whether it waits for the services that it starts after."""
+    stays_uneven: bool = False
+    """Whether it has looked in vain for room in another zone."""
 
     @property
     def empty(self) -> bool:
@@ -118,6 +120,8 @@ class _Making:
     wake_at: float | None = None
     why: str = ""
     awaits: bool = False
+    rebalances: bool = True
+    stays_uneven: bool = False
 
     @property
     def service(self) -> Service:
@@ -145,12 +149,13 @@ def reconcile(
     rng: random.Random,
     batch: int = STARTS_MAX,
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT,
+    rebalances: bool = True,
 ) -> Step | None:
     """Return the next step of a service; None for one that there is nothing to do for.
 
     ``lost`` says whether an instance is lost, ``now`` is in seconds since the epoch, ``batch`` is how
     many tasks to start at most, ``healthy_after_s`` after how long a task without a health check is healthy.
-    The same arguments give the same step.
+    ``rebalances``: whether to look for room in other zones. The same arguments give the same step.
     """
     view = state.service(cluster, name)
     if view is None or view.service.status is ServiceStatus.INACTIVE or not view.service.deployments:
@@ -170,7 +175,7 @@ def reconcile(
         healthy_after_s=healthy_after_s,
         outlive_s=progress.outlive_s,
     )
-    making = _Making(state, cluster, view, tasks, progress, now, rng, batch)
+    making = _Making(state, cluster, view, tasks, progress, now, rng, batch, rebalances=rebalances)
     for task in tasks.views.values():
         making.wake(task.task.protected_until)
     making.wake(tasks.changes_at)
@@ -224,6 +229,7 @@ def _step(making: _Making) -> Step:
         wake_at=making.wake_at,
         why=making.why,
         awaits=making.awaits,
+        stays_uneven=making.stays_uneven,
     )
 
 
@@ -389,6 +395,7 @@ def _goal(making: _Making, desired: int) -> Goal:
 
 
 def _replicas(making: _Making) -> None:
+    _follow_moves(making)
     members, progress = making.tasks.members, making.progress
     goal = _goal(making, making.progress.wanted)
     wanted = starts(members, goal)
@@ -402,7 +409,56 @@ def _replicas(making: _Making) -> None:
     _stop(making, chosen)
     if short and not held and not chosen and not making.starts:
         _stuck(making, goal)
-    _settle(making, goal)
+    if _settle(making, goal) and progress.steady:
+        _begin_moves(making, goal)
+
+
+def _follow_moves(making: _Making) -> None:
+    progress = making.progress
+    if not progress.moves:
+        return
+    followed = zones.follow(progress.moves, making.tasks.members, making.now)
+    making.tasks, progress.moves = replace(making.tasks, members=followed.members), followed.moves
+    making.wake(followed.give_up_at)
+    if followed.has_failed:
+        progress.unmoved_until = making.now + zones.PAUSE_S
+        progress.tell(events.not_moved(making.name, zones.PAUSE_S))
+    elif not followed.moves:
+        progress.tell(events.rebalanced(making.name, zones.by_zone(followed.members)))
+
+
+def _begin_moves(making: _Making, goal: Goal) -> None:
+    """Start tasks in the zones that have too few. The service is steady."""
+    state, cluster, members, progress = making.state, making.cluster, making.tasks.members, making.progress
+    count = min(goal.maximum - len(members), making.batch)
+    if count < 1 or making.tasks.lost or not zones.may_move(making.service):
+        return
+    definition = _definition(making, progress.primary)
+    if (
+        not definition
+        or not zones.is_uneven(state, cluster, members)
+        or volumes_of_service(state, making.before)
+    ):
+        return
+    if making.now < (progress.unmoved_until or 0.0) <= making.now + zones.PAUSE_S:
+        making.wake(progress.unmoved_until)
+        return
+    making.wake(making.now + zones.LOOK_AGAIN_S)
+    if not making.rebalances:
+        return
+    zoned = zones.within_zones(making.service)
+    chosen = placing.choose(state, cluster, zoned, definition, count, making.rng, {}, making.now)
+    targets = [zones.settled_zone(state.instance(cluster, it), making.now) for it in chosen.instances]
+    movers = zones.movers(members, targets)
+    making.stays_uneven = not movers
+    for instance, mover in zip(chosen.instances, movers, strict=False):
+        making.starts.append(_new(making, progress.primary, definition, instance, chosen.alone))
+        making.volumes = list(chosen.volumes)
+        making.rescinds += [it for it in chosen.rescinds.get(instance, ()) if it not in making.rescinds]
+        progress.moves[making.starts[-1].task_id] = mover.id
+    if movers:
+        tasks = dict.fromkeys(targets[: len(movers)], 0) | zones.by_zone(members)
+        progress.tell(events.rebalancing(making.name, tasks))
 
 
 def _stop(making: _Making, chosen: Sequence[Member]) -> None:
@@ -522,16 +578,20 @@ def _why_stop(making: _Making, chosen: Sequence[Member]) -> str:
     primary = making.progress.primary.id
     if any(member.deployment != primary for member in chosen):
         return f"Scaling activity initiated by (deployment {primary})"
+    if chosen and {member.id for member in chosen} <= set(making.progress.moves.values()):
+        return f"Availability-zone rebalancing initiated by (deployment {primary})"
     return f"Scaling activity initiated by (service {making.name})"
 
 
-def _settle(making: _Making, goal: Goal) -> None:
+def _settle(making: _Making, goal: Goal) -> bool:
     """Say so where everything is as it should be. Not in the step of a rollback: that one is to be seen."""
     members = making.tasks.members
     if making.starts or making.stops or making.abandoned or making.progress.broke:
-        return
-    if len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members):
+        return False
+    is_settled = len(members) == goal.desired and all(keeps(m, goal) and m.healthy for m in members)
+    if is_settled:
         making.wake(making.progress.complete())
+    return is_settled
 
 
 def _daemon(making: _Making) -> None:

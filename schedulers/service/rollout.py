@@ -52,6 +52,8 @@ class Progress:
         self.broke = False
         """Whether the circuit breaker gave a deployment up or rolled it back in this very step."""
         self._before = rollout
+        self.moves = dict(rollout.moves)
+        self.unmoved_until = rollout.unmoved_until
         self._listed = service.deployments
         self._now = now
         self._rng = rng
@@ -112,6 +114,8 @@ class Progress:
             registered=self.registered,
             retired=self._retired(),
             ran_last=self.ran_last,
+            moves=self.moves,
+            unmoved_until=self.unmoved_until,
         )
 
     def _retired(self) -> tuple[Deployment, ...]:

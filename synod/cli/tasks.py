@@ -204,18 +204,23 @@ def ps(target: AnyTarget, everything: bool, cluster_name: str) -> None:
     epilog=examples(
         "synod stop 3f2a91                a prefix of the task's id is enough",
         "synod stop 3f2a91 77b0 --wait --reason 'wrong version'",
+        "synod stop 3f2a91 --scale-in     its service does not replace it",
     )
 )
 @workload_options
 @click.argument("tasks", nargs=-1, required=True, metavar="TASK…", shell_complete=completing.tasks)
 @option("--reason", default="Task stopped by user", help="Reason to record with the task.")
 @option("--wait", is_flag=True, help="Wait until they have stopped.")
-def stop(target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, cluster_name: str) -> None:
+@option("--scale-in", is_flag=True, help="Lower their service's count by as many, in the same step.")
+def stop(
+    target: AnyTarget, tasks: tuple[str, ...], reason: str, wait: bool, scale_in: bool, cluster_name: str
+) -> None:
     """Stop tasks.
 
     Sends SIGTERM, then SIGKILL after their stop timeout.
     """
     params = {"cluster": cluster_name, "tasks": tasks, "reason": reason, "wait": wait}
+    params |= {"scale_in": True} if scale_in else {}  # an earlier API does not know it
     result = call(target, "synod", "StopTasks", params, waits=wait)
     if target.as_json:
         emit_json({"cluster": cluster_name, **result, "tasks": [_plain(row) for row in result["tasks"]]})
