@@ -143,6 +143,9 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file requirements-dev.lock
 	echo apache-airflow-providers-amazon | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/airflow.lock
+	printf 'dask-cloudprovider[aws]\ndask==2025.9.1\ndistributed==2025.9.1\n' | uv pip compile - --upgrade \
+	  --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/dask.lock
 	echo 'toil[mesos]' | uv pip compile - --upgrade --python-version 3.10 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/toil.lock
 	printf 'dpark\npymesos==0.3.6\n' | uv pip compile - --upgrade --python-version 3.8 --generate-hashes --quiet \

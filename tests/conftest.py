@@ -6,6 +6,7 @@ its test would hold a port or a data folder and break a later one.
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -43,6 +44,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         file = item.path.relative_to(here).as_posix()
         shared = [name for name in TOGETHER if file.startswith(name) and not file.startswith(APART)]
         item.add_marker(pytest.mark.xdist_group(shared[0] if shared else file))
+
+
+def pytest_collection_finish() -> None:
+    """Spare the cycle collector the tests themselves: a look at all of them takes half a second."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(5_000)
 
 
 def pytest_sessionstart() -> None:

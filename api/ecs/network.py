@@ -130,6 +130,11 @@ def attachment_id(task: str) -> str:
     return uuid_of(f"{task}/eni")
 
 
+def interface_id(task: str) -> str:
+    """Return what EC2 calls it."""
+    return f"eni-{hashlib.sha256(task.encode()).hexdigest()[:17]}"
+
+
 def attachments(state: ClusterState, view: TaskView) -> list[dict[str, Any]]:
     """Return ``attachments`` of a task: its network interface, where it has a network of its own."""
     at = state.definition(view.task.task_definition)
@@ -139,8 +144,8 @@ def attachments(state: ClusterState, view: TaskView) -> list[dict[str, Any]]:
     has_none = not own and view.last_status is LastStatus.RUNNING
     status = "DELETED" if view.stopped else "ATTACHED" if own else "FAILED" if has_none else "PRECREATED"
     details = {
-        "subnetId": _subnet(state, view),
-        "networkInterfaceId": f"eni-{hashlib.sha256(view.id.encode()).hexdigest()[:17]}",
+        "subnetId": subnet_of(state, view),
+        "networkInterfaceId": interface_id(view.id),
         "macAddress": own[0].mac_address if own else "",
         "privateIPv4Address": own[0].private_ipv4_address if own else "",
         "reason": SHARED if has_none else "",
@@ -155,13 +160,18 @@ def attachments(state: ClusterState, view: TaskView) -> list[dict[str, Any]]:
     ]
 
 
-def _subnet(state: ClusterState, view: TaskView) -> str:
-    """Return the first subnet that was named for a task, or for its service."""
+def vpc_of(state: ClusterState, view: TaskView) -> Mapping[str, Any]:
+    """Return the ``awsvpcConfiguration`` that was given for a task, or for its service."""
     given: Mapping[str, Any] = view.task.network_configuration
     if not given and view.task.service:
         service = state.service(view.cluster, view.task.service)
         given = (service.service.to_map().get("networkConfiguration") or {}) if service else {}
-    subnets: Sequence[str] = (given.get("awsvpcConfiguration") or {}).get("subnets") or [""]
+    return given.get("awsvpcConfiguration") or {}
+
+
+def subnet_of(state: ClusterState, view: TaskView) -> str:
+    """Return the first subnet that was named."""
+    subnets: Sequence[str] = vpc_of(state, view).get("subnets") or [""]
     return subnets[0]
 
 

@@ -36,7 +36,14 @@ def version_of(name: str) -> str:
     for file in (*installed.glob(f"conda-meta/{package}-[0-9]*.json"), NODE_MODULES / name / "package.json"):
         if file.exists():
             return json.loads(file.read_text())["version"]
-    path = [*sys.path, *(str(it) for each in (own, AIRFLOW) for it in each.glob("lib/*/site-packages"))]
+    path = [
+        *sys.path,
+        *(
+            str(it)
+            for each in (own, AIRFLOW, Path(f"{CONDA}-dask"))
+            for it in each.glob("lib/*/site-packages")
+        ),
+    ]
     return next((found.version for found in metadata.distributions(name=name, path=path)), "not installed")
 
 

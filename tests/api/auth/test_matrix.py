@@ -36,11 +36,12 @@ SHARED = r"""
     | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
     | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)
+    | ec2:DescribeNetworkInterfaces
     | sqs:ListQueues | servicediscovery:(GetOperation|ListNamespaces|ListServices)
 """
 """What a team may do that is not about its own things."""
 NO_TEAM = r"""
-    ecs:(Put|Delete)AccountSetting.* | ec2:.* | elbv2:RegisterTargets
+    ecs:(Put|Delete)AccountSetting.* | ec2:DescribeInstances | elbv2:RegisterTargets
     | events:(PutEvents|DescribeEventBus|ListApiDestinations|Create.*)
 """
 """What no team may do."""

@@ -1,0 +1,38 @@
+"""``synod stop --scale-in``: stops chosen tasks of a service, and lowers its count in the same commit."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from api.commands.session import Misused, Rejected, Session
+from cluster import update
+from cluster.offers.common import TOGETHER_TASKS_MAX
+from cluster.offers.services import scale_in
+from cluster.state import ClusterState, TaskView
+from journal.offers import Offer
+
+WITHOUT = "Without --scale-in it is stopped all the same."
+
+
+async def stop_and_lower(session: Session, cluster: str, views: Sequence[TaskView], reason: str) -> None:
+    """The caller may stop these tasks. Repeated, it changes nothing."""
+    ids, name = sorted({view.id for view in views}), views[0].task.service
+    if len(ids) > TOGETHER_TASKS_MAX:
+        raise Misused(f"--scale-in takes at most {TOGETHER_TASKS_MAX} tasks at once, not {len(ids)}")
+    for view in views:
+        if not view.task.service:
+            raise Rejected(f"task {view.id} belongs to no service, so there is no count to lower", WITHOUT)
+        if view.task.service != name:
+            raise Misused(f"--scale-in takes tasks of one service, not of {name} and {view.task.service}")
+    await session.permissions.require("ecs:UpdateService", f"service/{cluster}/{name}", cluster)
+
+    def decide(state: ClusterState) -> tuple[Offer | None, None]:
+        service, index = state.service(cluster, name), state.service_index(cluster, name)
+        if service is None:
+            raise Rejected(f"cluster {cluster} has no service {name}", WITHOUT)
+        if not service.service.is_replica:
+            raise Rejected(f"service {name} is a daemon: it has a task on every instance", WITHOUT)
+        tasks = [task for each in ids if each in index and (task := state.task(cluster, each))]
+        return scale_in(service, tasks, reason, session.wall()), None
+
+    await update.change(session.journal, await session.feed(), decide)
