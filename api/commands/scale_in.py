@@ -8,6 +8,8 @@ from api.commands.session import Misused, Rejected, Session
 from cluster import update
 from cluster.offers.common import TOGETHER_TASKS_MAX
 from cluster.offers.services import scale_in
+from cluster.records import DesiredStatus
+from cluster.scaling import scaled
 from cluster.state import ClusterState, TaskView
 from journal.offers import Offer
 
@@ -33,6 +35,11 @@ async def stop_and_lower(session: Session, cluster: str, views: Sequence[TaskVie
         if not service.service.is_replica:
             raise Rejected(f"service {name} is a daemon: it has a task on every instance", WITHOUT)
         tasks = [task for each in ids if each in index and (task := state.task(cluster, each))]
+        going = sum(task.task.desired_status is DesiredStatus.RUNNING for task in tasks)
+        least = of.scaling.minimum if (of := scaled(state, cluster, name)) else 0
+        if going and least and service.service.desired_count - going < least:
+            why = f"service {name} wants {service.service.desired_count} tasks, and its minimum is {least}"
+            raise Rejected(why, f"Lower that first: synod service autoscale {name} --min N")
         return scale_in(service, tasks, reason, session.wall()), None
 
     await update.change(session.journal, await session.feed(), decide)

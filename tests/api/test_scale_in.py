@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from cluster.scaling import new_scaling, put_scaling
 from tests.agent.world import CLUSTER
 from tests.support.api.tenants import Refused, allowing, shared_cluster
 
@@ -48,7 +49,10 @@ async def test_what_has_no_count_to_lower_is_refused_and_nothing_stops(tmp_path,
         [web, *_], [other, *_] = await service(it, "data-web"), await service(it, "data-other")
         [daemon, *_] = await service(it, "data-d", schedulingStrategy="DAEMON")
         plain = (await it.run("data", "data-f")).id
+        view = it.state.service(CLUSTER, "data-other")
+        await it.here.journal.offer(put_scaling(it.state, view, new_scaling(view, 3, 5, 0.0)))
         for tasks, caller, said in [
+            ((other,), "data", "its minimum is 3"),
             ((web, plain), "data", "belongs to no service"),
             ((web, other), "data", "tasks of one service"),
             ((daemon,), "data", "is a daemon"),
