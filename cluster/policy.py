@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster import keys
+from cluster.admission import is_providers
 from cluster.codec import RecordInvalid
 from cluster.offers.succession import TAKEN_IN
 from cluster.records import Cluster, ContainerInstance, DefinitionStatus, ServiceTask, Task, TaskDefinition
@@ -227,6 +228,7 @@ CONDITIONS: Final[Mapping[str, Callable[[str, Any, Read], bool]]] = {
     "as INACTIVE": _is_ended,
     "as taken in": _is_taken_in,
     "of a pool machine's status": _is_status_of_machine,
+    "as a provider": is_providers,
 }
 
 
@@ -248,7 +250,8 @@ def _who_writes(how: str, key: bytes) -> Iterator[str]:
     parsed = keys.parse(key)
     instance = (parsed.name or parsed.instance) if parsed else ""
     for role, writes in WRITES.items():
-        found = [each for each in writes if how in each.how and Keys([each.keys], instance).has(key)]
+        usual = (each for each in writes if CONDITIONS.get(each.only) is not is_providers)
+        found = [each for each in usual if how in each.how and Keys([each.keys], instance).has(key)]
         if found:
             yield f"{role}/{instance}" if "{self}" in found[0].keys else str(role)
 

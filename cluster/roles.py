@@ -17,6 +17,8 @@ from journal.security.identity import Role
 
 BINDINGS: Final = b"identity/clusters/"
 """Before ``ROLE/NAME``: the clusters that an identity is bound to."""
+PROVIDERS: Final = b"identity/providers/"
+"""Before ``scheduler/NAME``: it may admit the machines of pools (``cluster.admission``)."""
 
 
 class Write(NamedTuple):
@@ -44,11 +46,17 @@ _API_AREAS: Final = dict.fromkeys(kind.area.decode() for kind in Kind if kind.de
 _COLLECTING: Final = (Write("cluster/{cluster}/job/**", "delete"), Write("attempt/{cluster}/**", "delete"))
 """An expired job's records are deleted by the range."""
 
+_PROVIDING: Final = (
+    Write("identity/clusters/agent/*", "create", "as a provider"),
+    Write("identity/token/*", "create delete", "as a provider"),
+    Write("identity/revoked/agent/*", "put", "as a provider"),
+)
+
 WRITES: Final[Mapping[Role, tuple[Write, ...]]] = {
     Role.NODE: EVERYTHING,
     Role.OPERATOR: EVERYTHING,
     Role.API: tuple(Write(f"{area}**", "put change delete") for area in _API_AREAS),
-    Role.SCHEDULER: (*_writes(Role.SCHEDULER, cluster="{cluster}"), *_COLLECTING),
+    Role.SCHEDULER: (*_writes(Role.SCHEDULER, cluster="{cluster}"), *_COLLECTING, *_PROVIDING),
     Role.AGENT: tuple(_writes(Role.AGENT, cluster="{cluster}", instance="{self}")),
     Role.BALANCER: tuple(_writes(Role.BALANCER, process="{self}")),
     Role.READER: (),

@@ -6,8 +6,8 @@ and any number of copies may run at once.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from cluster.controller import Controller, program
@@ -19,6 +19,7 @@ from schedulers.losses import GRACE_S_DEFAULT
 from schedulers.marathon.controller import MarathonController
 from schedulers.mesos.controller import FrameworkController
 from schedulers.names.controller import AliasController, NameController
+from schedulers.pools.provider import ProviderController
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
@@ -43,6 +44,8 @@ class SchedulerOptions(ProgramOptions):
     """How long an agent may be away before the tasks of services and jobs are replaced elsewhere."""
     healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
     """After how long a task without a health check that is RUNNING counts as healthy."""
+    providers: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """By pool, or ``*`` for all others: the command that starts and stops its machines."""
 
     def validate(self) -> None:
         """Raise ``ValueError`` that names the option that is wrong."""
@@ -81,6 +84,8 @@ def controllers(
 def run(options: SchedulerOptions) -> int:
     """Run the schedulers until SIGTERM or SIGINT; return the exit code."""
     made = controllers(options.kinds, grace_s=options.grace_s, healthy_after_s=options.healthy_after_s)
+    if options.providers:
+        made.append(ProviderController(options.providers))
     return program.run(options, made, name="scheduler", metrics=_metrics)
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import time
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -12,6 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import NamedTuple
 
+from journal.client.join_tokens import new_token
 from journal.endpoints import host_of
 from journal.errors import InvalidRequest
 from journal.security.authority import Authority
@@ -19,9 +18,8 @@ from journal.security.credentials import UNLISTED, Credentials, CredentialsUnusa
 from journal.security.identity import Role, identity
 from journal.security.keyring import OPERATOR as OPERATOR
 from journal.security.keyring import Keyring
-from journal.security.records import Token
 from journal.security.registrar import Registrar
-from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
+from journal.security.tokens import JoinToken
 from journal.security.vault import Vault
 
 IDENTITY = "identity"
@@ -33,14 +31,6 @@ class Start(NamedTuple):
 
     what: str
     command: str
-
-
-def new_token(
-    role: Role, name: str, hosts: Iterable[str], fingerprint: str, life_s: float = LIFE_S
-) -> tuple[JoinToken, Token]:
-    """Return a token, and what the cluster keeps of it. ``fingerprint``: of the authority."""
-    token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
-    return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
 
 
 def keys_of(node: Path) -> Path | None:

@@ -10,30 +10,26 @@ from cluster.feed import follow
 from cluster.ops import ClusterError, InstanceNotFound, near
 from cluster.state import InstanceView
 from journal.client import Journal, OfferRejected
+from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
 from journal.offers import Delete, Offer, Put, prefix_range
-from journal.security.authority import new_serial, serial_of
-from journal.security.credentials import TRUSTED
+from journal.security.authority import new_serial
 from journal.security.identity import Role, identity
 from journal.security.records import (
-    AUTHORITIES,
     ISSUED,
     REVOKED,
     TOKENS,
     Token,
     issued_key,
     pack_revoked,
-    read_authorities,
     read_issued,
     read_token,
     revoked_below,
     revoked_key,
     token_key,
 )
-from journal.security.registrar import fingerprint_of
 from journal.security.tokens import LIFE_S, JoinToken
 from journal.status import NodeStatus
-from synod.admin.enrolment import new_token
 from synod.admin.members import statuses_of
 
 AHEAD_S = 300
@@ -94,21 +90,6 @@ async def create_token(
     token, kept = new_token(role, name, hosts, await signing_fingerprint(journal), life_s)
     await keep_tokens(journal, {token.digest: kept}, f"a token for {role}/{name or 'whoever joins'}")
     return token
-
-
-async def signing_fingerprint(journal: Journal) -> str:
-    """Return the fingerprint of the CA that signs for those who join. Raises ``InvalidRequest``."""
-    authority = (journal.credentials.folder / TRUSTED).read_bytes() if journal.credentials else None
-    record = await journal.get(AUTHORITIES)
-    authorities = read_authorities(record.value if record is not None else None)
-    # A journal that was restored may tell of an authority that has been rotated since.
-    if authorities is not None and (
-        authority is None or serial_of(authority) <= serial_of(authorities.trusted[-1].encode())
-    ):
-        authority = authorities.trusted[authorities.signs].encode()
-    if authority is None:
-        raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/security.md")
-    return fingerprint_of(authority)
 
 
 async def keep_tokens(journal: Journal, kept: Mapping[str, Token], label: str) -> None:

@@ -24,6 +24,7 @@ from synod.cli.options import (
     program_options,
     resource_option,
 )
+from synod.cli.providers import pool_attributes, pool_options
 
 
 def _off_or_address(text: str) -> str:
@@ -48,6 +49,7 @@ def _introspection_address(text: str) -> str:
 @own_identity_options
 @join_token_option
 @option("--cluster-name", "cluster", default="default", help="ECS cluster to join.")
+@pool_options
 @option("--cpu", type=click.IntRange(1), help="CPU units to offer; 1024 is one core.  [default: all]")
 @option("--memory", type=click.IntRange(1), help="Memory to offer, in MiB.  [default: all]")
 @resource_option("Custom resource that tasks can claim, such as GPU=2")
@@ -241,6 +243,7 @@ def agent(
     from agent.host.folder import read_identity
     from agent.main import AgentOptions, RuntimeKind, run
 
+    given["attributes"] |= pool_attributes(given.pop("pool"), given.pop("machine"))
     folder = given["folder"]
     identity = own_identity(given["identity"], "agent", folder, join_token)
     if join_token:

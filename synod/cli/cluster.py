@@ -176,6 +176,7 @@ def up(
     layout = Layout(**given)
     cluster = _plan(folder, layout)
     cluster.set_tls(tls)
+    cluster.set_provides()
     agents = _agents(cluster, layout)
     with_docker = partial(use_docker, cluster, runtime=runtime, given=docker_socket, looks=detect)
     of_haproxy = use_haproxy(cluster, balancer, looks=detect and bool(agents))
@@ -332,6 +333,7 @@ def _start(
                 with_docker(_agents(cluster, layout))
             for number in _agents(cluster, layout):
                 cluster.start_agent(number)
+            cluster.start_pool_agents()
             if api_port == 0:
                 cluster.drop_api()
             elif api_port or cluster.api_endpoint:
@@ -408,11 +410,16 @@ def _harm(cluster: LocalCluster, seed: int | None) -> None:
 
 def _watch(cluster: LocalCluster, quiet: bool) -> None:
     """Stay until nothing runs any more; say what ends."""
-    before = set(cluster.running())
+    before, pooled = set(cluster.running()), {plan.name for plan in cluster.pool_agents}
     while before:
         time.sleep(WATCH_INTERVAL_S)
         now = set(cluster.running())
+        kept = {plan.name for plan in cluster.pool_agents if not plan.gone}
+        given_back, pooled = pooled - kept, pooled | kept
         for name in sorted(before - now):
+            if name in given_back:
+                click.echo(f"{name} was stopped: its pool no longer needs it", err=True)
+                continue
             code = cluster.exit_code(name)
             how = "" if code is None else f" (signal {-code})" if code < 0 else f" (exit code {code})"
             click.echo(f"{name} exited{how}; log: {shown_path(cluster.log(name))}", err=True)

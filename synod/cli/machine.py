@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import shlex
 import time
 from functools import partial
 from pathlib import Path
@@ -19,11 +20,12 @@ from synod import __version__
 from synod.admin.identities import revoke
 from synod.admin.members import statuses_of
 from synod.cli.common import Target, target_options, with_journal
-from synod.cli.failures import CommandFailed, unavailable
+from synod.cli.failures import CommandFailed, misuse, unavailable
 from synod.cli.machine_restore import follow_restore, restore
 from synod.cli.machine_setup import bring_up, changing, planned, prepared, say
 from synod.cli.options import DIRECTORY, Hours, Number, examples, machine_options, option, roles_option
 from synod.cli.output import clock, emit, emit_table
+from synod.cli.providers import parse_providers
 from synod.local.state import NoCluster
 from synod.machine import backups, enrol, host, leaving, roster, running
 from synod.machine.folder import HOW_TO_JOIN, MachineError, MachineFolder
@@ -252,6 +254,31 @@ def upgrade(force: bool) -> None:
             raise MachineError("this machine is not running", "`synod machine start` starts the new version.")
         running.upgrade(folder, manager, say, force=force)
     click.echo(f"{folder.read().name} runs version {__version__}")
+
+
+@machine.command(
+    epilog=examples(
+        "sudo synod machine provider '*=/usr/local/bin/start-vms'", "sudo synod machine provider --none"
+    )
+)
+@click.argument("providers", nargs=-1, metavar="[POOL=PROGRAM]...")
+@option("--none", "is_none", is_flag=True, help="Remove this server's providers.")
+def provider(providers: tuple[str, ...], is_none: bool) -> None:
+    """Name the programs that start and stop pools' machines.
+
+    Replaces this server's providers, allows its scheduler to admit machines, and restarts that. POOL may be
+    * for all other pools. Without arguments it prints the providers.
+    """
+    folder = _server()
+    if providers and is_none:
+        raise misuse("give either POOL=PROGRAM or --none")
+    wanted = tuple(f"{pool}={shlex.join(words)}" for pool, words in parse_providers(providers).items())
+    if providers or is_none:
+        with changing(folder, folder.read, stays=False) as manager:
+            if isinstance(manager, Foreground) and manager.is_supervisor:
+                raise MachineError("this machine is not running", "Start it with `synod machine start`.")
+            running.set_providers(folder, manager, say, wanted)
+    click.echo("\n".join(folder.read().providers) or "this server has no provider")
 
 
 def _server() -> MachineFolder:

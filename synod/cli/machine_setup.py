@@ -7,12 +7,17 @@ import os
 import signal
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
+from pathlib import Path
 
 import click
 
 from balancer.haproxy import HaproxyError, find_haproxy
+from journal.rpc.client.identity import JOINED
+from journal.security.credentials import Credentials
+from journal.security.identity import Role
 from journal.security.tokens import TokenInvalid
 from synod.cli.failures import misuse
+from synod.cli.joining import check_token, join
 from synod.cli.output import warn
 from synod.cli.systemd import machine_units
 from synod.machine import disk, enrol, host, running
@@ -101,7 +106,20 @@ def prepared(machine: Machine, asked: Sequence[str], offered: Sequence[str]) -> 
     return machine._replace(wanted=tuple(dict.fromkeys((*machine.roles, *new)))), new
 
 
-def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool) -> None:
+def placed(machine: Machine, placement: Sequence[str]) -> Machine:
+    """Return a machine whose agent is to get these options, if any are given."""
+    if placement and WORKER in machine.roles and tuple(placement) != machine.placement:
+        joined = " ".join(machine.placement) or "neither --cluster-name nor --pool"
+        hint = "To change that, run `synod machine leave` and join again."
+        raise MachineError(f"this machine became a worker with {joined}", hint)
+    if placement and WORKER not in machine.wanted:
+        raise misuse("--cluster-name and --pool are for the role worker")
+    return machine._replace(placement=tuple(placement) or machine.placement)
+
+
+def join_machine(
+    text: str, roles: Sequence[str], address: str, foreground: bool, placement: Sequence[str] = ()
+) -> None:
     """``synod join`` with a machine's token."""
     try:
         token = parse_machine_token(text)
@@ -120,6 +138,7 @@ def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool
         else:
             host.require_reachable(machine.address, token.endpoints[0])
         machine, new = prepared(machine, roles, token.roles)
+        machine = placed(machine, placement)
         if not machine.roles:
             folder.set_endpoints(token.endpoints)
         folder.write(machine)
@@ -127,6 +146,53 @@ def join_machine(text: str, roles: Sequence[str], address: str, foreground: bool
             machine = enrol.redeem(folder, machine, token, role)
         return machine
 
+    _join(folder, plan)
+
+
+def join_worker(
+    token: str, endpoints: Sequence[str], address: str, foreground: bool, placement: Sequence[str]
+) -> None:
+    """``synod join`` with the agent's token that a provider is given.
+
+    The token fixes the instance's id and does not name the cluster, so the identity is fetched first.
+    """
+    folder = MachineFolder()
+    own, staged = folder.identity("agent"), folder.path / "joining"
+
+    def plan() -> Machine:
+        if folder.file.exists() and (machine := folder.read()).roles:
+            if (instance := _joined_by(token, own)) is None or instance != machine.instance:
+                hint = "Run `synod machine leave` first."
+                raise MachineError(f"this machine is part of cluster {machine.cluster} already", hint)
+            return placed(machine, placement)
+        if _joined_by(token, own):  # the command was interrupted
+            own.rename(staged)
+        join(token, Role.AGENT, staged, endpoints)
+        who = Credentials(staged).identity
+        machine = planned(
+            folder, who.cluster, address, lambda: host.address_towards(endpoints[0]), foreground
+        )
+        host.require_reachable(machine.address, endpoints[0])
+        name = f"{machine.name.rpartition('-')[0]}-{who.name[:4]}"
+        machine, _new = prepared(machine._replace(name=name, instance=who.name), [WORKER], [WORKER])
+        folder.set_endpoints(endpoints)
+        machine = folder.write(placed(machine, placement))
+        staged.rename(own)
+        mark = enrol.mark_at(endpoints, who.cluster, own)
+        return folder.write(machine._replace(mark=mark).with_roles(WORKER))
+
+    _join(folder, plan)
+
+
+def _joined_by(token: str, identity: Path) -> str | None:
+    """Return the name of the identity in a directory, if this token gave it."""
+    with contextlib.suppress(FileNotFoundError):
+        if (identity / JOINED).read_text().strip() == check_token(token, Role.AGENT).digest:
+            return Credentials(identity).identity.name
+    return None
+
+
+def _join(folder: MachineFolder, plan: Callable[[], Machine]) -> None:
     with changing(folder, plan) as manager:
         bring_up(folder, manager)
         if isinstance(manager, Foreground) and manager.is_supervisor:

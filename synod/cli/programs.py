@@ -29,6 +29,7 @@ from synod.cli.options import (
     option,
     program_options,
 )
+from synod.cli.providers import providers_option
 
 
 @click.command(
@@ -232,6 +233,7 @@ def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, st
     epilog=examples(
         "synod scheduler --endpoints 10.0.0.1:7401,10.0.0.2:7401",
         "synod scheduler --endpoints 10.0.0.1:7401 --grace 120      slow networks, long reboots",
+        "synod scheduler --endpoints 10.0.0.1:7401 --provider workers=/usr/local/bin/start-vms",
         "",
         "Run any number, on any machines: they are stateless and need no election. One is enough for the",
         "work; the others take over if it dies.",
@@ -255,6 +257,7 @@ def _record_move(node: int, folder: Path, cluster: str, members: Mapping[int, st
     default=40.0,
     help="Time after which a service's running task without a health check counts as healthy.",
 )
+@providers_option
 @program_options
 def scheduler(cluster: str | None, join_token: str | None, **given: Any) -> int:
     """Run a scheduler for services, queued runs and schedules.

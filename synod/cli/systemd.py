@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -128,6 +129,9 @@ def _check(program: str, params: dict[str, Any], given: Mapping[str, Any]) -> No
         check_token(given["--join-token"], "api" if program in DIALECTS else program)
         if program in ("scheduler", "api", *DIALECTS) and "--identity" not in given:
             raise misuse(NEEDS_IDENTITY)
+    for text in given.get("--provider", ()):
+        if not Path(shlex.split(text.partition("=")[2])[0]).is_absolute():
+            raise misuse(f"--provider {text}: a unit needs an absolute path")
     if program == "node":
         if params["moved"]:
             raise misuse("--moved does not run the node: it is not for a unit")

@@ -19,9 +19,10 @@ from synod.admin.identities import revoke as revoke_identity
 from synod.cli.common import Target, read_input, target_options, with_journal
 from synod.cli.failures import misuse, validating
 from synod.cli.identities import CONFINE_HINT, ROLES, host_option
-from synod.cli.joining import join
+from synod.cli.joining import check_token, join
 from synod.cli.options import DIRECTORY, Number, endpoints_option, examples, machine_options, option
 from synod.cli.output import clock, emit, emit_json, warn
+from synod.cli.providers import checked_name, pool_attributes, pool_options
 from synod.machine.tokens import PREFIX as MACHINE_PREFIX
 
 TOKEN_BYTES_MAX = 8_192
@@ -115,11 +116,14 @@ async def _options(journal: Journal, role: str, name: str, cluster_name: str | N
     epilog=examples(
         "sudo synod join synod-machine-…",
         "sudo synod join synod-machine-… --roles worker,edge",
+        "sudo synod join - --endpoints 10.0.0.1:7401 --cluster-name prod --pool workers --machine NAME",
         "synod join synod-operator-… --endpoints 10.0.0.1:7401 --dir ~/.synod/identity/operator",
     ),
 )
 @click.argument("join_token", metavar="TOKEN")
 @machine_options
+@option("--cluster-name", callback=checked_name, help="ECS cluster of a worker.  [default: default]")
+@pool_options
 @endpoints_option("Not for a machine's token.")
 @option("--dir", "folder", type=DIRECTORY, help="Where to write the identity. Not for a machine's token.")
 @click.pass_context
@@ -129,6 +133,9 @@ def join_cluster(
     roles: tuple[str, ...],
     address: str,
     foreground: bool,
+    cluster_name: str,
+    pool: str,
+    machine: str,
     endpoints: tuple[str, ...] | None,
     folder: Path | None,
 ) -> None:
@@ -136,21 +143,35 @@ def join_cluster(
 
     With a token of `synod machine token` it installs and starts the programs of the machine's roles, as
     systemd units or else in the foreground. With one of `synod token create` it writes an identity for a
-    person or your own program, and needs --endpoints and --dir. TOKEN - reads it from standard input.
+    person or your own program, and needs --endpoints and --dir. With an agent's token, --endpoints and
+    --pool, this machine becomes a worker of that pool. TOKEN - reads it from standard input.
     """
     if join_token == "-":
         join_token = read_input("-", TOKEN_BYTES_MAX)[0].decode("utf-8-sig", "replace")
+    pool_attributes(pool, machine)  # raises for a machine without a pool
+    named = {"cluster-name": cluster_name, "pool": pool, "machine": machine}
+    placement = [f"--{name}={value}" for name, value in named.items() if value]
     if join_token.strip().startswith(MACHINE_PREFIX):
         from synod.cli.machine_setup import join_machine
 
         if folder or context.get_parameter_source("endpoints") is click.core.ParameterSource.COMMANDLINE:
             raise misuse("a machine's token takes neither --endpoints nor --dir")
-        join_machine(join_token, roles, address, foreground)
+        join_machine(join_token, roles, address, foreground, placement)
         return
     if not join_token.strip().startswith(tuple(f"synod-{role}-" for role in Role)):
         raise misuse(
             f"the token is incomplete or damaged: copy all of it, from {MACHINE_PREFIX} or synod-ROLE- on"
         )
+    if placement:
+        from synod.cli.machine_setup import join_worker
+
+        check_token(join_token, Role.AGENT)
+        if not pool or endpoints is None or folder or set(roles) - {"worker"}:
+            raise misuse(
+                "a pool's machine needs --pool and --endpoints, and takes no --dir and no other role"
+            )
+        join_worker(join_token, endpoints, address, foreground, placement)
+        return
     if roles or address or foreground:
         raise misuse("--roles, --address and --foreground need a token of `synod machine token`")
     if endpoints is None or folder is None:

@@ -103,7 +103,7 @@ class LocalCluster(ClusterPlan):
             alive = self._alive(state)
             nodes = [plan for plan in state.nodes if plan.name not in alive and plan.todo != ADD]
             idle_agents = [
-                plan for plan in state.agents if agents and not plan.gone and plan.name not in alive
+                plan for plan in state.all_agents if agents and not plan.gone and plan.name not in alive
             ]
             for node in nodes:
                 require_free(node)
@@ -121,7 +121,7 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             before, state.dns_port = state.dns_port, port
         if before != port:
-            self.stop(only=[plan.name for plan in state.agents], tasks=False)
+            self.stop(only=[plan.name for plan in state.all_agents], tasks=False)
 
     def set_healthy_after(self, seconds: float) -> None:
         """Have schedulers take a task without a health check for healthy after so long. Those that run
@@ -184,6 +184,14 @@ class LocalCluster(ClusterPlan):
                 state.runtimes[plan.name] = runtime
             return self._spawn_agent(state, plan).pid
 
+    def start_pool_agents(self) -> None:
+        """Start the agents of pools' machines that do not run."""
+        with self._file.changing() as state:
+            alive = self._alive(state)
+            for plan in state.pool_agents:
+                if plan.name not in alive and not plan.gone:
+                    self._spawn_agent(state, plan)
+
     def start_schedulers(self, count: int | None = None) -> list[str]:
         """Start the schedulers that do not run, ``count`` in all (None: as planned); return their names."""
         with self._file.changing() as state:
@@ -192,7 +200,7 @@ class LocalCluster(ClusterPlan):
             names = [f"{SCHEDULER}{number}" for number in range(1, state.schedulers + 1)]
             idle = [name for name in names if name not in alive]
             for name in idle:
-                self._spawn(state, name, program_words(state, name))
+                self._spawn(state, name, program_words(state, name, self.folder))
             return idle
 
     def set_extra(self, name: str, options: Sequence[str] | None) -> None:
@@ -214,7 +222,7 @@ class LocalCluster(ClusterPlan):
         with self._file.changing() as state:
             idle = sorted(state.extras.keys() - self._alive(state).keys())
             for name in idle:
-                self._spawn(state, name, program_words(state, name))
+                self._spawn(state, name, program_words(state, name, self.folder))
         return idle
 
     # -- the API --------------------------------------------------------------------
@@ -241,7 +249,7 @@ class LocalCluster(ClusterPlan):
                 raise LocalClusterError("the API needs a port")
             if not alive:
                 require_port(state.api_port, "the API", "--api-port")
-                self._spawn(state, API, program_words(state, API))
+                self._spawn(state, API, program_words(state, API, self.folder))
             return f"{HOST}:{state.api_port}"
 
     def drop_api(self) -> None:
@@ -346,7 +354,7 @@ class LocalCluster(ClusterPlan):
                 killed += self._stop_kind(kind, wanted, patience_s)
             if tasks:
                 stop_proxies(self.folder, (name for name in state.extras if only is None or name in only))
-                idle = [plan for plan in state.agents if only is None or plan.name in only]
+                idle = [plan for plan in state.all_agents if only is None or plan.name in only]
                 stop_tasks(
                     ((self.agent_folder(plan.agent), plan.docker_socket) for plan in idle), self._children
                 )
@@ -364,7 +372,7 @@ class LocalCluster(ClusterPlan):
 
     def tasks(self) -> list[ProcessRef]:
         """Return the first process of each container that runs under this folder, whoever started it."""
-        return containers(self.agent_folder(plan.agent) for plan in self._file.read().agents)
+        return containers(self.agent_folder(plan.agent) for plan in self._file.read().all_agents)
 
     # -- looking ------------------------------------------------------------------------
 
@@ -502,7 +510,7 @@ class LocalCluster(ClusterPlan):
     def raise_for_ended(self) -> None:
         """Raise ``NotReady`` where a process that was started here has ended by itself."""
         state = self._file.read()
-        gone = {plan.name for plan in state.agents if plan.gone}
+        gone = {plan.name for plan in state.all_agents if plan.gone or plan in state.pool_agents}
         for name, ref in state.running.items():
             code = self._children.exit_code(ref.pid)
             if code is not None and name not in gone:

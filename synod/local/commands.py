@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 from pathlib import Path
 
 from synod.local.kinds import kind_of
-from synod.local.state import ADD, HOST, AgentPlan, NodePlan, State, http_port
+from synod.local.state import ADD, HOST, AgentPlan, NodePlan, PoolAgentPlan, State, http_port
 
 
 def node_words(state: State, plan: NodePlan, folder: Path) -> list[str]:
@@ -45,11 +47,13 @@ def agent_words(state: State, plan: AgentPlan, folder: Path) -> list[str]:
         words += ["--runtime", state.runtimes.get(plan.name, "docker"), "--docker-socket", plan.docker_socket]
     for name, value in sorted(plan.attributes.items()):
         words += ["--attributes", f"{name}={value}"]
+    if isinstance(plan, PoolAgentPlan):
+        words += [f"--cluster-name={plan.cluster}", f"--pool={plan.pool}", f"--machine={plan.machine}"]
     return [*words, *state.agent_args]
 
 
-def program_words(state: State, name: str) -> list[str]:
-    """For a scheduler, the API, or a process of ``LocalCluster.set_extra``."""
+def program_words(state: State, name: str, folder: Path) -> list[str]:
+    """For a scheduler, the API, or a process of ``LocalCluster.set_extra``. ``folder``: the cluster's."""
     kind = kind_of(name)
     words = [kind, "--endpoints", _endpoints(state), "--cluster", state.cluster, *http_words(state, name)]
     if kind == "api":
@@ -58,6 +62,9 @@ def program_words(state: State, name: str) -> list[str]:
         return [*words, *state.extras[name]]
     if state.healthy_after_s is not None:
         words += ["--healthy-after", f"{state.healthy_after_s:g}"]
+    if state.provides:
+        provider = [sys.executable, "-P", "-m", "synod.local.provider", str(folder)]
+        words += ["--provider", f"*={shlex.join(provider)}"]
     return [*words, *state.scheduler_args]
 
 

@@ -20,6 +20,7 @@ from synod.local.state import (
     AgentPlan,
     LocalClusterError,
     NodePlan,
+    PoolAgentPlan,
     State,
     StateFile,
     free_ports,
@@ -128,6 +129,10 @@ class ClusterPlan:
     def agents(self) -> list[int]:
         return [plan.agent for plan in self._file.read().agents if not plan.gone]
 
+    @property
+    def pool_agents(self) -> list[PoolAgentPlan]:
+        return self._file.read().pool_agents
+
     def first_agents(self, count: int) -> list[int]:
         """Return the numbers of ``count`` agents: of those that there are, and then new ones."""
         last = max((plan.agent for plan in self._file.read().agents), default=0)
@@ -165,7 +170,7 @@ class ClusterPlan:
     def programs(self) -> dict[str, str]:
         """Return by name where each process that is no node, and was started, serves its metrics."""
         state = self._file.read()
-        planned = [plan.name for plan in state.agents if not plan.gone]
+        planned = [plan.name for plan in state.all_agents if not plan.gone]
         planned += [f"{SCHEDULER}{number}" for number in range(1, state.schedulers + 1)]
         planned += [API] if state.api_port else []
         planned += state.extras
@@ -238,6 +243,11 @@ class ClusterPlan:
         ``voter``. Not undone: the folder of one that did needs to be told so ever after."""
         with self._file.changing() as state:
             state.rejoin = way
+
+    def set_provides(self) -> None:
+        """From their next start on, schedulers start local agents as the machines of every pool."""
+        with self._file.changing() as state:
+            state.provides = True
 
     def set_runtime(self, agents: Iterable[int], runtime: str, docker_socket: str) -> None:
         """Give agents a ``--runtime`` from their next start on; a new number joins the plan."""
@@ -321,16 +331,19 @@ class ClusterPlan:
         """Give a process that is to start its identity; return the options that tell it so."""
         if not state.has_identities:
             return []
+        from journal.security.credentials import Credentials
         from journal.security.identity import identity
         from synod.local.identities import provide
 
         kind, _, number = name.partition("-")
         folder = self.identity(name)
+        is_pooled = any(plan.name == name for plan in state.pool_agents)
         if kind == "node":
             host = host_of(self._plan(state, int(number)).endpoint)
             provide(folder, identity(state.cluster, kind, number), [host])
         elif kind == "agent":  # it is named after its container instance; a new folder is a new instance
-            instance = self.instance_of(int(number)) or os.urandom(16).hex()
+            joined = Credentials(folder).identity.name if is_pooled else ""
+            instance = self.instance_of(int(number)) or joined or os.urandom(16).hex()
             provide(folder, identity(state.cluster, kind, instance))
         else:
             provide(folder, identity(state.cluster, KINDS[kind].role, name))

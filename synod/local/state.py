@@ -120,6 +120,15 @@ class AgentPlan:
 
 
 @dataclass(slots=True)
+class PoolAgentPlan(AgentPlan):
+    """An agent that stands for a machine of a pool (``synod.local.provider``)."""
+
+    cluster: str = ""
+    pool: str = ""
+    machine: str = ""
+
+
+@dataclass(slots=True)
 class State:
     """What cluster.json holds."""
 
@@ -156,6 +165,13 @@ class State:
     """``--runtime`` of agents with a Docker socket, by name. Without an entry it is ``docker``."""
     declined: list[str] = field(default_factory=list)
     """What ``synod up`` was told not to use, even where it finds it: ``docker``, ``haproxy``."""
+    provides: bool = False
+    """Whether its schedulers have the built-in provider."""
+    pool_agents: list[PoolAgentPlan] = field(default_factory=list)
+
+    @property
+    def all_agents(self) -> list[AgentPlan]:
+        return [*self.agents, *self.pool_agents]
 
     @property
     def has_identities(self) -> bool:
@@ -178,6 +194,7 @@ class State:
             raise ValueError(f"its format is not {FORMAT}")
         data["nodes"] = [NodePlan(**plan) for plan in data["nodes"]]
         data["agents"] = [AgentPlan(**plan) for plan in data["agents"]]
+        data["pool_agents"] = [PoolAgentPlan(**plan) for plan in data.get("pool_agents", ())]
         data["running"] = {name: ProcessRef(**ref) for name, ref in data["running"].items()}
         return cls(**{name: value for name, value in data.items() if name in cls.__dataclass_fields__})
 

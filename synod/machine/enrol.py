@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from journal.client import Journal
+from journal.client.join_tokens import signing_fingerprint
 from journal.errors import ChangeRefused, InvalidRequest, PermissionDenied
 from journal.once import statuses
 from journal.paxos.changes import AddLearner
@@ -29,7 +30,7 @@ from journal.storage.identity import open_folder
 from journal.types import NodeId
 from journal.witness import mark_of
 from synod.admin.enrolment import make_authority
-from synod.admin.identities import create_token, keep_tokens, signing_fingerprint
+from synod.admin.identities import create_token, keep_tokens
 from synod.admin.members import LOOK_INTERVAL_S, ensure, settled
 from synod.machine import disk, roster
 from synod.machine.folder import MachineError, MachineFolder
@@ -96,16 +97,16 @@ def redeem(folder: MachineFolder, machine: Machine, token: MachineToken, role: s
     if not folder.has_identity(program):
         raise MachineError(f"the token was refused: {refusal}", NEW_TOKEN)
     if not machine.roles:
-        machine = machine._replace(mark=_mark_at(token, folder.identity(program)))
+        machine = machine._replace(mark=mark_at(token.endpoints, token.cluster, folder.identity(program)))
     return folder.write(machine.with_roles(role))
 
 
-def _mark_at(token: MachineToken, identity: Path) -> str:
+def mark_at(endpoints: Sequence[str], cluster: str, identity: Path) -> str:
     """Return the mark of the history that has just admitted this machine."""
-    answers = statuses(token.endpoints, token.cluster, ASK_S, find_access(identity, "require")).values()
+    answers = statuses(endpoints, cluster, ASK_S, find_access(identity, "require")).values()
     marks = [mark_of(each.history) for each in answers if not isinstance(each, str)]
     if not marks:
-        raise MachineError(f"no node of cluster {token.cluster} answers", "Run this command again.")
+        raise MachineError(f"no node of cluster {cluster} answers", "Run this command again.")
     return max(marks)
 
 

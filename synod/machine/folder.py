@@ -5,6 +5,7 @@
 ``endpoints``            ``SYNOD_ENDPOINTS=…``, the environment of its programs; kept current
 ``identity/PROGRAM/``    each program's identity; on a server also ``operator``
 ``node/``, ``agent/``    the programs' own directories, and ``balancer/``; see ``disk``
+``joining/``             the identity that a pool's machine gets first, until it is in place
 ``backups/``             snapshots, on a server
 ``run/``, ``logs/``      without systemd: what runs, and its output
 =======================  =====================================================================
@@ -27,6 +28,8 @@ FOLDER_VARIABLE = "SYNOD_MACHINE_DIR"
 FOLDER = "/var/lib/synod-machine"
 HOW_TO_JOIN = "Run `synod machine create` on the first machine, and `synod join TOKEN` on the others."
 _ENDPOINTS = "SYNOD_ENDPOINTS="
+_LATER = ("placement", "providers")
+"""Fields that are written only if they are used: earlier releases refuse a file that has them."""
 
 
 class MachineError(Exception):
@@ -48,7 +51,8 @@ class MachineFolder:
     def read(self) -> Machine:
         try:
             machine = Machine(**json.loads(self.file.read_bytes()))
-            machine = machine._replace(roles=tuple(machine.roles), wanted=tuple(machine.wanted))
+            lists = {name: tuple(getattr(machine, name)) for name in ("roles", "wanted", *_LATER)}
+            machine = Machine(**machine._asdict() | lists)
             for name, value, like in zip(
                 Machine._fields, machine, Machine("", "", "", "", False), strict=True
             ):
@@ -63,7 +67,8 @@ class MachineFolder:
             raise MachineError(f"{self.file} is damaged: {error}") from None
 
     def write(self, machine: Machine) -> Machine:
-        replace_file(self.file, json.dumps(machine._asdict(), indent=2) + "\n")
+        fields = {name: value for name, value in machine._asdict().items() if value or name not in _LATER}
+        replace_file(self.file, json.dumps(fields, indent=2) + "\n")
         return machine
 
     def endpoints(self) -> tuple[str, ...]:

@@ -45,6 +45,10 @@ class Machine(NamedTuple):
     """Of the history that it follows (``journal.witness``). Empty: the cluster was never restored."""
     restoring: str = ""
     """The backup of a restore that has not finished."""
+    placement: tuple[str, ...] = ()
+    """A worker's options ``--cluster-name``, ``--pool`` and ``--machine``, each as ``--NAME=VALUE``."""
+    providers: tuple[str, ...] = ()
+    """The values of a server's ``--provider``."""
 
     @property
     def history(self) -> str:
@@ -76,13 +80,13 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own += ["--node", str(machine.node), "--cluster", machine.cluster]
             own += ["--listen", machine.at(NODE_PORT)]
         case "scheduler":
-            own = []
+            own = [f"--provider={each}" for each in machine.providers]
         case "api":
             own = ["--listen", machine.at(API_PORT)]
         case "agent":
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
-            own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}"]
+            own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}", *machine.placement]
     if machine.mark and program not in ("node", "agent"):  # those have it in their directories
         own += ["--cluster", machine.history]
     identity = f"{folder}/identity/{program}"

@@ -5,7 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from cluster.admission import GRANTED, grant_key
 from journal.client import Journal
+from journal.offers import Delete, Offer, Put
 from journal.once import statuses
 from journal.security.access import find_access
 from journal.security.credentials import TRUSTED, Credentials
@@ -126,6 +128,17 @@ def renew_operator(folder: MachineFolder) -> None:
 
     own = Credentials(folder.identity("operator"))
     refresh(own, folder.endpoints(), is_due=own.life.passed(time.time()) > RENEWED_AT[0])
+
+
+def set_providers(folder: MachineFolder, manager: Manager, say: Say, providers: Sequence[str]) -> None:
+    """Restart a server's scheduler with these providers. It may admit machines only while it has one."""
+    before = folder.read()
+    key, label = grant_key(before.name), f"providers of {before.name}"
+    grant = Offer((Put(key, GRANTED) if providers else Delete(key),), label=label)
+    roster.on_journal(folder, lambda journal: journal.offer(grant))
+    machine = folder.write(before._replace(providers=tuple(providers)))
+    manager.restart("scheduler", options_of(machine, "scheduler", str(folder.path)))
+    wait_ready(folder, manager, "scheduler", say)
 
 
 def _unwell_voters(folder: MachineFolder, machine: Machine) -> list[str]:

@@ -120,6 +120,7 @@ MUTATIONS: dict[str, Callable[[bytes], Mutation]] = {
 def test_each_role_writes_what_the_page_says(role):
     for name, key, how, is_new in product(NAMES, KEYS, sorted(MUTATIONS), (True, False)):
         lines = [line for line in roles_page.lines() if line.role is role and line.means(key, name)]
+        lines = [line for line in lines if line.only != "as a provider"]  # none of them is one
         wanted = {how, "create"} if is_new and how == "put" else {how}
         # What an offer stands on must be readable, too.
         is_readable = any("read" in line.how for line in lines)
@@ -373,6 +374,11 @@ def test_planted_holes_are_found(hole, monkeypatch):
         policy._rights.cache_clear()
 
 
+def test_a_scheduler_is_no_provider_by_itself():
+    why = may(caller(Role.SCHEDULER), Put(b"identity/revoked/agent/x", b"{}"))
+    assert why.endswith("node and operator may")
+
+
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
     monkeypatch.setitem(policy.CONDITIONS, condition, lambda _name, _mutation, _read: True)
@@ -380,5 +386,6 @@ def test_conditions_that_are_forgotten_are_found(condition, monkeypatch):
         test_an_agent_ends_only_lines_of_its_own_tasks()
         test_an_agent_creates_only_bare_clusters()
         test_a_scheduler_changes_only_the_status_of_a_pools_machine()
+        test_a_scheduler_is_no_provider_by_itself()
         test_an_agent_enters_no_definition_that_something_could_be_started_of()
         test_an_agent_enters_no_task_that_somebody_else_could_have_placed()

@@ -87,7 +87,10 @@ REFUSES = {
     "user rm bob --key AKIA": "bob has no access key AKIA",
     "machine remove db3": "there is no machine db3",
     **dict.fromkeys(
-        (f"machine {step}" for step in ("start", "leave", "upgrade", "backup", "restore", "tend")),
+        (
+            f"machine {step}"
+            for step in ("start", "leave", "upgrade", "backup", "restore", "tend", "provider")
+        ),
         "this machine is not part of a cluster",
     ),
     "balancer --stop --dir nowhere": "is not a balancer's directory",

@@ -15,6 +15,7 @@ from trio.testing import MockClock
 
 from cluster.policy import Roles
 from journal.client import ClientConfig, OffersUnresolved, connect
+from journal.client.join_tokens import new_token
 from journal.client.keeper import Keeper
 from journal.errors import InvalidRequest, PermissionDenied
 from journal.offers import Offer, Put
@@ -34,7 +35,7 @@ from journal.security.identity import Role
 from journal.security.keyring import Keyring
 from journal.security.records import AUTHORITIES, Authorities, revoked_key, token_key
 from journal.security.tokens import parse_token
-from synod.admin.enrolment import found, issue, new_token
+from synod.admin.enrolment import found, issue
 from synod.admin.identities import revoke
 from tests.journal.rpc.harness import CLUSTER, Log, guest, served
 from tests.journal.rpc.secure import made

@@ -1,0 +1,39 @@
+"""Making a join token: for operators, and for schedulers that start machines."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable
+
+from journal.client.journal import Journal
+from journal.errors import InvalidRequest
+from journal.security.authority import serial_of
+from journal.security.credentials import TRUSTED
+from journal.security.identity import Role
+from journal.security.records import AUTHORITIES, Token, read_authorities
+from journal.security.registrar import fingerprint_of
+from journal.security.tokens import LIFE_S, SECRET_BYTES, JoinToken
+
+
+def new_token(
+    role: Role, name: str, hosts: Iterable[str], fingerprint: str, life_s: float = LIFE_S
+) -> tuple[JoinToken, Token]:
+    """Return a token, and what the cluster keeps of it. ``fingerprint``: of the authority."""
+    token = JoinToken(role, fingerprint, os.urandom(SECRET_BYTES))
+    return token, Token(role, name, tuple(hosts), int(time.time() + life_s))
+
+
+async def signing_fingerprint(journal: Journal) -> str:
+    """Return the fingerprint of the CA that signs for those who join. Raises ``InvalidRequest``."""
+    authority = (journal.credentials.folder / TRUSTED).read_bytes() if journal.credentials else None
+    record = await journal.get(AUTHORITIES)
+    authorities = read_authorities(record.value if record is not None else None)
+    # A journal that was restored may tell of an authority that has been rotated since.
+    if authorities is not None and (
+        authority is None or serial_of(authority) <= serial_of(authorities.trusted[-1].encode())
+    ):
+        authority = authorities.trusted[authorities.signs].encode()
+    if authority is None:
+        raise InvalidRequest("token", "this cluster has no CA to sign certificates: docs/security.md")
+    return fingerprint_of(authority)

@@ -1,0 +1,1 @@
+"""Pools of machines: how many are needed, and the providers that start and stop them."""

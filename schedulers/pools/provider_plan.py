@@ -1,0 +1,78 @@
+"""Which calls of a provider program are due. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Set
+from typing import Final, NamedTuple
+
+from cluster.pools import pool_names
+from cluster.records.pools import MACHINE_ATTRIBUTE, Machine, MachineState
+
+from cluster.kinds import Kind
+from cluster.records import InstanceStatus
+from cluster.state import At, ClusterState
+
+ANY_POOL: Final = "*"
+START, STOP = "start", "stop"
+
+
+class Host(NamedTuple):
+    """Names one machine, whether or not it has a record."""
+
+    cluster: str
+    pool: str
+    name: str
+
+    def record(self, state: ClusterState) -> At[Machine] | None:
+        return state.records(Kind.MACHINE, self.cluster, self.pool).get(self.name)
+
+
+def served_pools(state: ClusterState, configured: Collection[str]) -> set[str]:
+    """Return the pools to call a program for. ``*`` stands only for those that there are."""
+    pools = set(configured) - {ANY_POOL}
+    if ANY_POOL in configured:
+        pools.update(state.records(Kind.POOL))
+        for cluster in state.cluster_names():
+            pools.update(pool_names(state, cluster))
+    return pools
+
+
+def has_turn(state: ClusterState, pool: str, scheduler: str) -> bool:
+    """Say whether it is for this scheduler to start and stop the pool's machines.
+
+    That is the oldest one whose program works. It only saves calls: programs must bear duplicates anyway.
+    """
+    copies = state.records(Kind.PROVIDER, pool)
+    return scheduler == min(copies, key=lambda name: (bool(copies[name].record.error), name), default=None)
+
+
+def hosts_of(state: ClusterState, pool: str) -> Iterator[tuple[Host, Machine]]:
+    for cluster in state.cluster_names():
+        for name, at in state.records(Kind.MACHINE, cluster, pool).items():
+            yield Host(cluster, pool, name), at.record
+
+
+def due(machine: Machine) -> str:
+    """Return the call that a machine's record asks for, if any."""
+    if machine.state is MachineState.STOPPING:
+        return STOP
+    is_new = machine.state is MachineState.REQUESTED and machine.started_at is None and not machine.error
+    return START if is_new else ""
+
+
+def orphans(state: ClusterState, listed: Set[Host], before: Set[Host]) -> list[Host]:
+    """Return the listed machines to stop. ``before``: the previous list. The state must be newer than both.
+
+    One that has ended was started late. One without a record may be from before a restore of the journal: it
+    gets until the next list, and stays for as long as its instance is registered.
+    """
+    found = []
+    for host in sorted(listed):
+        if (at := host.record(state)) is not None:
+            is_orphan = at.record.has_ended
+        else:
+            views = state.instances_with(host.cluster, MACHINE_ATTRIBUTE, host.name)
+            is_orphan = host in before and all(view.status is InstanceStatus.INACTIVE for view in views)
+        if is_orphan:
+            found.append(host)
+    return found

@@ -1,0 +1,189 @@
+"""The provider's shell on a real journal and virtual time. The program is a set of machines in memory."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from cluster import offers
+from cluster.kinds import Kind
+from cluster.providers import provider_of, providers_of
+from cluster.records import ContainerInstance, attributes, resources
+from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
+from schedulers.pools import provider_shell
+from schedulers.pools.provider import PROVIDER_CALLS_MAX, START_ATTEMPTS_MAX, ProviderController, Timing
+from schedulers.pools.provider_program import ProviderFailed
+from tests.agent.world import World, world
+from tests.support.controllers import run_controllers
+
+TIMING = Timing(list_every_s=20.0, retry_s_max=8.0, lease_s=3.0)
+
+
+class Cloud:
+    """A call takes effect halfway through its second, even if its scheduler was killed before that."""
+
+    def __init__(self, here: World) -> None:
+        self.here = here
+        self.machines: set[str] = set()
+        self.calls: list[tuple[str, str, str]] = []
+        self.broken: set[str] = set()
+        self.running = self.most_running = 0
+
+    async def call(self, command: Sequence[str], verb: str, told: Mapping[str, str], _s: float) -> bytes:
+        name = told.get("SYNOD_MACHINE", "")
+        self.calls.append((command[0], verb, name))
+        if verb in self.broken:
+            raise ProviderFailed(f"{verb} is broken")
+        if verb == "describe":
+            return b'{"cpu": 1, "memory": 2}'
+        if verb == "list":
+            return "".join(f"c {each}\n" for each in self.machines).encode()
+        self.here.nursery.start_soon(self._change, verb, name)
+        await trio.sleep(1)
+        return b""
+
+    async def _change(self, verb: str, name: str) -> None:
+        self.running += 1
+        self.most_running = max(self.most_running, self.running)
+        await trio.sleep(0.5)
+        self.running -= 1
+        (self.machines.add if verb == "start" else self.machines.discard)(name)
+
+    def count(self, verb: str) -> int:
+        return Counter(each[1] for each in self.calls)[verb]
+
+    def scheduler(self, name: str = "one", pool: str = "p") -> trio.CancelScope:
+        scope = trio.CancelScope()
+
+        async def run() -> None:
+            async with self.here.client() as journal:
+                with scope:
+                    await run_controllers(journal, [ProviderController({pool: [name]}, TIMING)])
+
+        self.here.nursery.start_soon(run)
+        return scope
+
+    async def put(self, name: str, state: MachineState = MachineState.REQUESTED) -> None:
+        await self.here.journal.put(Kind.MACHINE.key("c", "p", name), Machine(name=name, state=state).pack())
+
+    async def until(self, holds, names: Sequence[str] = ("m",)) -> None:
+        def all_hold(state) -> bool:
+            records = state.records(Kind.MACHINE, "c", "p")
+            return all(name in records and holds(records[name].record) for name in names)
+
+        await self.here.now()
+        await self.here.until(all_hold)
+
+
+@asynccontextmanager
+async def clouded(path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cloud]:
+    async with world(path) as here:
+        cloud = Cloud(here)
+        monkeypatch.setattr(provider_shell, "call", cloud.call)
+        yield cloud
+
+
+async def test_two_copies_start_and_stop_each_machine_once_and_few_at_a_time(
+    tmp_path, monkeypatch, autojump_clock
+):
+    names = [f"m{number}" for number in range(20)]
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        cloud.scheduler("one"), cloud.scheduler("two")
+        await cloud.here.until(lambda state: len(providers_of(state, "p")) == 2)
+        for name in names:
+            await cloud.put(name)
+        await cloud.until(lambda it: it.started_at, names)
+        assert cloud.machines == set(names) and cloud.most_running == PROVIDER_CALLS_MAX
+        for name in names:
+            await cloud.put(name, MachineState.STOPPING)
+        await cloud.until(lambda it: it.state is MachineState.GONE, names)
+        assert not cloud.machines and cloud.count("start") == cloud.count("stop") == len(names)
+
+
+async def test_copies_that_are_killed_at_any_time_leave_exactly_the_wanted_machines(
+    tmp_path, monkeypatch, autojump_clock
+):
+    rng, names = random.Random(32), [f"m{number}" for number in range(12)]
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        copies = [cloud.scheduler(), cloud.scheduler()]
+        for name, state in [(it, "REQUESTED") for it in names] + [(it, "STOPPING") for it in names[::2]]:
+            await cloud.put(name, MachineState(state))
+            await trio.sleep(rng.random())
+            copies.pop(0).cancel()
+            copies.append(cloud.scheduler())
+        await cloud.until(lambda it: it.started_at, names[1::2])
+        await cloud.until(lambda it: it.has_ended, names[::2])
+        assert cloud.machines == set(names[1::2]) and cloud.count("start") > len(names)
+
+
+async def test_a_start_fails_a_few_times_and_a_stop_is_retried_until_it_works(
+    tmp_path, monkeypatch, autojump_clock
+):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        cloud.broken = {"start", "stop"}
+        cloud.scheduler()
+        await cloud.put("m")
+        await cloud.until(lambda it: it.error == "start is broken")
+        await trio.sleep(10)
+        assert cloud.count("start") == START_ATTEMPTS_MAX
+        await cloud.put("m", MachineState.STOPPING)
+        await cloud.until(lambda it: it.error == "stop is broken")
+        revision = await cloud.here.journal.revision()
+        await trio.sleep(30)
+        assert 4 < cloud.count("stop") < 12 and await cloud.here.journal.revision() == revision
+        cloud.broken = set()
+        await cloud.until(lambda it: it.has_ended and not it.error)
+
+
+async def test_orphans_are_stopped_unless_they_are_registered(tmp_path, monkeypatch, autojump_clock):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        cloud.machines = {"late", "unknown", "restored", "wanted"}
+        await cloud.put("late", MachineState.GONE)
+        await cloud.put("wanted", MachineState.JOINED)
+        instance = ContainerInstance(registered_resources=resources(1, 1))
+        instance = replace(instance, attributes=attributes({MACHINE_ATTRIBUTE: "restored"}))
+        await cloud.here.journal.offer(offers.register_instance("c", "i", instance))
+        cloud.scheduler()
+        await trio.sleep(TIMING.list_every_s / 2)
+        assert cloud.machines == {"unknown", "restored", "wanted"}
+        await trio.sleep(TIMING.list_every_s)
+        assert cloud.machines == {"restored", "wanted"}
+
+
+async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypatch, autojump_clock):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+
+        async def call(command, verb, *rest) -> bytes:
+            return b"{}" if command == ["bad"] else await cloud.call(command, verb, *rest)
+
+        monkeypatch.setattr(provider_shell, "call", call)
+        cloud.scheduler("bad")
+        state = await cloud.here.until(lambda state: providers_of(state, "p"))
+        assert "expected cpu" in providers_of(state, "p")[0].error and provider_of(state, "p") is None
+        good = cloud.scheduler("good")
+        await cloud.here.until(lambda state: provider_of(state, "p"))
+        await cloud.put("m")
+        await cloud.until(lambda it: it.started_at)
+        assert cloud.machines == {"m"}
+        good.cancel()
+        await cloud.here.until(lambda state: not provider_of(state, "p"))
+
+
+async def test_a_program_for_any_pool_costs_nothing_until_there_is_one(tmp_path, monkeypatch, autojump_clock):
+    async with clouded(tmp_path, monkeypatch) as cloud:
+        journal = cloud.here.journal
+        cloud.scheduler(pool="*")
+        before = await journal.revision()
+        await trio.sleep(5)
+        assert not cloud.calls and await journal.revision() == before
+        await journal.put(Kind.POOL.key("p"), CapacityProvider(name="p").pack())
+        await cloud.here.until(lambda state: provider_of(state, "p"))
+        await journal.delete(Kind.POOL.key("p"))
+        await cloud.here.until(lambda state: not providers_of(state, "p"))
