@@ -74,14 +74,14 @@ def retag(old: AlarmView, alarm: Alarm) -> Offer:
     )
 
 
-def set_state(old: AlarmView, new: AlarmState) -> Offer:
+def set_state(old: AlarmView, new: AlarmState, now: float) -> Offer:
     """Return the offer that changes an alarm's state, unless the alarm or its state has changed."""
     name = old.alarm.name
     item = AlarmHistoryItem(
         name=name,
         number=old.state.entries,
         type=HistoryType.STATE,
-        created_at=new.since,
+        created_at=now,
         summary=f"Alarm updated from {old.state.value} to {new.value}",
         old=old.state,
         new=new,

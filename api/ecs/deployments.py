@@ -14,7 +14,7 @@ from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import SERVICES, cluster_of, found_and_missing
 from api.ecs.present_services import counts, desired
-from cluster.records import Deployment, RolloutState
+from cluster.records import Deployment, DeploymentRollout, RolloutState
 from cluster.state import ServiceView
 
 DESCRIBED_MAX = 20
@@ -110,6 +110,28 @@ def _deployment(call: Call, one: Found) -> dict[str, Any]:
         "status": status,
         "statusReason": (progress.rollout_state_reason if progress else "") or None,
         "deploymentConfiguration": view.service.deployment_configuration.to_map(),
+        "alarms": _alarms(view, record, progress),
+    }
+
+
+def _alarms(
+    view: ServiceView, record: Deployment, progress: DeploymentRollout | None
+) -> dict[str, Any] | None:
+    """Return ``ServiceDeploymentAlarms``; None if the service watches none."""
+    if not (names := view.service.deployment_configuration.watched_alarms):
+        return None
+    progress = progress or DeploymentRollout(id=record.id)
+    if progress.triggered_alarms:
+        status = "TRIGGERED"
+    elif progress.ignores_alarms or record.rolls_back:
+        status = "DISABLED"
+    else:
+        is_open = progress.rollout_state is RolloutState.IN_PROGRESS and record == view.service.primary
+        status = "MONITORING" if is_open else "MONITORING_COMPLETE"
+    return {
+        "status": status,
+        "alarmNames": list(names),
+        "triggeredAlarmNames": list(progress.triggered_alarms),
     }
 
 

@@ -124,6 +124,19 @@ def to_deploy(call: Call) -> Iterator[Need]:
         yield next(to_run(call.state, call.arns, cluster, call.get("taskDefinition")))
 
 
+def on_service(arns: Arns, operation: str, cluster: str, name: str) -> Need:
+    """Return what an operation on a service needs, for calls of other services that do the like."""
+    context = {"ecs:cluster": arns.arn("ecs", f"cluster/{cluster}")}
+    return Need(f"ecs:{operation}", arns.arn("ecs", f"service/{cluster}/{name}"), context)
+
+
+def to_watch(call: Call) -> Iterator[Need]:
+    """A service's events show the state of the alarms that it watches."""
+    alarms = call.get("deploymentConfiguration", {}).get("alarms") or {}
+    for name in alarms.get("alarmNames") or () if alarms.get("enable") else ():
+        yield Need("cloudwatch:DescribeAlarms", call.arns.arn("cloudwatch", f"alarm:{name}"))
+
+
 def all_of(*parts: Needs) -> Needs:
     return lambda call: (need for part in parts for need in part(call))
 
@@ -269,11 +282,13 @@ RIGHTS: Mapping[str, Needs] = {
     "ListTasks": to_list,
     "StopTask": on("task", "task"),
     "UpdateTaskProtection": on("task", "tasks"),
-    "CreateService": all_of(on("service", "serviceName"), to_deploy, to_pass, to_be_named, to_register),
+    "CreateService": all_of(
+        on("service", "serviceName"), to_deploy, to_pass, to_be_named, to_register, to_watch
+    ),
     "DeleteService": on("service", "service"),
     "DescribeServices": on("service", "services"),
     "ListServices": to_list,
-    "UpdateService": all_of(on("service", "service"), to_deploy, to_pass, to_be_named, to_register),
+    "UpdateService": all_of(on("service", "service"), to_deploy, to_pass, to_be_named, to_register, to_watch),
     "DescribeServiceDeployments": on_named("serviceDeploymentArns"),
     "DescribeServiceRevisions": on_named("serviceRevisionArns"),
     "ListServiceDeployments": on("service", "service"),

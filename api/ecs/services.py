@@ -46,6 +46,8 @@ from schedulers.service.view import still_needed
 
 DESCRIBED_MAX = 10
 LISTED = 10
+ALARMS_MAX = 100
+BAKE_MINUTES_MAX = 1_440
 
 KEPT = (
     "loadBalancers",
@@ -72,13 +74,13 @@ _service_parameters = acts_on(
     forceNewDeployment healthCheckGracePeriodSeconds tags(key value) propagateTags enableECSManagedTags
     deploymentController.type availabilityZoneRebalancing
     deploymentConfiguration(strategy maximumPercent minimumHealthyPercent
+        alarms(alarmNames enable rollback) bakeTimeInMinutes
         deploymentCircuitBreaker(enable rollback resetOnHealthyTask thresholdConfiguration(type value)))
     loadBalancers(targetGroupArn containerName containerPort)
     serviceRegistries(registryArn port containerName containerPort)
     serviceConnectConfiguration(enabled namespace
         services(portName discoveryName clientAliases(port dnsName)))""",
-    stored="""platformVersion role
-    deploymentConfiguration.bakeTimeInMinutes loadBalancers.advancedConfiguration
+    stored="""platformVersion role loadBalancers.advancedConfiguration
     serviceConnectConfiguration(logConfiguration accessLogConfiguration containerConfigurations
         services(ingressPortOverride timeout clientAliases.testTrafficRules))""",
     ignored={
@@ -89,7 +91,7 @@ _service_parameters = acts_on(
     unenforced=UNENFORCED,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName
     serviceConnectConfiguration.services.tls
-    deploymentConfiguration(alarms lifecycleHooks linearConfiguration canaryConfiguration
+    deploymentConfiguration(lifecycleHooks linearConfiguration canaryConfiguration
         earlySuccessCriteria)""",
 )
 
@@ -399,9 +401,16 @@ def _configuration(call: Call) -> dict[str, Any]:
     for name in ("lifecycleHooks", "linearConfiguration", "canaryConfiguration"):
         if given.get(name):
             raise unsupported(f"deploymentConfiguration.{name} is not supported here.")
-    for name in ("alarms", "earlySuccessCriteria"):
-        if (given.get(name) or {}).get("enable"):
-            raise unsupported(f"deploymentConfiguration.{name} is not supported here, unless it is off.")
+    if given.get("earlySuccessCriteria", {}).get("enable"):
+        raise unsupported(
+            "deploymentConfiguration.earlySuccessCriteria is not supported here, unless it is off."
+        )
+    if not 0 <= given.get("bakeTimeInMinutes", 0) <= BAKE_MINUTES_MAX:
+        raise invalid(f"bakeTimeInMinutes must be between 0 and {BAKE_MINUTES_MAX}.")
+    if given.get("alarms", {}).get("enable"):
+        names = given["alarms"]["alarmNames"]
+        if not 1 <= len(names) <= ALARMS_MAX or not all(0 < len(name) <= 255 for name in names):
+            raise invalid(f"alarms.alarmNames must be 1 to {ALARMS_MAX} names of 1 to 255 characters.")
     return given
 
 

@@ -19,10 +19,11 @@ from api.batch.arns import BatchArns
 from api.batch.find import job_in
 from api.ecs import present
 from api.ecs.arns import EcsArns
-from api.stream import batch, jobs
+from api.stream import alarms, batch, jobs
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
+from cluster.alarms import AlarmView, find
 from cluster.keys import Kind, NameInvalid, Parsed
 from cluster.records import DeploymentRollout, Rollout, RolloutState
 from cluster.records.events import PUBLISHED, Published, readable
@@ -40,6 +41,7 @@ DETAIL_TYPES = {
     Type.JOB: "Job State Change",
     Type.STEP: "Job Step State Change",
     Type.BATCH: "Batch Job State Change",
+    Type.ALARM: "CloudWatch Alarm State Change",
 }
 
 
@@ -74,6 +76,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     before = [state.service(*name) for name in services]
     jobs_before = jobs.before(state, changed)
     batch_before = batch.before(state, changed)
+    alarms_before = alarms.before(state, changed)
     state.apply(commit)
     call = Describing(state, arns)
     updated_at = iso(commit.time_ms / 1000)
@@ -84,6 +87,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     drafts += _published(commit)
     drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
     drafts += _batch_jobs(call, batch_before)
+    drafts += _alarms(call, alarms_before)
     return [
         _event(draft, Position(commit.revision, LAST if number == len(drafts) else number), commit, arns)
         for number, draft in enumerate(drafts, 1)
@@ -199,6 +203,15 @@ def _batch_jobs(call: Describing, before: Sequence[batch.Before]) -> Iterator[_D
                     own=own,
                     team=job.view.job.team,
                 )
+
+
+def _alarms(call: Describing, before: Sequence[AlarmView]) -> Iterator[_Draft]:
+    """An alarm is in no cluster. A team's counts as in the team's own, whose events all members may read."""
+    for was in before:
+        view = find(call.state, was.alarm.name)
+        if view and view.state.value is not was.state.value:
+            arn, detail = alarms.alarm_arn(call.arns, view.alarm.name), _json(alarms.detail(view, was.state))
+            yield _Draft(Type.ALARM, [arn], detail, view.alarm.team, own={"source": alarms.SOURCE})
 
 
 def _published(commit: Commit) -> Iterator[_Draft]:

@@ -22,6 +22,7 @@ class Type(StrEnum):
     JOB = "job"
     STEP = "step"
     BATCH = "batch"
+    ALARM = "alarm"
     SCHEDULED = "scheduled"
     CUSTOM = "custom"
 

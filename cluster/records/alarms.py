@@ -25,6 +25,10 @@ class Comparison(StrEnum):
     BELOW = "LessThanThreshold"
     AT_MOST = "LessThanOrEqualToThreshold"
 
+    @property
+    def symbol(self) -> str:
+        return (">" if self.startswith("Greater") else "<") + ("=" if "OrEqual" in self else "")
+
 
 class MissingData(StrEnum):
     """What a period without data counts as."""
@@ -59,7 +63,7 @@ class Alarm(Record):
     """ARNs, as they were given."""
     tags: tuple[Tag, ...] = ()
     team: str = ""
-    """Who it was named after when it was put; empty: the operator."""
+    """Who it was named after when it was put, and gets its events; empty: the operator."""
     updated_at: float = 0.0
 
     @property
@@ -70,6 +74,15 @@ class Alarm(Record):
     @property
     def period_s(self) -> int:
         return self.result.period_s or max(query.period_s or 0 for query in self.queries)
+
+    @property
+    def interval_s(self) -> int:
+        """How often it is evaluated."""
+        return PERIOD_MIN_S if self.period_s < 60 else 60
+
+    @property
+    def all_actions(self) -> tuple[str, ...]:
+        return *self.ok_actions, *self.alarm_actions, *self.insufficient_data_actions
 
     def actions(self, value: StateValue) -> tuple[str, ...]:
         """Return the ARNs of what is to act while it is in a state."""
@@ -111,10 +124,10 @@ class AlarmState(Record):
     since: float = 0.0
     datapoints: tuple[Datapoint, ...] = ()
     """The newest of those that decided, the oldest first."""
+    evaluated_through: float = 0.0
+    """Where the periods ended that decided. Only later ones may decide otherwise."""
     reason_data: str = ""
     """JSON that was given to SetAlarmState."""
-    set_until: float | None = None
-    """If it was set by hand: no evaluation replaces it before then."""
     entries: int = 0
     """How many its history has ever had."""
 

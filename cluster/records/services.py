@@ -70,6 +70,13 @@ class DeploymentCircuitBreaker(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DeploymentAlarms(Record):
+    alarm_names: tuple[str, ...]
+    enable: bool
+    rollback: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentConfiguration(Record):
     """How many tasks a rolling update may take away and add, in percent of ``desiredCount``."""
 
@@ -78,6 +85,13 @@ class DeploymentConfiguration(Record):
     maximum_percent: int | None = None
     """None: 200, for DAEMON 100."""
     deployment_circuit_breaker: DeploymentCircuitBreaker | None = None
+    alarms: DeploymentAlarms | None = None
+    bake_time_in_minutes: int | None = None
+    """How long alarms are still watched when all tasks are replaced. None: as long as they take to react."""
+
+    @property
+    def watched_alarms(self) -> tuple[str, ...]:
+        return self.alarms.alarm_names if self.alarms and self.alarms.enable else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -257,6 +271,12 @@ class DeploymentRollout(Record):
     """Of the last that was given up."""
     retried: int = 0
     """Tasks that exited with an error and were replaced, if ``Restart.retries`` limits that."""
+    baking_since: float | None = None
+    """If it has alarms: since when it lacks nothing but its bake time."""
+    ignores_alarms: bool | None = None
+    """True if one was in ALARM when it began."""
+    triggered_alarms: tuple[str, ...] = ()
+    """Those that made it fail."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

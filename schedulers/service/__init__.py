@@ -27,7 +27,8 @@ deployment whose tasks became healthy (the ``fallback``: ``cluster.fallback``).
 **Failures.** A task that ends by itself before it ran ``SHORT_RUN_S``, or before it was healthy, has failed,
 and so has one that is stopped because it is ill. The delay before a deployment starts another grows with its
 failures in a row, up to a limit. With the circuit breaker on, a deployment that fails as often as its
-threshold says before it is complete is FAILED; with rollback, the fallback becomes PRIMARY again.
+threshold says before it is complete is FAILED; with rollback, the fallback becomes PRIMARY again. An alarm
+can do the same (``alarms``).
 
 **Loss.** Tasks of an instance whose agent is away count as taking up room, and are neither healthy
 nor replaced, until the grace period is over or the instance is deregistered. Then they are replaced; as

@@ -30,7 +30,16 @@ _ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE)
 
 class ServiceController(Controller):
     name = "service"
-    kinds = (*_OWN, *_TASK, *_INSTANCE, *_VOLUME, *_ROOM, Kind.LISTENER, Kind.BALANCER_PROCESS)
+    kinds = (
+        *_OWN,
+        *_TASK,
+        *_INSTANCE,
+        *_VOLUME,
+        *_ROOM,
+        Kind.LISTENER,
+        Kind.BALANCER_PROCESS,
+        Kind.ALARM_STATE,
+    )
 
     def __init__(
         self, *, grace_s: float = GRACE_S_DEFAULT, healthy_after_s: float = HEALTHY_AFTER_S_DEFAULT
@@ -63,6 +72,11 @@ class ServiceController(Controller):
         if kind in _ROOM:
             waiting, self._waiting = self._waiting, set()
             return waiting
+        if kind is Kind.ALARM_STATE:
+            views = (view for name in state.clusters for view in state.services(name))
+            return [
+                (it.cluster, it.name) for it in views if it.service.deployment_configuration.watched_alarms
+            ]
         if kind in _INSTANCE:
             self._next_loss_at = -inf
         return _services(state, cluster) if kind in (*_INSTANCE, *_VOLUME) else [ALL]

@@ -40,6 +40,23 @@ def failed(service: str, deployment: str) -> str:
     return f"(service {service}) (deployment {deployment}) deployment failed: tasks failed to start."
 
 
+def alarmed(service: str, deployment: str, alarms: Sequence[str]) -> str:
+    names = ", ".join(alarms)
+    return f"(service {service}) (deployment {deployment}) deployment failed: alarm detected: {names}."
+
+
+def alarms_ignored(service: str, deployment: str, alarm: str) -> str:
+    return f"(service {service}) (deployment {deployment}) ignores its alarms: {alarm} was in ALARM before."
+
+
+def no_alarm(service: str, alarm: str) -> str:
+    return f"(service {service}) cannot watch the alarm {alarm}: it does not exist."
+
+
+def baking(service: str, deployment: str, bake_s: float) -> str:
+    return f"(service {service}) (deployment {deployment}) watches its alarms for another {bake_s:.0f} s."
+
+
 def rolling_back(service: str, deployment: str) -> str:
     return f"(service {service}) rolling back to deployment {deployment}."
 

@@ -29,7 +29,7 @@ from cluster.state import At, ClusterState, ServiceView, TaskView
 from cluster.volumes import Whereabouts, as_service_runs, replaced_volumes, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
-from schedulers.service import events, images, placing, zones
+from schedulers.service import alarms, events, images, placing, zones
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
 from schedulers.service.registrations import announce
 from schedulers.service.rolling import (
@@ -191,6 +191,7 @@ def reconcile(
         progress.observe(tasks.members)
         _look_at_health(making)
         progress.fail_on_exit(tasks.members)
+        alarms.watch(state, progress)
         progress.break_circuit()
         _await_others(making)
         progress.drop_superseded({member.deployment for member in tasks.members})

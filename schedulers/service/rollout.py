@@ -35,6 +35,7 @@ EVENT_OTHER_S = 10.0
 STARTED = "ECS deployment {id} in progress."
 DONE = "ECS deployment {id} completed."
 FAILED = "ECS deployment circuit breaker: tasks failed to start."
+ALARMED = "ECS deployment failed: alarm detected."
 BACK = "ECS deployment circuit breaker: rolling back to deploymentId {id}."
 EXITED = "a task exited with code {code}, and is not restarted"
 RETIRED_MAX = 5
@@ -51,6 +52,8 @@ class Progress:
         self.ran_last = rollout.ran_last
         self.broke = False
         """Whether the circuit breaker gave a deployment up or rolled it back in this very step."""
+        self.bake_s = 0.0
+        """How long the primary stays in progress when nothing else is left to do: see ``alarms``."""
         self._before = rollout
         self.moves = dict(rollout.moves)
         self.unmoved_until = rollout.unmoved_until
@@ -292,19 +295,29 @@ class Progress:
         self.ran_well(deployment)
         return None
 
+    def ignore_alarms(self, firing: str) -> None:
+        self._update(self.primary.id, ignores_alarms=True)
+        self.tell(events.alarms_ignored(self.service.service_name, self.primary.id, firing))
+
+    def fail_on_alarms(self, firing: Sequence[str]) -> None:
+        self.broke = True
+        self._set(self.primary.id, RolloutState.FAILED, ALARMED)
+        self._update(self.primary.id, triggered_alarms=tuple(firing))
+        self.tell(events.alarmed(self.service.service_name, self.primary.id, firing))
+
     def break_circuit(self) -> None:
         """Give the primary up if its circuit breaker says so; make the fallback PRIMARY again if it is to be
         rolled back, now or as soon as there is one."""
-        breaker = self.service.deployment_configuration.deployment_circuit_breaker
-        current = self.current
-        if breaker is None or not breaker.enable:
-            return
-        if current.rollout_state is RolloutState.IN_PROGRESS and self.keeps_failing:
+        configuration, current = self.service.deployment_configuration, self.current
+        breaker = configuration.deployment_circuit_breaker
+        is_in_progress = current.rollout_state is RolloutState.IN_PROGRESS
+        if breaker and breaker.enable and is_in_progress and self.keeps_failing:
             self.broke = True
             self._set(current.id, RolloutState.FAILED, FAILED)
             self.tell(events.failed(self.service.service_name, current.id))
-        is_tripped = self.stalled and self.current.rollout_state_reason == FAILED  # not stopped by a user
-        back = self.fallback if is_tripped and breaker.rollback else None
+        # Nothing has tripped if a user stopped it.
+        tripped = {FAILED: breaker, ALARMED: configuration.alarms}.get(self.current.rollout_state_reason)
+        back = self.fallback if self.stalled and tripped and tripped.enable and tripped.rollback else None
         if back is None:
             return
         self.broke = True
@@ -342,12 +355,14 @@ class Progress:
     def complete(self) -> float | None:
         """Everything is as it should be: say so, once, and drop the deployments that are over.
 
-        A service of which tasks have failed lately is not steady yet: return when it is.
+        A service of which tasks have failed lately is not steady yet, nor one that bakes: return when it is.
         """
         if self.stalled:
             return None
         name = self.service.service_name
         current = self.current
+        if self.bake_s and (baked_at := self._bake()) > self._now:
+            return baked_at
         if len(self.service.deployments) > 1:
             self.service = replace(self.service, deployments=self.service.deployments[:1])
         if current.rollout_state is RolloutState.IN_PROGRESS:
@@ -364,6 +379,15 @@ class Progress:
             self._update(current.id, outlive_s=0.0)
             self.tell(events.steady(name))
         return None
+
+    def _bake(self) -> float:
+        """Begin the bake time unless it has begun; return when it ends."""
+        since = self.current.baking_since
+        if since is None or is_future(since, self._now):
+            since = self._now
+            self._update(self.primary.id, baking_since=since)
+            self.tell(events.baking(self.service.service_name, self.primary.id, self.bake_s))
+        return since + self.bake_s
 
     def drop_superseded(self, occupied: set[str]) -> None:
         """Drop deployments that have no task and that nothing will ever be rolled back to.

@@ -82,6 +82,7 @@ def line(event: Json) -> str:
     """Format an event of ``ListEvents``."""
     when = clock(event["time_ms"] / 1000, "%F %T")
     name = event["resource"].rpartition("/")[2]
+    name = event["resource"].partition(":alarm:")[2] if event["type"] == Type.ALARM else name
     name = name[:8] if event["type"] in (Type.TASK, Type.INSTANCE) else name
     subject = f"{event['cluster']}/{name}" if event["cluster"] else name
     said = _summary(event["type"], json.loads(event["json"], parse_int=str))
@@ -103,6 +104,8 @@ def _summary(kind: Type, envelope: dict[str, Any]) -> str:
             state = f"{detail.get('step', '')} {detail['state']}".strip()
             tasks = ", ".join(f"{count} {name}" for name, count in detail["tasks"].items() if int(count))
             return "; ".join(filter(None, (state, tasks, detail["reason"])))
+        case Type.ALARM:
+            return f"{detail['state']['value']}; {detail['state']['reason']}"
         case Type.BATCH:
             return "; ".join(filter(None, (detail["status"], detail.get("statusReason"))))
     return f"{envelope['source']}: {envelope['detail-type']}"

@@ -58,9 +58,15 @@ def test_a_deployment_configuration_as_ecs_answers_it_is_taken_and_comes_back(
         service="config",
         deploymentConfiguration=given,
     )
-    on = {"alarms": {"alarmNames": ["a"], "rollback": False, "enable": True}}
+    on = {"alarms": {"alarmNames": ["a"], "rollback": False, "enable": True}, "bakeTimeInMinutes": 3}
+    ecs.update_service(cluster=lone, service="config", deploymentConfiguration=on)
+    assert shown(ecs, lone, "config")["deploymentConfiguration"].items() > on.items()
+    [listed] = ecs.list_service_deployments(cluster=lone, service="config")["serviceDeployments"]
+    described = ecs.describe_service_deployments(serviceDeploymentArns=[listed["serviceDeploymentArn"]])
+    assert described["serviceDeployments"][0]["alarms"]["alarmNames"] == ["a"]
+    on["alarms"]["alarmNames"] = []
     fails(
-        "UnsupportedFeatureException",
+        "InvalidParameterException",
         ecs.update_service,
         cluster=lone,
         service="config",

@@ -173,6 +173,10 @@ def test_every_message_of_the_scheduler_has_its_name_or_is_known_to_have_none():
         (said.waits, ["waits for service db to start"], None),
         *((say, [["t"]], None) for say in (said.started, said.stopped)),
         *((say, ["d"], None) for say in (said.completed, said.failed, said.rolling_back)),
+        (said.alarmed, ["d", ["a"]], None),
+        (said.alarms_ignored, ["d", "a"], None),
+        (said.no_alarm, ["a"], None),
+        (said.baking, ["d", 1], None),
     ]
     functions = filter(inspect.isfunction, vars(said).values())
     messages = {say for say in functions if "service" in inspect.signature(say).parameters}
