@@ -36,7 +36,6 @@ from cluster.records.container_hooks import (
 )
 from cluster.state import At
 from journal.types import Revision
-from schedulers.service import rolling
 from tests.agent.test_reconcile import (
     DEFINITION,
     LOCAL,
@@ -129,18 +128,6 @@ def test_busy_counts_at_once_and_idle_after_three_passes() -> None:
         known = known.after(passed=result == "+")
         seen.append(known.is_idle)
     assert seen == [None, None, *[False] * 6, True, False]
-
-
-def test_a_scale_in_stops_idle_tasks_first() -> None:
-    def member(name: str, instance: str, created_at: float, *, idle: bool = False) -> rolling.Member:
-        phase = rolling.Phase.HEALTHY
-        return rolling.Member(
-            id=name, instance=instance, phase=phase, deployment="d", created_at=created_at, idle=idle
-        )
-
-    members = [member("a", "alone", 1, idle=True), member("b", "crowded", 2), member("c", "crowded", 3)]
-    goal = rolling.Goal(primary="d", desired=1, minimum=1, maximum=2)
-    assert [each.id for each in rolling.stops(members, goal, 0)] == ["a", "c"]
 
 
 @dataclass

@@ -70,6 +70,7 @@ def test_overrides_neither_remove_the_memory_limit_nor_add_a_role():
         ({}, {"volumes": [{"name": "d", "host": {"sourcePath": "/srv"}}]}, "a host path"),
         ({}, {"volumes": [{"name": "d"}]}, "volume d"),
         ({}, {"taskRoleArn": "admin"}, "taskRoleArn"),
+        ({"dockerLabels": {"io.synod.drain": "true"}}, {}, "a drain step"),
         ({}, {"pidMode": "host"}, "pidMode"),
         ({}, {"networkMode": "host"}, "networkMode host"),
         ({}, {"sandbox": {"syscalls": 1}}, "the unknown limit 'syscalls'"),

@@ -327,6 +327,9 @@ class ServiceWorld:
         )
 
     def report_health(self, task: str, health: HealthStatus) -> None:
+        self.report_change(task, health_status=health)
+
+    def report_change(self, task: str, **fields: Any) -> None:
         view = self.truth.task(self.cluster, task)
         assert view is not None and view.status is not None and view.observed and view.desired
         self.must(
@@ -336,7 +339,7 @@ class ServiceWorld:
                 task,
                 view.task,
                 view.desired.revision,
-                replace(view.status, health_status=health),
+                replace(view.status, **fields),
                 before=view.status,
                 before_revision=view.observed.revision,
             )

@@ -110,6 +110,19 @@ def test_scaling_down_takes_from_the_most_crowded_zone_then_the_newest() -> None
     assert [m.id for m in stops(members, goal, short=0)] == ["t2", "t1"]
 
 
+@pytest.mark.parametrize("busy", range(3))
+def test_scaling_down_stops_idle_tasks_first(busy: int) -> None:
+    here = world()
+    here.create(desired=3)
+    here.run_until(here.steady, 300)
+    tasks = [view.id for view in here.running()]
+    for task in tasks:
+        here.report_change(task, idle=task != tasks[busy])
+    here.update(desired=1)
+    here.run_until(here.steady, 300)
+    assert [view.id for view in here.running()] == [tasks[busy]]
+
+
 def test_a_protected_task_is_left_alone_while_it_is_healthy() -> None:
     goal = Goal(primary="new", desired=1, minimum=0, maximum=2)
     members = [member(0, protected=True), member(1, protected=True)]

@@ -56,6 +56,13 @@ def container(found: Translated, name: str = "web") -> ContainerDefinition:
     return definition(found, name).container_definitions[0]
 
 
+def test_a_drain_step_may_be_given_by_its_label():
+    assert (
+        container(made(web="labels: {io.synod.drain: ./finish}")).docker_labels["io.synod.drain"]
+        == "./finish"
+    )
+
+
 def test_each_service_is_a_member_after_those_that_it_depends_on():
     found = made(
         web="depends_on: {seed: {condition: service_completed_successfully},"
