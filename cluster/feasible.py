@@ -28,9 +28,11 @@ from cluster.records import (
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from cluster.records.pins import Pinned
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.shares import UNLIMITED, charge_of
 from cluster.runtimes import processes_under, runtimes_of
 from cluster.state import ClusterState, InstanceView
+from cluster.strategies import allowed_pools
 from cluster.volumes import Whereabouts, is_in_directory, volumes_of
 from journal.offers import Offer
 
@@ -39,6 +41,7 @@ DISTINCT_INSTANCE = "DistinctInstance placement constraint unsatisfied"
 VOLUME = "VOLUME"
 NETWORK = "NETWORK"
 QUOTA = "QUOTA"
+POOL = "CAPACITY_PROVIDER"
 MEMBER_OF_MARK = "memberOf("
 """In the reason of every ``MEMBER_OF`` refusal. Events are derived from stored reasons: never change it."""
 ROOM_MAX = 1_000_000
@@ -184,7 +187,9 @@ class Judge:
         self.distinct = bool(of_type[ConstraintType.DISTINCT_INSTANCE])
         self._exclusive = any(volume.exclusive for volume in need.volumes)
         self.looks_at_tasks = any(query.looks_at_tasks for query in self.queries)
+        self.pools = allowed_pools(need.pools)
         self._wishes: tuple[Filter, ...] = (
+            *((_in_pool,) if self.pools else ()),
             *((_not_avoided,) if need.avoid else ()),
             *((_attributes,) if need.attributes else ()),
             *((_demands,) if need.demands else ()),
@@ -320,6 +325,12 @@ def _not_avoided(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
         yield Refusal("AVOIDED", "is avoided, because attempts have failed there", "no recent failures")
 
 
+def _in_pool(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
+    if judge.pools and view.attributes.get(POOL_ATTRIBUTE) not in judge.pools:
+        pools = " or ".join(sorted(judge.pools))
+        yield Refusal(POOL, f"is not in pool {pools}", f"membership of pool {pools}")
+
+
 def _attributes(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
     for name, wanted in sorted(judge.need.attributes.items()):
         found = view.attributes.get(name)
@@ -427,9 +438,10 @@ def _found(query: Query, facts: InstanceFacts) -> str:
     return "; ".join(told) or f"agent {facts.agent_version or 'unknown'}, {facts.ec2_instance_id or 'no id'}"
 
 
-_BELONGING: tuple[Filter, ...] = (_active, _attributes, _demands, _member_of, _has_volumes)
+_BELONGING: tuple[Filter, ...] = (_active, _in_pool, _attributes, _demands, _member_of, _has_volumes)
 _FILTERS: tuple[Filter, ...] = (
     _active,
+    _in_pool,
     _connected,
     _not_avoided,
     _attributes,

@@ -12,11 +12,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf
 
+from cluster.kinds import Kind
 from cluster.records import CapacityProviderStrategyItem, Task
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState
 
 FARGATE = "FARGATE"
@@ -25,6 +27,9 @@ ANY_MACHINE = frozenset((FARGATE, "FARGATE_SPOT"))
 POOLS_MAX = 20
 WEIGHT_MAX = 1_000
 BASE_MAX = 100_000
+
+KINDS = (Kind.CLUSTER, Kind.POOL, Kind.POOL_STATUS, Kind.MACHINE, Kind.PROVIDER)
+"""The records on which it depends whether a task waits for a pool."""
 
 Item = CapacityProviderStrategyItem
 Placed = Mapping[str, int]
@@ -62,9 +67,8 @@ class Strategy:
             return Counter()
 
         def up_to(turn: int) -> Counter[str]:
-            return Counter({it.capacity_provider: it.base + turn * it.weight for it in items}) - Counter(
-                placed
-            )
+            whole = Counter({it.capacity_provider: it.base + turn * it.weight for it in items})
+            return whole - Counter(placed)
 
         turns = range(count + max(placed.values(), default=0) + 1)
         whole = bisect_right(turns, count, key=lambda turn: up_to(turn).total())
@@ -77,6 +81,11 @@ class Strategy:
                 min(left, below_base) if below_base > 0 else 1 if item.weight else left
             )
         return given
+
+    def pool_of(self, attributes: Mapping[str, str], placed: Placed) -> str:
+        """Return the capacity provider of a task whose instance is chosen already; "" for none."""
+        pools = () if self.origin is Origin.LAUNCH_TYPE else self.in_order(placed)
+        return next((it for it in pools if it in ANY_MACHINE or it == attributes.get(POOL_ATTRIBUTE)), "")
 
     def last_turn(self, pool: str, placed: Placed) -> float:
         """Return the turn of a pool's last task. To scale in, stop one where that is the latest."""
@@ -103,7 +112,12 @@ def strategy_in(state: ClusterState, cluster: str, own: Sequence[Item], launch_t
     at = state.cluster(cluster)
     if at is None or not at.record.default_capacity_provider_strategy or launch_type == "EXTERNAL":
         return NONE
-    return Strategy(_sane(at.record.default_capacity_provider_strategy))
+    default = _sane(at.record.default_capacity_provider_strategy)  # it may name pools that never existed
+    return Strategy(tuple(item for item in default if exists(state, item.capacity_provider)))
+
+
+def exists(state: ClusterState, pool: str) -> bool:
+    return pool in ANY_MACHINE or pool in state.records(Kind.POOL)
 
 
 def _sane(items: Sequence[Item]) -> tuple[Item, ...]:
@@ -111,9 +125,7 @@ def _sane(items: Sequence[Item]) -> tuple[Item, ...]:
     first: dict[str, Item] = {}
     for item in items[:POOLS_MAX]:
         weight, base = min(max(item.weight, 0), WEIGHT_MAX), min(max(item.base, 0), BASE_MAX)
-        first.setdefault(
-            name := item.capacity_provider, Item(capacity_provider=name, weight=weight, base=base)
-        )
+        first.setdefault(item.capacity_provider, replace(item, weight=weight, base=base))
     return tuple(first.values())
 
 

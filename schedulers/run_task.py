@@ -9,6 +9,7 @@ A gang is one offer for all of its tasks: they are placed together, or none of t
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
@@ -21,6 +22,7 @@ from cluster.keys import DEFAULT_CLUSTER
 from cluster.networks import NETWORKS_LABEL, networks_label
 from cluster.ops import ensure_definition
 from cluster.records import (
+    CapacityProviderStrategyItem,
     ContainerDefinition,
     KeyValue,
     PlacementConstraint,
@@ -66,6 +68,10 @@ class RunRequest:
     team: str = ""
     confined: bool = False
     """As in ``Task``."""
+    pools: tuple[CapacityProviderStrategyItem, ...] = ()
+    """Its capacity provider strategy. A pool without room is passed over, even if it could grow."""
+    placed: Mapping[str, int] = field(default_factory=dict)
+    """By capacity provider: tasks that were placed earlier, and count for the strategy."""
 
 
 class TakesOffers(Protocol):
@@ -115,6 +121,7 @@ class _Tally:
     placed: list[Placed] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
     conflicts: int = 0
+    pools: Counter[str] = field(default_factory=Counter)
 
 
 async def run_tasks(
@@ -125,13 +132,13 @@ async def run_tasks(
     ``wall`` gives seconds since the epoch. What the journal could not be told is in ``failures``;
     raises what the feed raises, ``StrategyInvalid``, and ``QueryInvalid`` for a constraint.
     """
-    done = _Tally()
+    done = _Tally(pools=Counter(request.placed))
     plan = None
     for _ in range(ROUNDS_MAX):
         left = request.count - len(done.placed) - len(done.failures)
         if left == 0:
             break
-        plan = place_over_offers(feed.state, _request(request, left), rng, wall())
+        plan = place_over_offers(feed.state, _request(request, left, done.pools), rng, wall())
         if not plan.placements or (request.gang and plan.unplaced):
             done.failures += [_no_room(plan)] * left
             # Nothing was waited for: who asks again and again would stop all others.
@@ -227,6 +234,8 @@ async def run_command(
     gang: bool = False,
     team: str = "",
     confined: bool = False,
+    pools: Sequence[CapacityProviderStrategyItem] = (),
+    placed: Mapping[str, int] | None = None,
     **definition_options: Any,
 ) -> RunResult:
     """Run a command as ``count`` tasks. Other options, and errors, are those of ``define_command``."""
@@ -242,6 +251,8 @@ async def run_command(
         gang=gang,
         team=team,
         confined=confined,
+        pools=tuple(pools),
+        placed=placed or {},
     )
     return await run_tasks(journal, feed, request, rng=rng, wall=wall)
 
@@ -274,7 +285,7 @@ def have_stopped(
     return is_done
 
 
-def _request(request: RunRequest, count: int) -> Request:
+def _request(request: RunRequest, count: int, placed: Mapping[str, int]) -> Request:
     need = need_of(
         request.definition,
         overrides=request.overrides,
@@ -283,8 +294,16 @@ def _request(request: RunRequest, count: int) -> Request:
         attributes=request.attributes,
         team=request.team,
         confined=request.confined,
+        pools=request.pools,
     )
-    return Request(cluster=request.cluster, need=need, count=count, strategy=request.strategy)
+    return Request(
+        cluster=request.cluster,
+        need=need,
+        count=count,
+        strategy=request.strategy,
+        placed=placed,
+        may_wait=False,
+    )
 
 
 async def _offer(
@@ -303,9 +322,10 @@ async def _offer(
     # A task's id is never offered twice: an offer whose verdict is unknown may still place it.
     tasks = [(f"{rng.getrandbits(TASK_ID_BITS):032x}", instance) for instance in plan.placements]
     placing = [
-        offers.place(request.cluster, instance, task_id, task, at=plan.at, alone=plan.alone)
-        for task_id, instance in tasks
+        offers.place(request.cluster, instance, task_id, plan.named(task, n), at=plan.at, alone=plan.alone)
+        for n, (task_id, instance) in enumerate(tasks)
     ]
+    pools = {task_id: pool for (task_id, _), pool in zip(tasks, plan.pools, strict=False)}
     groups = [[one] for one in tasks]
     if request.gang:
         placing = [offers.together(*placing, label=f"run-task: place {len(tasks)} together")]
@@ -321,6 +341,7 @@ async def _offer(
     for part, verdict in zip(parts, await verdicts_of(journal, batch), strict=True):
         if isinstance(verdict, int):
             done.placed += [Placed(task_id, instance, Revision(verdict)) for task_id, instance in part]
+            done.pools.update(pools[task_id] for task_id, _ in part if pools)
             newest = max(newest, verdict)
         elif isinstance(verdict, Rejected):
             done.conflicts += 1

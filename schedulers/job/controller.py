@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from math import inf
 
+from cluster import strategies
 from cluster.controller import Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.records.frameworks import FRAMEWORK
@@ -45,7 +46,7 @@ class _Memory:
 class JobController(Controller):
     name = "queue"
     kinds = (
-        *(*_OF_JOBS, *_OF_SERVICES, *_OF_INSTANCES, *_ROOM, *appetite.KINDS),
+        *(*_OF_JOBS, *_OF_SERVICES, *_OF_INSTANCES, *_ROOM, *appetite.KINDS, *strategies.KINDS),
         *(Kind.QUEUE, Kind.TASK, Kind.STATUS, Kind.TASK_DEFINITION),
     )
 
@@ -66,6 +67,10 @@ class JobController(Controller):
         state, kind, cluster = context.state, changed.kind, changed.cluster
         if kind is Kind.TASK_DEFINITION:
             return [(name,) for name, it in self._of.items() if it.backlog.touch_family(changed.family)]
+        if kind in strategies.KINDS:
+            return [
+                (name,) for name, it in self._of.items() if it.backlog.lane_count and cluster in ("", name)
+            ]
         memory = self._of.get(cluster)
         if memory is None:
             return [(cluster,)]

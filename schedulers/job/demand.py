@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
@@ -14,7 +15,7 @@ from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
 from journal.offers import Offer, Put
-from schedulers.placement import Plan
+from schedulers.placement import Plan, Request
 
 OPERATIONS_MAX = 900
 OFFER_BYTES_MAX = 600_000
@@ -71,6 +72,20 @@ class Demand:
     def is_framework(self) -> bool:
         """Say whether it gets resource offers instead of tasks."""
         return self.source.startswith(FRAMEWORK)
+
+    def request(
+        self, cluster: str, count: int, started: Counter[str] | None = None, *, explains: bool = True
+    ) -> Request:
+        """Return the request for its next tasks. ``started``: what is to be added to ``placed``."""
+        return Request(
+            cluster=cluster,
+            need=self.need,
+            count=count,
+            strategy=self.strategy,
+            explains=explains,
+            placed=started + Counter(self.placed) if started else self.placed,
+            waiting=self.count - (started.total() if started else 0),
+        )
 
     def can_use(self, instance: str, hold: Hold) -> bool:
         """Say whether a hold of its claimant serves it."""
@@ -192,7 +207,9 @@ def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: 
 def placing(cluster: str, plan: Plan, tasks: Sequence[tuple[str, Task]]) -> list[Offer]:
     """Return the offers that put (id, task) where a plan has chosen."""
     placed = (
-        offers.place(cluster, instance, task_id, task, at=plan.at, by="queue", alone=plan.alone)
-        for instance, (task_id, task) in zip(plan.placements, tasks, strict=True)
+        offers.place(
+            cluster, instance, task_id, plan.named(task, n), at=plan.at, by="queue", alone=plan.alone
+        )
+        for n, (instance, (task_id, task)) in enumerate(zip(plan.placements, tasks, strict=True))
     )
     return [*placed, *plan.volumes]

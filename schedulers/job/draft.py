@@ -176,7 +176,9 @@ class JobDraft(Source):
         known = {task.id: task.instance for task in found if task.task.started_by == TAKEN_IN}
         new = {it: at for it, at in zip(attempts, plan.placements, strict=True) if it.task not in known}
         tasks = [(it.task, self._task(draft, it, lender)) for it in new]
-        self.add(*placing(view.cluster, replace(plan, placements=tuple(new.values())), tasks) if new else ())
+        pools = tuple(pool for it, pool in zip(attempts, plan.pools, strict=False) if it in new)
+        rest = replace(plan, placements=tuple(new.values()), pools=pools)
+        self.add(*placing(view.cluster, rest, tasks) if new else ())
         for attempt in attempts:
             instance = known.get(attempt.task) or new[attempt]
             draft.begun |= 1 << attempt.index

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import copy
 import random
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
 
 from cluster.feasible import Judge, allowance
+from cluster.growth import why_full
 from cluster.records import Claim, InstanceStatus
 from cluster.records.shares import Amounts, Hold, charge_of
 from cluster.sharing import Standing, standing_of
 from cluster.state import ClusterState, TaskView
 from cluster.state.planned import PlannedState
+from cluster.strategies import strategy_in
 from schedulers.job.demand import Demand
-from schedulers.placement import Plan, Request, place
+from schedulers.placement import Plan, place
 
 
 class NextRound(Exception):
@@ -45,6 +48,8 @@ class Ledger:
         """Whether it has looked at every instance in vain."""
         self._offered: list[tuple[str, str, Claim, int]] = []
         self._bare: Ledger | None = None
+        self.started: dict[Demand, Counter[str]] = {}
+        """By capacity provider, the tasks that this round has given to demands with a strategy."""
         for task in state.stopping_tasks(cluster):
             self.leave(task)
         for instance, holds in state.room_held(cluster).items():
@@ -128,9 +133,7 @@ class Ledger:
         claim = demand.need.claim
         if self.has_failed and not any(claim.cpu <= c and claim.memory <= m for c, m in self._largest_gaps):
             return None
-        request = Request(
-            cluster=self.cluster, need=demand.need, count=count, strategy=demand.strategy, explains=False
-        )
+        request = demand.request(self.cluster, count, self.started.get(demand), explains=False)
         plan = place(self.state, request, rng)
         self.has_failed |= bool(plan.unplaced)
         return plan if len(plan.placements) >= demand.unit else None
@@ -158,7 +161,15 @@ class Ledger:
             return None
         placements = tuple(instance for instance, count in tasks.items() for _ in range(count))
         plan = Plan(at=self.state.revision, placements=placements, unplaced=0, alone=judge.alone)
-        return replace(plan, volumes=judge.volume_conditions(self.cluster, placements[0]))
+        strategy = strategy_in(self.state, self.cluster, demand.need.pools, demand.need.launch_type)
+        there = {view.id: strategy.pool_of(view.attributes, demand.placed) for view in views if view}
+        pools = tuple(there[instance] for instance in placements)
+        return replace(plan, volumes=judge.volume_conditions(self.cluster, placements[0]), pools=pools)
+
+    def awaits_machines(self, demand: Demand) -> bool:
+        """Say whether one of a demand's own pools can grow for it. Raises ``QueryInvalid``."""
+        pools = (item.capacity_provider for item in demand.need.pools)
+        return any(not why_full(self.state, self.cluster, pool, demand.need) for pool in pools)
 
     @cached_property
     def _largest_gaps(self) -> list[tuple[int, int]]:

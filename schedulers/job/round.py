@@ -374,6 +374,8 @@ class Round:
         for instance, tasks in Counter(plan.placements).items():
             self._ledger.take(instance, demand.team, demand.need.claim, tasks, demand.need.group)
         self._given[demand] += len(plan.placements)
+        if plan.pools:
+            self._ledger.started.setdefault(demand, Counter()).update(plan.pools)
         if not demand.is_service:
             self.tasks_max -= len(plan.placements)
             if self.backlog.is_turn(demand.owner, lender):
@@ -385,6 +387,8 @@ class Round:
     def _make_room(self, lane: Lane, turns: Turns, is_allowed: bool) -> bool:
         demand, holds = lane.head, self._holds
         if demand.unit > 1 and demand.need.volumes:  # the searches would spread it over instances
+            return True
+        if is_allowed and self._ledger.awaits_machines(demand):
             return True
         self.wake_at = min(self.wake_at, holds.next_right_at(demand))
         if holds.may_preempt(demand) and self._search(lane, holds.preempt):

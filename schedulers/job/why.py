@@ -26,7 +26,7 @@ from schedulers.job.room import may_block_team
 from schedulers.job.runs import RunDraft, owner_of
 from schedulers.job.steps import StepDraft
 from schedulers.job.turns import Turns
-from schedulers.placement import Request, StrategyInvalid, place
+from schedulers.placement import StrategyInvalid, place
 from schedulers.service.events import shortened
 
 ITS_TURN = "there is room: it waits for the scheduler"
@@ -132,15 +132,14 @@ class _Reasons:
         if held := self._held.get(demand.claimant):
             until = "preempted tasks have stopped" if any(held.values()) else "tasks there have finished"
             return f"room is held for it on instance {named(sorted(held))} until {until}"
-        key = demand.team, demand.shape, demand.strategy
+        turns = (demand.count, *demand.placed.items()) if len(demand.need.pools) > 1 else ()
+        key = demand.team, demand.shape, demand.strategy, turns
         if key not in self._by_shape:
             self._by_shape[key] = shortened(self._no_place(demand))
         return self._by_shape[key]
 
     def _no_place(self, demand: Demand) -> str:
-        request = Request(
-            cluster=self._cluster, need=demand.need, count=demand.unit, strategy=demand.strategy
-        )
+        request = demand.request(self._cluster, demand.unit)
         try:
             plan = place(self._state, request, random.Random(0))
         except (QueryInvalid, StrategyInvalid) as error:

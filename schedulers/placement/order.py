@@ -79,6 +79,12 @@ class Order:
         """Tasks of the group by (level, value)."""
         self._root: _Branch | _Leaf = self._new(0)
 
+    def sibling(self) -> Order:
+        """Return an order for other candidates, whose tasks are spread together with those of this one."""
+        other = Order(self.levels, self.claim, self._rng)
+        other._counts = self._counts
+        return other
+
     def count(self, attributes: Mapping[str, str], tasks: int) -> None:
         """Take note of tasks of the group on an instance, whether it is a candidate or not."""
         for level in self._spread:

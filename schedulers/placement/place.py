@@ -5,7 +5,7 @@ strategies choose, in the order given: an earlier one decides, a later one among
 ones find equal, and ``rng`` among what is equal after all (so that schedulers that compete do
 not all pick the same). What earlier tasks of the same plan claim is counted, so that a plan is
 feasible as a whole; whether the world still looks like ``plan.at`` is for the journal to check,
-offer by offer.
+offer by offer. Under a capacity provider strategy, a task's pool is chosen first (``pools``).
 
 * ``random``: any. What comes after it has nothing to say.
 * ``spread`` by ``instanceId`` (or ``host``) or ``attribute:<name>``: where fewest tasks of the
@@ -18,16 +18,20 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 
-from cluster.feasible import MEMBER_OF, NETWORK, QUOTA, Judge, Need, Refusal, allowance, over_quota
-from cluster.records import InstanceStatus, PlacementStrategy, StrategyType
+from cluster.feasible import MEMBER_OF, NETWORK, POOL, QUOTA, Judge, Need, Refusal, allowance, over_quota
+from cluster.records import InstanceStatus, PlacementStrategy, StrategyType, Task
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView
+from cluster.strategies import ANY_MACHINE, Placed, Strategy, strategy_in
 from cluster.volumes import named
 from journal.offers import Offer
 from journal.types import Revision
 from schedulers.placement.draw import Draw
 from schedulers.placement.order import Candidate, Level, LevelKind, Order
+from schedulers.placement.pools import OTHERS, Dealer, TakeIn
 
 ZONE_ATTRIBUTE = "ecs.availability-zone"
 ATTRIBUTE_FIELD = "attribute:"
@@ -40,7 +44,7 @@ class StrategyInvalid(ValueError):
     """A placement strategy that there is none of; the text says which."""
 
 
-_UNFIT = ("ATTRIBUTE", MEMBER_OF, NETWORK)
+_UNFIT = ("ATTRIBUTE", MEMBER_OF, NETWORK, POOL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +59,12 @@ class Request:
     """By instance: tasks of the group that are about to go. Spread does not count them."""
     explains: bool = True
     """False: ``Plan.refused`` stays empty, which spares a look at every instance."""
+    placed: Placed = field(default_factory=dict)
+    """By capacity provider: the tasks that their service, run or step has already."""
+    waiting: int = 0
+    """How many of its tasks wait in all, if more than ``count``."""
+    may_wait: bool = True
+    """False: nobody will ask again, so a pool that has no room is passed over even if it can grow."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +85,15 @@ class Plan:
     """For pinned volumes and networks: what every offer of these placements includes (``together``)."""
     rescinds: Mapping[str, tuple[Offer, ...]] = field(default_factory=dict)
     """Only from ``place_over_offers``: by instance, what its first task needs (``with_rescinds``)."""
+    pools: tuple[str, ...] = ()
+    """The capacity provider of each placement; empty without a strategy. See ``named``."""
+    awaited: Mapping[str, int] = field(default_factory=dict)
+    """With ``refused``: how many of the tasks without a place wait for each pool to grow."""
+    why_pools: str = ""
+
+    def named(self, task: Task, number: int) -> Task:
+        """Return the task of the ``number``-th placement, with the name of its capacity provider."""
+        return replace(task, capacity_provider_name=self.pools[number]) if self.pools else task
 
     @property
     def why(self) -> str:
@@ -83,13 +102,15 @@ class Plan:
         Instances that it could never go to come last: they are seldom the cause.
         """
         if not self.refused:
-            return "the cluster has no container instances"
+            return self.why_pools or "the cluster has no container instances"
         if (first := next(iter(self.refused.values()))).code == QUOTA:
             return first.reason
         by_reason: dict[str, list[str]] = {}
         for instance, refusal in sorted(self.refused.items(), key=lambda it: (it[1].code in _UNFIT, it[0])):
-            by_reason.setdefault(refusal.reason, []).append(instance)
-        return "; ".join(_told(instances, reason) for reason, instances in by_reason.items())
+            if refusal.code != POOL:
+                by_reason.setdefault(refusal.reason, []).append(instance)
+        told = (_told(instances, reason) for reason, instances in by_reason.items())
+        return "; ".join(filter(None, (self.why_pools, *told)))
 
 
 def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
@@ -107,10 +128,11 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
         raise ValueError(problem or f"count {request.count} must not be negative")
     levels = levels_of(request.strategy)
     judge = Judge(state, request.need)
-    take = _taking(state, request, levels, judge, rng)
+    strategy = strategy_in(state, request.cluster, request.need.pools, request.need.launch_type)
+    take, dealer = _taking(state, request, levels, strategy, judge, rng)
     if request.need.networks and not request.need.volumes and judge.reach(request.cluster).is_open:
         judge = Judge(state, request.need, first=take() or "")  # all go where they reach the first one
-        take = _taking(state, request, levels, judge, rng)
+        take, dealer = _taking(state, request, levels, strategy, judge, rng)
     placements: list[str] = []
     count = min(request.count, allowance(state, request.cluster, request.need))
     while len(placements) < count:
@@ -126,13 +148,17 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
             break
     unplaced = request.count - len(placements)
     refused: dict[str, Refusal] = {}
+    awaited, why_pools = Counter[str](), ""
     if not unplaced or not request.explains:
         pass
     elif why := over_quota(state, request.cluster, request.need, len(placements)):
         refusal = Refusal(QUOTA, why, "a higher maximum")
         refused = {view.id: refusal for view in registered(state, request.cluster)}
     else:
-        refused = _refused(judge, registered(state, request.cluster), placements)
+        if dealer and not (placements and request.need.volumes):
+            awaited, why_pools = dealer.awaited(unplaced), dealer.why(unplaced)
+        refused = _refused(judge, registered(state, request.cluster), placements, awaited)
+    pools = dealer.pools if dealer else []
     return Plan(
         at=state.revision,
         placements=tuple(placements),
@@ -140,6 +166,9 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
         refused=refused,
         alone=judge.alone,
         volumes=judge.volume_conditions(request.cluster, placements[0]) if placements else (),
+        pools=tuple(pools * len(placements) if request.need.volumes else pools),
+        awaited=awaited,
+        why_pools=why_pools,
     )
 
 
@@ -148,40 +177,72 @@ Take = Callable[[], str | None]
 
 
 def _taking(
-    state: ClusterState, request: Request, levels: Sequence[Level], judge: Judge, rng: random.Random
-) -> Take:
-    return _ordered(state, request, levels, judge, rng) if levels else _at_random(state, request, judge, rng)
+    state: ClusterState,
+    request: Request,
+    levels: Sequence[Level],
+    strategy: Strategy,
+    judge: Judge,
+    rng: random.Random,
+) -> tuple[Take, Dealer | None]:
+    pools = [pool for pool in strategy.pools if pool not in ANY_MACHINE]
+    if levels:
+        take_in = _ordered(state, request, levels, pools, judge, rng)
+    else:
+        take_in = _at_random(state, request, pools, judge, rng)
+    if not strategy.items:
+        return partial(take_in, OTHERS), None
+    waiting = max(request.count, request.waiting)
+    where = state, request.cluster, judge.need
+    dealer = Dealer(*where, strategy, request.placed, waiting=waiting, may_wait=request.may_wait)
+    return partial(dealer.take, take_in), dealer
 
 
-def _at_random(state: ClusterState, request: Request, judge: Judge, rng: random.Random) -> Take:
+def _at_random(
+    state: ClusterState, request: Request, pools: Sequence[str], judge: Judge, rng: random.Random
+) -> TakeIn:
     def room(instance: str) -> int:
         view = state.instance(request.cluster, instance)
         return judge.room(view) if view is not None else 0
 
-    return Draw(state.instance_ids(request.cluster), room, rng).take
+    def room_elsewhere(instance: str) -> int:
+        view = state.instance(request.cluster, instance)
+        return 0 if view is None or view.attributes.get(POOL_ATTRIBUTE) in pools else judge.room(view)
+
+    draws = {
+        it: Draw(state.instance_ids_with(request.cluster, POOL_ATTRIBUTE, it), room, rng) for it in pools
+    }
+    draws[OTHERS] = Draw(state.instance_ids(request.cluster), room_elsewhere if pools else room, rng)
+    return lambda pool: draws[pool].take()
 
 
 def _ordered(
-    state: ClusterState, request: Request, levels: Sequence[Level], judge: Judge, rng: random.Random
-) -> Take:
-    order = Order(levels, request.need.claim, rng)
+    state: ClusterState,
+    request: Request,
+    levels: Sequence[Level],
+    pools: Sequence[str],
+    judge: Judge,
+    rng: random.Random,
+) -> TakeIn:
+    others = Order(levels, request.need.claim, rng)
+    orders = {pool: others.sibling() for pool in pools}
     wanted, group = state.wanted(request.cluster), request.need.group
     for view in state.instances(request.cluster):
         there = wanted.get(view.id)
         tasks = max(0, there.get(group, 0) - request.leaving.get(view.id, 0)) if there else 0
         if tasks:
-            order.count(view.attributes, tasks)
+            others.count(view.attributes, tasks)
         room = judge.room(view) if request.count else 0
         if room:
             assert view.capacity is not None
             left = view.capacity.record
+            order = orders.get(view.attributes.get(POOL_ATTRIBUTE, ""), others) if orders else others
             order.add(Candidate(view.id, view.attributes, tasks, left.cpu, left.memory, room))
 
-    def take() -> str | None:
-        chosen = order.take()
+    def take_in(pool: str) -> str | None:
+        chosen = orders.get(pool, others).take()
         return chosen.id if chosen is not None else None
 
-    return take
+    return take_in
 
 
 def levels_of(strategy: Sequence[PlacementStrategy]) -> tuple[Level, ...]:
@@ -231,11 +292,16 @@ def registered(state: ClusterState, cluster: str) -> list[InstanceView]:
     return [view for view in state.instances(cluster) if view.status is not InstanceStatus.INACTIVE]
 
 
-def _refused(judge: Judge, views: Sequence[InstanceView], placements: Sequence[str]) -> dict[str, Refusal]:
+def _refused(
+    judge: Judge, views: Sequence[InstanceView], placements: Sequence[str], awaited: Mapping[str, int]
+) -> dict[str, Refusal]:
     taken = Counter(placements)
     refused: dict[str, Refusal] = {}
     for view in views:
         refusal = judge.refusal(view, taken.get(view.id, 0))
+        if refusal is None and awaited:
+            pools = " or ".join(awaited)
+            refusal = Refusal(POOL, f"is not in pool {pools}, whose turn it is", f"room in pool {pools}")
         assert refusal is not None, f"instance {view.id} takes one more task, and was given none"
         refused[view.id] = refusal
     return refused

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
+from cluster import strategies
 from cluster.controller import ALL, Context, Controller, Key, Result
 from cluster.keys import Kind, Parsed
 from cluster.records import InstanceStatus
@@ -25,7 +26,7 @@ _OWN = (Kind.SERVICE, Kind.ROLLOUT, Kind.SERVICE_TASK)
 _TASK = (Kind.TASK, Kind.STATUS, Kind.SEEN_TARGETS)
 _INSTANCE = (Kind.INSTANCE, Kind.SETTINGS, Kind.ALIVE)
 _VOLUME = (Kind.VOLUME, Kind.INVENTORY)
-_ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE)
+_ROOM = (Kind.CAPACITY, Kind.TASK_DEFINITION, Kind.QUOTA, Kind.SHARE, *strategies.KINDS)
 
 
 class ServiceController(Controller):

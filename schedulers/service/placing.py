@@ -12,6 +12,7 @@ from cluster.records import InstanceStatus, PlacementStrategy, Service, Strategy
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, InstanceView, ServiceView
 from cluster.state.planned import PlannedState
+from cluster.strategies import NONE, Placed, Strategy, strategy_in
 from cluster.volumes import SHOWN
 from journal.offers import Offer
 from schedulers.placement import ZONE_SPREAD, Request, StrategyInvalid
@@ -42,12 +43,14 @@ def choose(
     leaving: Mapping[str, int],
     now: float,
     lost: frozenset[str] = frozenset(),
+    placed: Placed | None = None,
+    waiting: int = 0,
 ) -> Chosen:
     """Choose instances for ``count`` more tasks of a service, as far as there is room.
 
     A service that names no strategy is spread over zones, as ECS does, and within a zone over instances.
     ``leaving`` counts its tasks that are about to go, by instance: what stays is to be even.
-    ``lost``: see ``Need``.
+    ``lost``: see ``Need``; ``placed`` and ``waiting``: see ``Request``.
     """
     request = Request(
         cluster=cluster,
@@ -55,12 +58,20 @@ def choose(
         count=count,
         strategy=service.placement_strategy or SPREAD,
         leaving=leaving,
+        placed=placed or {},
+        waiting=waiting,
     )
     try:
         plan = place_over_offers(state, request, rng, now)
     except (QueryInvalid, StrategyInvalid) as error:
         return Chosen((), str(error))
     return Chosen(plan.placements, plan.why if plan.unplaced else "", plan.alone, plan.volumes, plan.rescinds)
+
+
+def pools_of(state: ClusterState, cluster: str, service: Service) -> Strategy:
+    """Return a service's capacity provider strategy. The cluster's default is not for daemons."""
+    own = service.capacity_provider_strategy
+    return strategy_in(state, cluster, own, service.launch_type) if own or service.is_replica else NONE
 
 
 def held_room(

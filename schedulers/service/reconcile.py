@@ -26,6 +26,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.state import At, ClusterState, ServiceView, TaskView
+from cluster.strategies import placed_of
 from cluster.volumes import Whereabouts, as_service_runs, replaced_volumes, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
@@ -392,7 +393,8 @@ def _goal(making: _Making, desired: int) -> Goal:
         )
     progress = making.progress
     is_waiting = progress.keeps_failing and making.now < progress.current.next_attempt_at
-    return replace(goal, is_failing=progress.stalled or is_waiting)
+    strategy = placing.pools_of(making.state, making.cluster, making.service)
+    return replace(goal, is_failing=progress.stalled or is_waiting, strategy=strategy)
 
 
 def _replicas(making: _Making) -> None:
@@ -484,11 +486,12 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
         return 0  # another deployment's tasks may be deciding where its volumes live: wait for that step
     if making.starts and making.service.team:
         return 0  # they are not in the team's quota yet
-    count = min(count, making.batch - len(making.starts))
-    asked = making.cluster, making.service, definition
+    waiting, count = count, min(count, making.batch - len(making.starts))
+    asked = making.cluster, _as_deployed(making, deployment), definition
     state, held = (making.state, {}) if making.starts else placing.held_room(making.state, *asked)
     lost = frozenset(view.instance for view in making.tasks.lost)
-    chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost)
+    turns = _placed(making, deployment), waiting
+    chosen = placing.choose(state, *asked, count, making.rng, _leaving(making), making.now, lost, *turns)
     for instance in chosen.instances:
         if _awaits_first_task(making, deployment, definition, instance):
             break
@@ -501,6 +504,26 @@ def _start(making: _Making, deployment: Deployment, count: int) -> int:
     if unplaced:
         _unable(making, chosen.why + _way_out(making, definition))
     return unplaced
+
+
+def _as_deployed(making: _Making, deployment: Deployment) -> Service:
+    """Return the service with the capacity provider strategy of one of its deployments."""
+    if deployment.id == making.progress.primary.id:
+        return making.service
+    return replace(making.service, capacity_provider_strategy=deployment.capacity_provider_strategy)
+
+
+def _placed(making: _Making, deployment: Deployment) -> Counter[str]:
+    """Count by pool the tasks of a deployment that are to stay, and those that this step starts."""
+    goal = Goal(primary=deployment.id, desired=0, minimum=0, maximum=0)
+    kept = Counter(member.pool for member in making.tasks.members if keeps(member, goal))
+    return kept + placed_of(it.task for it in making.starts if it.task.started_by == deployment.id)
+
+
+def _pool_of(making: _Making, deployment: Deployment, instance: str) -> str:
+    strategy = placing.pools_of(making.state, making.cluster, _as_deployed(making, deployment))
+    view = making.state.instance(making.cluster, instance)
+    return strategy.pool_of(view.attributes, _placed(making, deployment)) if strategy.items and view else ""
 
 
 def _way_out(making: _Making, definition: TaskDefinition) -> str:
@@ -561,6 +584,8 @@ def _new(
     task = replace(
         task, image_digests=deployment.image_digests, replaced_volumes=replaced, image_volumes_of=project
     )
+    if pool := _pool_of(making, deployment, instance):
+        task = replace(task, capacity_provider_name=pool)
     return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
 
 

@@ -15,6 +15,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from cluster.strategies import NONE, Strategy
+
 STOPS_MAX = 50
 """Tasks that one step stops for one reason at most: the rest follows in the next. The journal limits the
 operations of an offer."""
@@ -52,6 +54,7 @@ class Member:
     phase: Phase
     deployment: str
     zone: str = ""
+    pool: str = ""
     created_at: float = 0.0
     leaving: bool = False
     """Its instance is draining (or, of a daemon, should not have it), or it runs the wrong image."""
@@ -91,6 +94,8 @@ class Goal:
     is_failing: bool = False
     """The primary was given up, or keeps failing and waits for its next attempt. It needs no room now, so
     the fallback makes up for all that is desired, not only for the minimum."""
+    strategy: Strategy = NONE
+    """Whose proportions a scale-in keeps."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +179,7 @@ def stops(members: Sequence[Member], goal: Goal, short: int, *, starting: bool =
             break
         able = [m for m in kept if m.phase is phase and not (m.protected and phase is not Phase.PENDING)]
         most = min(excess, budget if phase is Phase.HEALTHY else len(able), STOPS_MAX)
-        fewer = _crowded_first(able, kept, most)
+        fewer = _crowded_first(able, kept, most, goal.strategy, gone=chosen)
         chosen += fewer
         excess -= len(fewer)
     return chosen[:STOPS_MAX]
@@ -249,20 +254,31 @@ def _stand_in(members: Sequence[Member], goal: Goal, need: int | None = None) ->
     return {member.id for member in coming[:need]}
 
 
-def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count: int) -> list[Member]:
-    """Choose ``count`` of the candidates: those that are ailing, leaving or idle, then from the most crowded
-    zone, then from the most crowded instance, then the newest."""
+def _crowded_first(
+    candidates: Iterable[Member],
+    among: Sequence[Member],
+    count: int,
+    strategy: Strategy = NONE,
+    gone: Iterable[Member] = (),
+) -> list[Member]:
+    """Choose ``count`` of the candidates: those that are ailing, leaving or idle, then from the pool that is
+    most over its share (without those that are ``gone``), then from the most crowded zone, then from the most
+    crowded instance, then the newest."""
+    stopped = {member.id for member in gone}
+    pools = Counter(member.pool for member in among if member.id not in stopped)
     left = list(candidates)
     zones = Counter(member.zone for member in among)
     instances = Counter(member.instance for member in among)
     chosen: list[Member] = []
     while left and len(chosen) < count:
+        turns = {pool: strategy.last_turn(pool, pools) for pool in pools} if len(strategy.items) > 1 else {}
         best = max(
             left,
             key=lambda m: (
                 m.ailing,
                 m.leaving,
                 m.idle,
+                turns.get(m.pool, 0.0),
                 zones[m.zone],
                 instances[m.instance],
                 m.created_at,
@@ -271,6 +287,7 @@ def _crowded_first(candidates: Iterable[Member], among: Iterable[Member], count:
         )
         left.remove(best)
         chosen.append(best)
+        pools[best.pool] -= 1
         zones[best.zone] -= 1
         instances[best.instance] -= 1
     return chosen

@@ -102,6 +102,7 @@ def tasks_of(
                 phase=phase,
                 deployment=view.task.started_by,
                 zone=instance.attributes.get(ZONE_ATTRIBUTE, "") if instance else "",
+                pool=view.task.capacity_provider_name,
                 created_at=view.task.created_at,
                 leaving=leaving or runs_other_image(view, pinned.get(view.task.started_by, {})),
                 protected=(view.task.protected_until or 0.0) > now,
