@@ -1,13 +1,15 @@
 """Which service and operation a request asks for, before its parameters are read. PURE.
 
-One address serves all. What tells a request apart is, in this order: ``X-Amz-Target`` (json); ``Action``
-and ``Version`` (query, ec2); the service that it is signed for (SigV4's credential scope), with its method
-and path (rest-json, rest-xml). The scope also decides where services share a version.
+One address serves all. What tells a request apart is, in this order: ``smithy-protocol`` and the path
+(CBOR); ``X-Amz-Target`` (json); ``Action`` and ``Version`` (query, ec2); the service that it is signed for
+(SigV4's credential scope), with its method and path (rest-json, rest-xml). The scope also decides where
+services share a version.
 """
 
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -15,7 +17,7 @@ from urllib.parse import parse_qsl
 
 from api.aws.errors import ApiError, malformed, shortened, unknown_operation
 from api.aws.model import Model, Operation
-from api.aws.protocols import EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol
+from api.aws.protocols import CBOR, EC2, JSON, QUERY, REST_JSON, REST_XML, Protocol, cbor
 from api.aws.protocols.rest import find
 from api.aws.signature import ALGORITHM
 from api.aws.sqs import with_queue
@@ -32,6 +34,7 @@ _CREDENTIAL = re.compile(
     r"(?P<key>[^/, ]{1,128})/(?P<date>\d{8})/(?P<region>[a-z0-9-]{1,32})/"
     r"(?P<service>[a-z0-9-]{1,32})/aws4_request"
 )
+_RPC_PATH = re.compile(r".*/service/(?:[^/]*\.)?([^/.]+)/operation/([^/]+)")
 _SIGNED = re.compile(r"[ ,]Credential=([^, ]{1,300})")
 
 
@@ -83,6 +86,8 @@ def is_call(request: Request) -> bool:
 def read(request: Request, models: Collection[Model], signed: Credential | None) -> Asked:
     """Return what a request asks for. It raises nothing: what is wrong is in ``problem``."""
     scope = signed.service if signed else ""
+    if cbor.HEADER in request.headers:
+        return _by_rpc_path(request, models)
     target = request.headers.get("x-amz-target")
     if target is not None:
         return _by_target(target, models)
@@ -93,6 +98,41 @@ def read(request: Request, models: Collection[Model], signed: Credential | None)
         return _by_path(request, models, scope)
     why = "The request names no operation: expected X-Amz-Target, Action and Version, or a signature."
     return Asked(JSON, problem=unknown_operation(why))
+
+
+def inflated(request: Request, bytes_max: int) -> Request:
+    """Return a request without the gzip encoding of its body, if it has one. Raises ``ApiError``.
+
+    A signature is of the body as it was sent.
+    """
+    if request.headers.get("content-encoding", "").strip().lower() != "gzip":
+        return request
+    stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
+    try:
+        body = stream.decompress(request.body, bytes_max + 1)
+    except zlib.error as error:
+        raise malformed(f"The body is not valid gzip: {error}") from None
+    if len(body) > bytes_max:
+        why = f"The body is larger than {bytes_max} bytes after decompression."
+        raise ApiError("RequestEntityTooLarge", why, status=413)
+    if not stream.eof or stream.unused_data:
+        raise malformed("The body is not valid gzip: expected one complete stream.")
+    return replace(request, body=body)
+
+
+def _by_rpc_path(request: Request, models: Collection[Model]) -> Asked:
+    if (named := request.headers[cbor.HEADER]) != cbor.NAME:
+        why = f"The header {cbor.HEADER}: expected {cbor.NAME}, got {shortened(named)!r}."
+        return Asked(CBOR, problem=malformed(why))
+    path = _RPC_PATH.fullmatch(request.path) if request.method == "POST" else None
+    if path is None:
+        why = "The request names no operation: expected POST /service/SERVICE/operation/OPERATION."
+        return Asked(CBOR, problem=unknown_operation(why))
+    speaking = (each for each in models if "smithy-rpc-v2-cbor" in each.protocols)
+    model = next((each for each in speaking if each.target_prefix == path[1]), None)
+    if model is None:
+        return Asked(CBOR, problem=unknown_operation(f"{shortened(path[1])} is not served here in CBOR."))
+    return _found(CBOR, model, path[2])
 
 
 def _by_target(target: str, models: Collection[Model]) -> Asked:

@@ -133,13 +133,13 @@ class App:
         began, result, who = trio.current_time(), OK, ANONYMOUS
         signed = requests.credential(request)
         is_reset = request.path == RESET and request.method == "POST"
-        asked = Asked(JSON) if is_reset else requests.read(request, self._models, signed)
+        plain, asked = (request, Asked(JSON)) if is_reset else self._read(request, signed)
         try:
             with self._bounded(request_id, self._waits_s(asked)):
                 who = await self._identify(request, asked)
                 with self.gate.share(who, may_wait=self._waits_s(asked) > 0):
                     reply = await (
-                        self._reset(request, who) if is_reset else self._call(request, asked, request_id, who)
+                        self._reset(request, who) if is_reset else self._call(request, plain, asked, request_id, who)
                     )
         except ApiError as error:
             what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
@@ -158,6 +158,15 @@ class App:
             self.served[labels] = Histogram(LATENCY_BOUNDS_S)
         self.served[labels].observe(trio.current_time() - began)
         return reply
+
+    def _read(self, request: Request, signed: requests.Credential | None) -> tuple[Request, Asked]:
+        """Return a request with its body decompressed, and what it asks for."""
+        try:
+            plain = requests.inflated(request, self.api.settings.body_bytes_max)
+        except ApiError as error:
+            headers_only = replace(request, body=b"")
+            return headers_only, replace(requests.read(headers_only, self._models, signed), problem=error)
+        return plain, requests.read(plain, self._models, signed)
 
     async def _visit(self, route: Route, request: Request, request_id: str) -> Reply:
         """Answer a request to a route."""
@@ -241,12 +250,12 @@ class App:
         finally:
             self.inflight -= 1
 
-    async def _call(self, request: Request, asked: Asked, request_id: str, who: Principal) -> Reply:
+    async def _call(self, request: Request, plain: Request, asked: Asked, request_id: str, who: Principal) -> Reply:
         if asked.problem is not None:
             raise asked.problem
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"
         with translate(RecursionError, malformed, "The request is nested too deeply."):
-            params = asked.protocol.parameters(asked.operation, request, asked.form)
+            params = asked.protocol.parameters(asked.operation, plain, asked.form)
         shown, warnings = await self._run(request, who, asked.model, asked.operation, params)
         reply = asked.protocol.answer(asked.model, asked.operation, shown, request_id)
         if warnings:

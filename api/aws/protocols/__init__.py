@@ -6,10 +6,11 @@ are bytes, and names are the model's. What a parameter should be and is not is l
 """
 
 from api.aws.protocols.base import Protocol
+from api.aws.protocols.cbor import Cbor
 from api.aws.protocols.json import Json
 from api.aws.protocols.query import Ec2, Query
 from api.aws.protocols.rest import RestJson, RestXml
 
-JSON, QUERY, EC2, REST_JSON, REST_XML = Json(), Query(), Ec2(), RestJson(), RestXml()
+JSON, QUERY, EC2, REST_JSON, REST_XML, CBOR = Json(), Query(), Ec2(), RestJson(), RestXml(), Cbor()
 
-__all__ = ["EC2", "JSON", "QUERY", "REST_JSON", "REST_XML", "Protocol"]
+__all__ = ["CBOR", "EC2", "JSON", "QUERY", "REST_JSON", "REST_XML", "Protocol"]

@@ -12,6 +12,7 @@ from api.aws.errors import ApiError, malformed
 from api.aws.model import Model, Operation
 from api.aws.protocols import scalars
 from api.aws.protocols.base import Protocol
+from api.aws.protocols.query import in_query_mode
 from api.aws.protocols.xml import name_of
 from journal.http.messages import Reply, Request
 
@@ -25,9 +26,10 @@ class Json(Protocol):
         return Reply(body, operation.status, _content_type(model))
 
     def failure(self, model: Model | None, error: ApiError, request_id: str) -> Reply:
-        body = {"__type": error.code, "message": error.message, **error.fields}
+        name, headers = (error.code, {}) if model and model.former else in_query_mode(model, error)
+        body = {"__type": name, "message": error.message, **error.fields}
         status = 400 if error.status == 403 else error.status  # only XML and rest know who is forbidden
-        headers = {"x-amzn-errortype": error.code}
+        headers["x-amzn-errortype"] = name
         if model is not None and error.code in model.former_codes:
             headers["x-amzn-query-error"] = f"{model.former_codes[error.code]};Sender"
         return Reply(dump(body), status, _content_type(model), headers)

@@ -121,6 +121,18 @@ def xml_failure(model: Model | None, error: ApiError, request_id: str) -> Reply:
     return Reply(xml.document(root), error.status, xml.CONTENT_TYPE)
 
 
+def in_query_mode(model: Model | None, error: ApiError) -> tuple[str, dict[str, str]]:
+    """Return an error's type in JSON and CBOR, and the header that has its code in the query protocol.
+
+    Clients of a service that began with that protocol go on showing those codes.
+    """
+    if model is None or "query" not in model.protocols:
+        return error.code, {}
+    shape, fault = model.errors.get(error.code), "Receiver" if error.status >= 500 else "Sender"
+    code = Query.names.get(error.code, error.code)
+    return shape.name if shape else error.code, {"x-amzn-query-error": f"{code};{fault}"}
+
+
 class Ec2(Query):
     """As query, but lists have no ``member`` in between, names a capital, and answers no wrapper."""
 
