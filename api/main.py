@@ -196,6 +196,7 @@ def _bare_app(
         rng=random.SystemRandom(),
         log=get_logger(),
         teams=gate.teams,
+        access=access,
     )
     audit_log = options.audit_log or (access.credentials.folder / PLACE if access else None)
     return App(api, (), gate, ApiAudit(audit_log, BUILTIN.secret_reads, BUILTIN.sessions), clock=clock)

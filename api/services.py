@@ -8,6 +8,7 @@ import trio
 
 from api import (
     batch,
+    cloudwatch,
     ec2,
     ecs,
     elbv2,
@@ -34,6 +35,7 @@ from cluster.feed import SharedFeed
 
 SERVICES: tuple[Service[Any], ...] = (
     batch.SERVICE,
+    cloudwatch.SERVICE,
     ec2.SERVICE,
     ecs.SERVICE,
     elbv2.SERVICE,

@@ -347,6 +347,13 @@ class Kind(StrEnum):
     SENT = "sent", _on_demand(
         "sqs/sent/<store>/<digest>", "messages.records.Sent", "a deduplication id of a FIFO queue")
 
+    # Users' metrics
+    METRIC = "metric", _on_demand(
+        "metric/series/<series>", "measure.buckets.StoredMetric", "a user's metric, and its unit")
+    METRIC_BUCKETS = "metric buckets", _on_demand(
+        "metric/points/<time>/<resolution>/<series>", "measure.buckets.Buckets",
+        "some of its values, aggregated; the key begins with when they expire")
+
     # Events
     RULE = "rule", _on_demand("events/rule/<rule>", "records.events.Rule", "a rule and its targets")
     FIRED = "fired", _on_demand(

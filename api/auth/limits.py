@@ -22,17 +22,22 @@ class Shares:
         """(tokens, when), by caller."""
         self._inflight: Counter[tuple[str, bool]] = Counter()
 
-    def enter(self, caller: str, now: float, *, may_wait: bool = False, delay_max_s: float = 0.0) -> bool:
+    def enter(
+        self, caller: str, now: float, *, may_wait: bool = False, delay_max_s: float = 0.0, tokens: int = 1
+    ) -> bool:
         """Return whether a caller's next request is served; then ``leave`` must follow. ``now``: seconds.
 
         It may borrow the tokens of the next ``delay_max_s``, and must then wait for ``delay_s``.
         """
         left, at = self._left.get(caller, (float(self._burst), now))
         left = min(self._burst, left + max(now - at, 0.0) * self._per_s)
-        if left + delay_max_s * self._per_s < 1 or self._inflight[caller, may_wait] >= self._inflight_max:
+        if (
+            left + delay_max_s * self._per_s < tokens
+            or self._inflight[caller, may_wait] >= self._inflight_max
+        ):
             self._left[caller] = left, now
             return False
-        self._left[caller] = left - 1, now
+        self._left[caller] = left - tokens, now
         self._inflight[caller, may_wait] += 1
         if len(self._left) > CALLERS_MAX:
             self._forget(now)

@@ -139,7 +139,9 @@ class App:
                 who = await self._identify(request, asked)
                 with self.gate.share(who, may_wait=self._waits_s(asked) > 0):
                     reply = await (
-                        self._reset(request, who) if is_reset else self._call(request, plain, asked, request_id, who)
+                        self._reset(request, who)
+                        if is_reset
+                        else self._call(request, plain, asked, request_id, who)
                     )
         except ApiError as error:
             what = f"{asked.model.name}:{asked.operation.name}" if asked.model and asked.operation else ""
@@ -250,7 +252,9 @@ class App:
         finally:
             self.inflight -= 1
 
-    async def _call(self, request: Request, plain: Request, asked: Asked, request_id: str, who: Principal) -> Reply:
+    async def _call(
+        self, request: Request, plain: Request, asked: Asked, request_id: str, who: Principal
+    ) -> Reply:
         if asked.problem is not None:
             raise asked.problem
         assert asked.model is not None and asked.operation is not None, "there is a problem otherwise"

@@ -34,6 +34,8 @@ from journal.offers import Offer
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
+    from journal.security.access import Access
+
 T = TypeVar("T")
 A = TypeVar("A", bound=Arns)
 """What makes and reads the ARNs of a service."""
@@ -55,6 +57,8 @@ class Api:
     rng: random.Random
     log: FilteringBoundLogger
     teams: Teams = NO_TEAMS
+    access: Access | None = None
+    """As whom the process asks agents and balancers for metrics; None: as nobody."""
     long_polls: Tally = field(default_factory=Tally)
     """The calls that are waiting by design, by team. They do not count among the requests being served."""
     _reported: set[str] = field(default_factory=set)

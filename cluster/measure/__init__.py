@@ -1,5 +1,8 @@
 """Metrics of the cluster and of its users, wherever they are kept.
 
 * ``model`` PURE: points, series, and what a source of them does.
+* ``stored``: the source of users' own metrics; ``buckets`` PURE: how the journal keeps them.
+* ``queues``: the source of queues' metrics; ``depths`` PURE: their history.
+* ``queries``: statistics and metric math, which ``formula`` PURE parses and ``calculation`` PURE evaluates.
 * ``reader``: asks the source of a metric's namespace. The API and the schedulers both read through it.
 """

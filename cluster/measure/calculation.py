@@ -33,9 +33,17 @@ def _deviation(values: Collection[float]) -> float:
 
 
 _OPERATORS: Mapping[str, Callable[[float, float], float]] = {
-    **{"+": operator.add, "-": operator.sub, "*": operator.mul, "/": operator.truediv, "^": math.pow},
-    **{"==": operator.eq, "!=": operator.ne, "<": operator.lt, "<=": operator.le},
-    **{">": operator.gt, ">=": operator.ge},
+    "+": operator.add,
+    "-": operator.sub,
+    "*": operator.mul,
+    "/": operator.truediv,
+    "^": math.pow,
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
     "AND": lambda left, right: bool(left and right),
     "OR": lambda left, right: bool(left or right),
 }
@@ -155,7 +163,9 @@ class Calculation:
             case _, [value] if function in _OF_NEIGHBORS:
                 return _for_lines(value, lambda line: _changes(_OF_NEIGHBORS[function], line))
             case "RUNNING_SUM", [value]:
-                return _for_lines(value, lambda line: _line(zip(line, accumulate(line.values()), strict=True)))
+                return _for_lines(
+                    value, lambda line: _line(zip(line, accumulate(line.values()), strict=True))
+                )
             case "FILL", [value, float() | dict() as filler]:
                 return _for_lines(value, lambda line: self._fill(line, filler))
             case "IF", [float() | dict() as condition, float() | dict() as then]:
@@ -181,7 +191,9 @@ class Calculation:
             return _finite(function, left, right)
         return self._pairs(function, left, right)
 
-    def _pairs(self, function: Callable[[float, float], float], left: float | Line, right: float | Line) -> Line:
+    def _pairs(
+        self, function: Callable[[float, float], float], left: float | Line, right: float | Line
+    ) -> Line:
         times = sorted({time for side in (left, right) if isinstance(side, dict) for time in side})
         self._spend(1 + len(times))
         return _line((time, _finite(function, _at(left, time), _at(right, time))) for time in times)

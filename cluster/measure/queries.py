@@ -151,7 +151,9 @@ def _inputs(tree: Node, by_id: Mapping[str, MetricQuery]) -> frozenset[str]:
     return frozenset(names)
 
 
-def _calculate(steps: Sequence[_Step], lines: Mapping[str, Line], start: float, end: float) -> dict[str, Line]:
+def _calculate(
+    steps: Sequence[_Step], lines: Mapping[str, Line], start: float, end: float
+) -> dict[str, Line]:
     """Return the queries that return data, given the metrics' ``lines``. Raises ``QueryInvalid``."""
     calculation, results = Calculation(start, end, dict(lines), list(lines)), {}
     for query, period_s, tree, _ in steps:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
 from cluster.measure.model import Series, Source
+from cluster.measure.queues import Followed, QueueMetrics
+from cluster.measure.stored import Stored
 from cluster.records.metrics import Metric
 
 if TYPE_CHECKING:
@@ -34,9 +36,21 @@ class Reader:
 
 @asynccontextmanager
 async def open_reader(
-    journal: Journal, state: Callable[[], ClusterState], access: Access | None, wall: Callable[[], float]
+    journal: Journal,
+    state: Callable[[], ClusterState],
+    access: Access | None,
+    wall: Callable[[], float],
+    *,
+    queues: QueueMetrics | None = None,
+    on_message: Callable[[str], object] = lambda _queue: None,
 ) -> AsyncIterator[Reader]:
-    """Open a reader of all sources. ``access``: as whom to ask agents and balancers; None: as nobody."""
-    async with AsyncExitStack():
-        sources: list[Source] = []
+    """Open a reader of all sources. ``access``: as whom to ask agents and balancers; None: as nobody.
+
+    ``queues``: of a process that has a copy of them. Otherwise a queue is followed once it has been read,
+    and ``on_message`` is called with its name as soon as a message is sent to it.
+    """
+    async with AsyncExitStack() as stack:
+        if queues is None:
+            queues = (await stack.enter_async_context(aclosing(Followed(journal, wall, on_message)))).metrics
+        sources: list[Source] = [Stored(journal, wall), queues]
         yield Reader(sources)

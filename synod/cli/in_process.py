@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -96,6 +96,7 @@ class _Local(Session):
             self.nursery.start_soon(live.run)
             rng, log = random.SystemRandom(), _logger()
             api = Api(settings=settings, journal=self.journal, live=live, wall=time.time, rng=rng, log=log)
+            api = replace(api, access=self.agent_access())
             arns = EcsArns(settings.region, settings.account)
             self._call = Call(api=api, operation="", params={}, arns=arns, here="")
         return self._call

@@ -80,6 +80,13 @@ GOOD: dict[str, dict[str, Any]] = {
         "resourceArn": arn("batch", "job-queue/default"),
         "tags": {"web": "web"},
     },
+    "cloudwatch": {
+        **dict.fromkeys(("Namespace", "MetricName"), "web"),
+        **dict.fromkeys(("MetricData", "MetricStat"), ""),
+        **dict.fromkeys(("Period", "EndTime"), 60),
+        **dict.fromkeys(("Stat", "Statistics"), "Sum"),
+        "Value": 1,
+    },
     "ecs": {
         "cluster": CLUSTER,
         "resourceArn": arn("ecs", f"cluster/{CLUSTER}"),

@@ -46,13 +46,16 @@ def _model(service: str) -> ServiceModel:
 class Client:
     app: App
     service: str
+    protocol: str = ""
 
     async def __call__(self, operation: str, **params: Any) -> Any:
-        request = sent(_model(self.service), operation, params)
+        request = sent(_model(self.service), operation, params, self.protocol)
         scope = f"us-east-1/{_model(self.service).signing_name}/aws4_request"
         signed = f"AWS4-HMAC-SHA256 Credential=any/20260101/{scope}"
         reply = await self.app.respond(replace(request, headers={**request.headers, "authorization": signed}))
-        answer = received(_model(self.service), load(self.service).operations[operation], reply)
+        answer = received(
+            _model(self.service), load(self.service).operations[operation], reply, self.protocol
+        )
         if reply.status >= 300:
             raise Failed(f"{answer['Error']['Code']}: {answer['Error']['Message']}")
         del answer["ResponseMetadata"]

@@ -290,6 +290,8 @@ RECORDS: dict[bytes, Any] = {
     Kind.MESSAGE_QUEUE.key("q"): {"name": "q", "store": "s", "delaySeconds": 1, "maximumMessageSize": 1024},
     Kind.ENVELOPE.key("s", "m"): {"group": "g", "size": 1, "sentAt": THEN, "visibleAt": THEN, "receives": 1},
     Kind.SENT.key("s", "d"): {"id": "m", "position": 0, "sentAt": THEN},
+    Kind.METRIC.key("s"): {"metric": {"namespace": "n", "name": "m"}, "unit": "Count", "writtenAt": THEN},
+    Kind.METRIC_BUCKETS.key("0", "1", "s"): {"packed": b""},
     Kind.RULE.key("r"): {
         "name": "r",
         "schedule": "rate(1 minute)",

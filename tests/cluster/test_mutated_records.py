@@ -20,6 +20,7 @@ from agent.decide.model import ContainerState, LocalTask, Phase
 from agent.decide.reconcile import Report, View, WriteDown, reconcile
 from api.auth import replays
 from api.aws.arns import Arns
+from api.cloudwatch.store import ExpiredBuckets, ExpiredMetrics
 from api.core.settings import ApiSettings
 from api.ecs.sweep import Sweep
 from api.events.timers import RuleTimers
@@ -94,7 +95,7 @@ def run_controllers(state: ClusterState, changed: dict[bytes, bytes]) -> list[Of
         ):  # it lists them
             made += offers_of(controller, context, concerned(controller, context, changed))
             made += offers_of(controller, context)
-    for scan in (Erasure(1.0), Deduplication(), replays.Sweep()):
+    for scan in (Erasure(1.0), Deduplication(), ExpiredBuckets(), ExpiredMetrics(), replays.Sweep()):
         ((prefix,),) = scan.keys(context)
         stored = (it for it in records.items() if it[0].startswith(prefix.encode()))
         made += scan.expire([(key, Record(value, at, at, 1, 0)) for key, (value, at) in stored], NOW).values()

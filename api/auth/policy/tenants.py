@@ -33,6 +33,7 @@ ON_OWN = frozenset(
         *("ecs:CreateService", "ecs:DescribeServices", "ecs:UpdateService", "ecs:DeleteService"),
         *("ecs:ListServiceDeployments", "ecs:DescribeServiceDeployments", "ecs:DescribeServiceRevisions"),
         *("ecs:ListTagsForResource", "ecs:TagResource", "ecs:UntagResource", "logs:GetLogEvents"),
+        *("cloudwatch:GetMetricData", "cloudwatch:GetMetricStatistics"),
         *(f"scheduler:{verb}Schedule" for verb in ("Get", "Create", "Update", "Delete")),
     }
 )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import Any, NoReturn
 
 from api.aws.errors import ApiError, malformed
@@ -48,19 +49,18 @@ def load(body: bytes) -> dict[str, Any]:
         return {}
     # The library would compile patterns and follow references, for tags that the protocol does not have.
     tags: Any = defaultdict(lambda: _refuse_tag, {TIME_TAG: _time})
+    # The library ignores what follows a value. So a mark must follow the body that no body can contain.
+    end = sha256(body).digest()
     try:
-        # As the one item of a list that ends behind it, so that bytes after it are noticed.
-        items = loads(
-            b"\x82\x9f" + body + b"\xff\x00",
-            semantic_decoders=tags,
-            max_depth=DEPTH_MAX + 2,
-            allow_duplicate_keys=False,
-        )[0]
+        listed = b"\x82" + body + bytes([0x58, len(end)]) + end
+        value, behind = loads(
+            listed, semantic_decoders=tags, max_depth=DEPTH_MAX + 2, allow_duplicate_keys=False
+        )
     except CBORDecodeError as error:
         raise malformed(f"The body is not valid CBOR: {str(error.__cause__ or error)[:200]}") from None
-    if len(items) != 1 or not isinstance(items[0], dict):
+    if behind != end or not isinstance(value, dict):
         raise malformed("The body is not one CBOR map.")
-    parameters: dict[str, Any] = _plain(items[0])
+    parameters: dict[str, Any] = _plain(value)
     return parameters
 
 

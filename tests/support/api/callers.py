@@ -47,6 +47,7 @@ SPACE = Namespace(name="web.internal")
 GROUP = arn("elasticloadbalancing", "targetgroup/web/1")
 GIVEN: dict[str, dict[str, Any]] = {
     "batch": {"resourceArn": arn("batch", "job-queue/web")},
+    "cloudwatch": {"Namespace": "web", "MetricName": "web", "MetricStat": {}},
     "ecs": {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
         "resourceArn": arn("ecs", "service/web/api"),

@@ -16,10 +16,10 @@ from api.aws.model import Operation
 from journal.http import Reply, Request
 
 
-def sent(theirs: ServiceModel, name: str, params: Mapping[str, Any]) -> Request:
+def sent(theirs: ServiceModel, name: str, params: Mapping[str, Any], protocol: str = "") -> Request:
     """Return the request that a client sends."""
     operation = theirs.operation_model(name)
-    protocol = theirs.resolved_protocol
+    protocol = protocol or theirs.resolved_protocol
     shape = operation.input_shape
     given = _theirs(shape, params) if shape is not None else {}
     made = create_serializer(protocol, include_validation=False).serialize_to_request(given, operation)
@@ -35,12 +35,12 @@ def sent(theirs: ServiceModel, name: str, params: Mapping[str, Any]) -> Request:
     return Request(prepared.method, url.path, url.query, headers, body)
 
 
-def received(theirs: ServiceModel, operation: Operation, reply: Reply) -> dict[str, Any]:
+def received(theirs: ServiceModel, operation: Operation, reply: Reply, protocol: str = "") -> dict[str, Any]:
     """Return what a client makes of a reply."""
     headers = HeadersDict({"content-type": reply.content_type, **reply.headers})
     shape = theirs.operation_model(operation.name).output_shape
     response = {"status_code": reply.status, "headers": headers, "body": reply.body, "context": {}}
-    return dict(create_parser(theirs.resolved_protocol).parse(response, shape))
+    return dict(create_parser(protocol or theirs.resolved_protocol).parse(response, shape))
 
 
 def _theirs(shape: Any, value: Any) -> Any:
