@@ -7,6 +7,7 @@ from typing import Any
 import trio
 
 from api import (
+    autoscaling,
     batch,
     cloudwatch,
     ec2,
@@ -34,6 +35,7 @@ from api.stream.route import Stream
 from cluster.feed import SharedFeed
 
 SERVICES: tuple[Service[Any], ...] = (
+    autoscaling.SERVICE,
     batch.SERVICE,
     cloudwatch.SERVICE,
     ec2.SERVICE,

@@ -3,22 +3,28 @@
 * ``forms``: metrics and queries as the API writes them. ``rights``: who may read and write which.
 * ``putting`` checks users' values, ``store`` writes and expires them, ``reading`` lists and gets.
 * ``sources``: this process's reader, and its samples of the queues.
+* ``alarms`` and ``alarm_history``: the calls on alarms, with ``alarm_forms`` and ``alarm_rights``.
+* ``alarm_rules`` decides an alarm's state; ``alarm_controller`` reads its metrics and writes the changes.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 from api.aws import errors
 from api.aws.arns import Arns
 from api.aws.parameters import handlers_in
-from api.cloudwatch import putting, reading, rights, store
-from api.cloudwatch.sources import sampler_of
+from api.cloudwatch import alarm_history, alarm_rights, alarms, putting, reading, rights, store
+from api.cloudwatch.alarm_controller import AlarmController
+from api.cloudwatch.sources import reader_of, sampler_of
 from api.core.calls import Api, Background, Service
 
-HANDLERS = handlers_in(putting, reading)
+HANDLERS = handlers_in(alarm_history, alarms, putting, reading)
 
 
 def _background(api: Api) -> Background:
-    return Background([store.ExpiredBuckets(), store.ExpiredMetrics()], [sampler_of(api).run])
+    controllers = [store.ExpiredBuckets(), store.ExpiredMetrics(), AlarmController(partial(reader_of, api))]
+    return Background(controllers, [sampler_of(api).run])
 
 
 SERVICE = Service(
@@ -27,7 +33,7 @@ SERVICE = Service(
     handlers=HANDLERS,
     arns=Arns,
     permissions=rights.PERMISSIONS,
-    rights=rights.NEEDS,
+    rights={**rights.NEEDS, **alarm_rights.NEEDS},
     errors={
         errors.INVALID: "InvalidParameterValue",
         errors.BAD_TOKEN: "InvalidNextToken",

@@ -84,6 +84,6 @@ NEEDS: Mapping[str, Needs[Arns]] = {
 PERMISSIONS = Permissions(
     read=("cloudwatch:Describe*", "cloudwatch:Get*", "cloudwatch:List*"),
     shared=["cloudwatch:ListMetrics"],
-    named={"cloudwatch:*": ["namespace/"]},
+    named={"cloudwatch:*": ["namespace/", "alarm:"]},
     team=_team,
 )

@@ -50,6 +50,7 @@ OPERATIONS = {
         ),
         "quotas": ("ListQuotas", "PutQuota", "DeleteQuota"),
         "frameworks": ("ListFrameworks", "TearDownFramework"),
+        "alarms": ("ListAlarms",),
         "events": ("ListEvents",),
         "routes": ("ListRoutes",),
         "expose": ("ExposeService",),

@@ -45,6 +45,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Events": {
         "events": ("events", "Show events of tasks, instances, services, deployments and jobs."),
+        "alarm": ("alarm", "List CloudWatch alarms on metrics."),
         "webhook": ("webhook", "Manage the webhooks that rules can send events to."),
         "undelivered": ("undelivered", "List, retry or drop undelivered events."),
     },

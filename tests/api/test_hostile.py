@@ -85,7 +85,20 @@ GOOD: dict[str, dict[str, Any]] = {
         **dict.fromkeys(("MetricData", "MetricStat"), ""),
         **dict.fromkeys(("Period", "EndTime"), 60),
         **dict.fromkeys(("Stat", "Statistics"), "Sum"),
-        "Value": 1,
+        **dict.fromkeys(("Value", "Threshold", "EvaluationPeriods"), 1),
+        "Statistic": "Sum",
+        "ComparisonOperator": "LessThanThreshold",
+        "StateValue": "OK",
+        "ResourceARN": arn("cloudwatch", "alarm:web"),
+    },
+    "application-autoscaling": {
+        "ServiceNamespace": "ecs",
+        "ScalableDimension": "ecs:service:DesiredCount",
+        "ResourceId": f"service/{CLUSTER}/web",
+        **dict.fromkeys(("MinCapacity", "MaxCapacity", "MetricIntervalLowerBound"), 1),
+        **dict.fromkeys(("ScalableTargetAction", "StepScalingPolicyConfiguration", "StepAdjustments"), ""),
+        "AdjustmentType": "ExactCapacity",
+        "Schedule": "rate(1 hour)",
     },
     "ecs": {
         "cluster": CLUSTER,
@@ -221,6 +234,14 @@ async def furnish(app: App, service: str, called: str, task: str) -> dict[str, A
     if service in ("sqs", "events", "scheduler"):
         await make("CreateQueue", "sqs")
     match service:
+        case "application-autoscaling":
+            await make("RegisterTaskDefinition", "ecs", containerDefinitions=[CONTAINER])
+            await make("CreateService", "ecs", cluster=CLUSTER, taskDefinition="web", desiredCount=0)
+            good["ResourceARN"] = (await make("RegisterScalableTarget"))["ScalableTargetARN"]
+            await make("PutScalingPolicy")
+            await make("PutScheduledAction")
+        case "cloudwatch":
+            await make("PutMetricAlarm")
         case "batch":
             good["jobDefinition"] = (await make("RegisterJobDefinition"))["jobDefinitionArn"]
             good["arn"] = good["arns"] = (await make("CreateSchedulingPolicy", name=fresh))["arn"]

@@ -40,6 +40,7 @@ from cluster.records import (
     resources,
     task_of,
 )
+from cluster.records.alarms import MissingData
 from cluster.records.batch import JobDefinition, JobSettings, definition_id
 from cluster.records.events import Rule, rule_key
 from cluster.records.frameworks import Framework
@@ -58,6 +59,7 @@ from schedulers.main import controllers
 from schedulers.service.secrets import FOLLOWS
 from tests.agent.world import world
 from tests.api.virtual import api_process
+from tests.support.alarms import alarm
 from tests.support.controllers import count, run_controllers
 
 NOW = 1_800_000_000.0
@@ -126,6 +128,7 @@ def work_for_all(name):
         keys.Kind.SHARE.key(name, "team"): Share(),
         keys.Kind.FRAMEWORK.key(name, "f"): Framework(name="f", info="{}"),
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
+        Kind.ALARM.key(name): alarm(name, treat_missing_data=MissingData.BREACHING),
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
         keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
         Kind.JOB_DEFINITION.key(definition_id(name, 1)): JobDefinition(
@@ -147,7 +150,9 @@ def work_for_all(name):
 
 def is_for(name, offer):
     written = [getattr(mutation, "key", None) or mutation.start for mutation in offer.mutations]
-    return any(name.encode() in key or key == keys.secret(name) for key in written)
+    return any(
+        name.encode() in key or key in (keys.secret(name), Kind.ALARM_STATE.key(name)) for key in written
+    )
 
 
 class Faulty:
@@ -196,6 +201,7 @@ WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "marathon": 0.3,
     "frameworks": 0.3,
+    "alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
     **dict.fromkeys(("log-deletions", "job-definitions"), SWEEP_S + 0.1),

@@ -37,6 +37,7 @@ SHARED = r"""
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
     | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)
     | ec2:DescribeNetworkInterfaces
+    | cloudwatch:DescribeAlarm.* | application-autoscaling:(Describe.*|.*agResource|ListTagsForResource)
     | cloudwatch:ListMetrics | sqs:ListQueues | servicediscovery:(GetOperation|ListNamespaces|ListServices)
 """
 """What a team may do that is not about its own things."""

@@ -47,7 +47,17 @@ SPACE = Namespace(name="web.internal")
 GROUP = arn("elasticloadbalancing", "targetgroup/web/1")
 GIVEN: dict[str, dict[str, Any]] = {
     "batch": {"resourceArn": arn("batch", "job-queue/web")},
-    "cloudwatch": {"Namespace": "web", "MetricName": "web", "MetricStat": {}},
+    "application-autoscaling": {
+        "ServiceNamespace": "ecs",
+        "ScalableDimension": "ecs:service:DesiredCount",
+        "ResourceId": "service/web/api",
+    },
+    "cloudwatch": {
+        **dict.fromkeys(("Namespace", "MetricName"), "web"),
+        "MetricStat": {},
+        "Statistic": "Sum",
+        "Period": 60,
+    },
     "ecs": {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
         "resourceArn": arn("ecs", "service/web/api"),

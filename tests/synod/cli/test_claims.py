@@ -150,6 +150,7 @@ READS = (
     "cron list",
     "quota list",
     "framework list",
+    "alarm list",
     "cron runs nightly",
     "project list",
     "project show shop",

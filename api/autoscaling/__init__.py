@@ -1,0 +1,38 @@
+"""Application Auto Scaling for ECS services, as a translation to the records of ``cluster.scaling``.
+
+It decides nothing: ``schedulers.scaling`` acts on these records, as on those of ``synod service autoscale``.
+
+==============  ===========================================================
+``targets``     scalable targets, their tags and activities
+``policies``    scaling policies; ``tracking``: target tracking, both ways
+``actions``     scheduled actions
+``lookup``      from a request to a service; ``rights``
+==============  ===========================================================
+"""
+
+from __future__ import annotations
+
+from api.autoscaling import actions, policies, rights, targets
+from api.aws import errors
+from api.aws.arns import Arns
+from api.aws.parameters import handlers_in
+from api.core.calls import Service
+
+HANDLERS = handlers_in(actions, policies, targets)
+
+SERVICE = Service(
+    name="application-autoscaling",
+    version="2016-02-06",
+    handlers=HANDLERS,
+    arns=Arns,
+    permissions=rights.PERMISSIONS,
+    rights=dict.fromkeys(HANDLERS, rights.needs),
+    errors={
+        "MissingParameter": errors.INVALID,
+        errors.UNSUPPORTED: errors.INVALID,
+        errors.SERVER: "InternalServiceException",
+        errors.CONTENDED: "ConcurrentUpdateException",
+        errors.BAD_TOKEN: "InvalidNextTokenException",
+        errors.TOO_MANY_TAGS: "TooManyTagsException",
+    },
+)

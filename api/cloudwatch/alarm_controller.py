@@ -1,0 +1,113 @@
+"""Evaluates alarms, in every API process. Its keys are their names.
+
+``reconcile`` asks the shell for the periods that are due, and judges them when they have been read. Only a
+change of state is written, conditional on the alarm and its state, so any number of copies may run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, NamedTuple
+
+import trio
+from structlog.typing import FilteringBoundLogger
+
+from api.cloudwatch.alarm_rules import SETTLE_S, Reading, decide, end_at, start_of
+from cluster import alarms
+from cluster.alarms import AlarmView
+from cluster.controller import Context, Key, Result
+from cluster.controller.runtime import Shelled, Surroundings
+from cluster.keys import Kind, Parsed
+from cluster.measure.queries import QueryInvalid, answer
+from journal.errors import JournalError
+
+if TYPE_CHECKING:
+    from cluster.measure.reader import Reader
+
+READS_AT_ONCE = 8
+READ_TIMEOUT_S = 20.0
+INCOMPLETE = "a machine that has part of the metric did not answer"
+
+
+class _Read(NamedTuple):
+    revision: int
+    """Of the alarm that it was read for."""
+    reading: Reading
+
+
+class AlarmController(Shelled):
+    name = "alarms"
+    kinds = (Kind.ALARM,)
+
+    def __init__(self, reader: Callable[[], AbstractAsyncContextManager[Reader]]) -> None:
+        self._reader = reader
+        self._read: dict[str, _Read] = {}
+        self._due: dict[str, tuple[AlarmView, float]] = {}
+        """By name, what the shell is to read, and up to when. The oldest first."""
+        self._news = trio.Event()
+
+    def keys(self, context: Context) -> Iterable[Key]:
+        return [(view.alarm.name,) for view in alarms.every(context.state)]
+
+    def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
+        view = alarms.by_digest(context.state, changed.name)
+        return [(view.alarm.name,)] if view else []  # a deleted one is forgotten when it is due
+
+    def reconcile(self, context: Context, key: Key) -> Result:
+        (name,), now = key, context.now
+        view, read = alarms.find(context.state, name), self._read.get(name)
+        if view is None:
+            self._read.pop(name, None)
+            return Result()
+        end, interval_s = end_at(view.alarm, now), view.alarm.interval_s
+        reading = read.reading if read and read.revision == view.revision else None
+        if reading is None or reading.end != end:
+            self._due[name] = view, end
+            self._news.set()
+        # A slow reading still counts, or under load none would. One from before a pause does not.
+        is_recent = reading is not None and 0 <= end - reading.end <= interval_s + READ_TIMEOUT_S
+        new = decide(view.alarm, view.state, reading, now) if reading and is_recent else None
+        return Result([alarms.set_state(view, new, now)] if new else (), wake_at=end + interval_s + SETTLE_S)
+
+    async def shell(self, surroundings: Surroundings) -> None:
+        reading: set[str] = set()
+
+        async def read(view: AlarmView, end: float) -> None:
+            name = view.alarm.name
+            self._read[name] = _Read(view.revision, await self._reading(view, end, surroundings.log))
+            reading.remove(name)
+            self._due.pop(name, None)  # it asks again if it still needs to
+            surroundings.wake((name,))
+            self._news.set()
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._news = trio.Event()
+                while len(reading) < READS_AT_ONCE:
+                    name = next((name for name in self._due if name not in reading), None)
+                    if name is None:
+                        break
+                    reading.add(name)
+                    nursery.start_soon(read, *self._due.pop(name))
+                await self._news.wait()
+
+    async def _reading(self, view: AlarmView, end: float, log: FilteringBoundLogger) -> Reading:
+        alarm, failure = view.alarm, f"the metric was not read within {READ_TIMEOUT_S:g} s"
+        last = self._read.get(alarm.name)
+        with trio.move_on_after(READ_TIMEOUT_S):
+            try:
+                async with self._reader() as reader:
+                    found = await answer(reader, alarm.queries, start_of(alarm, end), end, alarm.period_s)
+            except (QueryInvalid, JournalError) as error:
+                failure = str(error)[:500]
+            except Exception as error:  # it must not end the other alarms' reads
+                failure = "an internal error; see the API's log"
+                if last is None or last.reading.failure != failure:
+                    log.error("api.bug", alarm=alarm.name, exc_info=error)
+            else:
+                if not found.incomplete:
+                    return Reading(end, found[alarm.result.id][-alarm.evaluation_periods :])
+                failure = INCOMPLETE
+        since = min(last.reading.failing_since, end) if last and last.reading.failure else end
+        return Reading(end, failure=failure, failing_since=since)

@@ -1,0 +1,64 @@
+"""What each call on alarms needs: its action on the alarm, which is a team's by its name.
+
+An alarm shows its metrics' values, and its actions change a service's count. So putting one also needs the
+permission to read those metrics, and to update that service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from api.auth.policy.needs import Need
+from api.aws.arns import Arns
+from api.cloudwatch.alarm_forms import read_alarm_queries
+from api.cloudwatch.rights import to_read
+from api.core.calls import Call, Needs
+from api.ecs.rights import on_service
+from api.stream.alarms import alarm_arn
+from cluster.arn import name_in
+from cluster.scaling import policy_in
+
+
+def on_alarm(call: Call[Any], name: str, operation: str = "") -> Need:
+    return Need(f"cloudwatch:{operation or call.operation}", alarm_arn(call.arns, name))
+
+
+def may_describe(call: Call[Any], name: str) -> bool:
+    return call.who.may(on_alarm(call, name, "DescribeAlarms"))
+
+
+def names_in(call: Call[Arns]) -> list[str]:
+    """Return the alarms that a call names."""
+    if arn := call.get("ResourceARN"):
+        return [name_in(arn, "cloudwatch", "alarm:") or arn]
+    return [*call.get("AlarmNames", []), *call.given("AlarmName").values()]
+
+
+def _on_named(call: Call[Arns]) -> Iterator[Need]:
+    return (on_alarm(call, name) for name in names_in(call) or ["*"])
+
+
+def _to_list(call: Call[Arns]) -> Iterator[Need]:
+    """Without names, a team needs the action only on its own alarms: it is shown no others."""
+    if names_in(call):
+        yield from _on_named(call)
+    else:
+        needs = [on_alarm(call, name) for name in (call.get("AlarmNamePrefix", "") + "*", *call.who.teams)]
+        yield next(filter(call.who.may, needs), needs[0])
+
+
+def _to_put(call: Call[Arns]) -> Iterator[Need]:
+    yield from _on_named(call)
+    yield from (to_read(call.arns, it.metric) for it in read_alarm_queries(call.params) if it.metric)
+    for actions in call.given("OKActions", "AlarmActions", "InsufficientDataActions").values():
+        for cluster, service, _ in filter(None, map(policy_in, actions)):
+            yield on_service(call.arns, "UpdateService", cluster, service)
+
+
+_CHANGES = ("DeleteAlarms", "SetAlarmState", "EnableAlarmActions", "DisableAlarmActions")
+NEEDS: Mapping[str, Needs[Arns]] = {
+    "PutMetricAlarm": _to_put,
+    **dict.fromkeys((*_CHANGES, "TagResource", "UntagResource", "ListTagsForResource"), _on_named),
+    **dict.fromkeys(("DescribeAlarms", "DescribeAlarmsForMetric", "DescribeAlarmHistory"), _to_list),
+}

@@ -1,0 +1,92 @@
+"""Which state an alarm's data calls for, by CloudWatch's rules. PURE.
+
+CloudWatch looks further back than the N evaluation periods, and judges the newest N data points that it
+finds. ``TreatMissingData`` counts only where there are fewer.
+
+A reading that a machine did not answer for may lack points, or have them too low. It decides nothing,
+whatever ``TreatMissingData`` says: the state stays, and in the end becomes INSUFFICIENT_DATA.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from cluster.records.alarms import Alarm, AlarmState, Comparison, Datapoint, MissingData, StateValue
+
+LOOK_BACK_PERIODS = 2
+SETTLE_S = 5.0
+"""A period is judged so long after its end, when its last samples have arrived."""
+PATIENCE_S = 300.0
+"""How long a state outlasts readings that fail or are incomplete."""
+DATAPOINTS_KEPT_MAX = 10
+
+_WORDS = {
+    Comparison.AT_LEAST: "greater than or equal to",
+    Comparison.ABOVE: "greater than",
+    Comparison.BELOW: "less than",
+    Comparison.AT_MOST: "less than or equal to",
+}
+
+
+class Reading(NamedTuple):
+    """An alarm's values in the periods from ``start_of(alarm, end)`` up to ``end``."""
+
+    end: float
+    points: Sequence[tuple[float, float]] = ()
+    """(start of the period, value), the oldest first."""
+    failure: str = ""
+    """Why they cannot be relied on."""
+    failing_since: float = 0.0
+    """The ``end`` of the first in a row of readings with a ``failure``."""
+
+
+def end_at(alarm: Alarm, now: float) -> float:
+    """Return the end of the newest period that can be judged. Periods over a minute slide by the minute."""
+    return (now - SETTLE_S) // alarm.interval_s * alarm.interval_s
+
+
+def start_of(alarm: Alarm, end: float) -> float:
+    return end - (alarm.evaluation_periods + LOOK_BACK_PERIODS) * alarm.period_s
+
+
+def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> AlarmState | None:
+    """Return the new state; None: it stays."""
+    # Copies may read the same periods differently. The first to write wins, so that they do not take turns.
+    if reading.end <= state.evaluated_through <= now + 2 * alarm.interval_s:
+        return None
+    points = () if reading.failure else reading.points[-alarm.evaluation_periods :]
+    if not reading.failure:
+        value, reason = _judge(alarm, points, reading.end)
+    elif reading.end - max(reading.failing_since, state.since) >= PATIENCE_S:
+        value, reason = StateValue.INSUFFICIENT_DATA, f"Insufficient Data: {reading.failure}."
+    else:
+        return None
+    if value is None or value is state.value:
+        return None
+    kept = tuple(Datapoint(start_time=time, value=it) for time, it in points[-DATAPOINTS_KEPT_MAX:])
+    return AlarmState(value=value, reason=reason, since=now, datapoints=kept, evaluated_through=reading.end)
+
+
+def _judge(alarm: Alarm, points: Sequence[tuple[float, float]], end: float) -> tuple[StateValue | None, str]:
+    """Return the state that up to N points call for (None: the present one), and the reason."""
+    periods, treatment = alarm.evaluation_periods, alarm.treat_missing_data or MissingData.MISSING
+    needed, missing = alarm.datapoints_to_alarm or periods, periods - len(points)
+    breaching = sum(alarm.breaches(value) for _, value in points)
+    shown = ", ".join(f"{value:g}" for _, value in points[-DATAPOINTS_KEPT_MAX:])
+    reason = (
+        f"{breaching} of the last {len(points)} datapoints [{shown}] were {_WORDS[alarm.comparison]}"
+        f" the threshold ({alarm.threshold:g}); ALARM needs {needed} of {periods}."
+    )
+    reason += f" Missing datapoints ({missing}) were treated as {treatment}." if missing else ""
+    if breaching + (missing if treatment is MissingData.BREACHING else 0) >= needed:
+        return StateValue.ALARM, f"Threshold Crossed: {reason}"
+    if breaching < len(points) or treatment is MissingData.NOT_BREACHING:
+        return StateValue.OK, reason
+    if treatment is MissingData.IGNORE:
+        return None, ""
+    if not points:
+        return StateValue.INSUFFICIENT_DATA, f"Insufficient Data: no datapoints for {periods} period(s)."
+    # There are too few, and all of them breach: that is enough once it has lasted as long as would be needed.
+    has_lasted = points[0][0] <= end - needed * alarm.period_s
+    return StateValue.ALARM if has_lasted else None, f"Threshold Crossed: {reason}"

@@ -1,0 +1,199 @@
+"""The calls on alarms."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from api.auth.policy.charging import check_service_change
+from api.aws import tags
+from api.aws.arns import Arns
+from api.aws.errors import ApiError, shortened
+from api.aws.parameters import acts_on
+from api.cloudwatch.alarm_forms import UNSUPPORTED, read_alarm, refused, shown_alarm
+from api.cloudwatch.alarm_rights import names_in, on_alarm
+from api.cloudwatch.alarm_rules import SETTLE_S
+from api.cloudwatch.forms import METRIC, QUERY, read_metric
+from api.core.calls import Call
+from api.core.quotas import share_refusal
+from cluster import alarms
+from cluster.alarms import AlarmView
+from cluster.arn import Arn
+from cluster.kinds import Kind
+from cluster.records.alarms import Alarm, AlarmState, StateValue
+from cluster.scaling import policy_in, scaled
+from cluster.state import ClusterState
+from cluster.update import SetAside
+from journal.offers import Offer, prefix_range
+
+ALARMS_MAX = 1_000
+NO_SNS = "are not performed: there is no SNS; send the alarm's events to a target with an event rule"
+
+
+@acts_on(
+    f"""AlarmName AlarmDescription {METRIC} Statistic Period Unit Metrics({QUERY}) Tags(Key Value)
+    EvaluationPeriods DatapointsToAlarm Threshold ComparisonOperator TreatMissingData
+    ActionsEnabled OKActions AlarmActions InsufficientDataActions""",
+    stored="EvaluateLowSampleCountPercentile",
+    refused=f"ExtendedStatistic ThresholdMetricId Metrics.AccountId {UNSUPPORTED}",
+)
+async def put_metric_alarm(call: Call[Arns]) -> Mapping[str, Any]:
+    """Create an alarm, or replace all of one except its tags and its state."""
+    owner, given = call.api.teams.owner, tags.tagged(read_alarm(call.params), call.params)
+    new = replace(given, team=owner(given.name), updated_at=call.now())
+
+    def decide(state: ClusterState) -> Offer:
+        old = _find(state, new.name)
+        _check_actions(call, state, new, old.alarm.all_actions if old else ())
+        if old:
+            return alarms.put(old, replace(new, tags=old.alarm.tags))
+        owners = (owner(view.alarm.name) for view in alarms.every(state))
+        if why := share_refusal(new.team, owners, ALARMS_MAX, "alarms"):
+            raise ApiError("LimitExceeded", why)
+        return alarms.put(None, new)._replace(ranges=(prefix_range(Kind.ALARM.key()),), at=state.revision)
+
+    await call.commit(decide)
+    return {}
+
+
+def _check_actions(call: Call[Arns], state: ClusterState, alarm: Alarm, before: tuple[str, ...]) -> None:
+    """Raise ``ApiError`` for an action that would do nothing, unless the alarm had it ``before``."""
+    for action in alarm.all_actions:
+        if (arn := Arn.parse(action)) and arn.service == "sns":
+            call.warnings["Actions that name a topic"] = NO_SNS
+            continue
+        if (named := policy_in(action)) is None:
+            raise refused(
+                f"The action {shortened(action)} is not supported; use a step scaling policy's ARN."
+            )
+        cluster, service, name = named
+        if view := state.service(cluster, service):
+            check_service_change(call.who, cluster, view.service)
+        target = scaled(state, cluster, service)
+        policies = target.scaling.policies if target else ()
+        if action not in before and not any(it.name == name and it.steps for it in policies):
+            raise refused(f"Service {shortened(service)} has no step scaling policy {shortened(name)}.")
+
+
+def _find(state: ClusterState, name: str) -> AlarmView | None:
+    if reason := state.invalid_so_far.get(key := Kind.ALARM.key(name)):
+        raise SetAside(key, reason)
+    return alarms.find(state, name)
+
+
+def _require(call: Call[Arns], state: ClusterState) -> AlarmView:
+    [name] = names_in(call)
+    if (view := alarms.find(state, name)) is None:
+        code = "ResourceNotFoundException" if call.get("ResourceARN") else "ResourceNotFound"
+        raise ApiError(code, f"There is no alarm {shortened(name)}.", status=404)
+    return view
+
+
+def visible(call: Call[Arns]) -> Iterator[AlarmView]:
+    """Yield the alarms that a listing asks for by name and type, as far as the caller may see them."""
+    if "MetricAlarm" not in (call.get("AlarmTypes") or ["MetricAlarm"]):
+        return
+    names = set(names_in(call))
+    views = filter(None, map(partial(alarms.find, call.state), names)) if names else alarms.every(call.state)
+    yield from (view for view in views if call.who.may(on_alarm(call, view.alarm.name)))
+
+
+@acts_on(
+    """AlarmNames AlarmNamePrefix AlarmTypes StateValue ActionPrefix ChildrenOfAlarmName ParentsOfAlarmName
+    MaxRecords NextToken"""
+)
+async def describe_alarms(call: Call[Arns]) -> Mapping[str, Any]:
+    if call.get("AlarmNames") and call.get("AlarmNamePrefix"):
+        raise refused("AlarmNames and AlarmNamePrefix cannot be given together.")
+
+    def fits(view: AlarmView) -> bool:
+        action = call.get("ActionPrefix")
+        return (
+            not call.given("ChildrenOfAlarmName", "ParentsOfAlarmName")  # there are no composite alarms
+            and view.alarm.name.startswith(call.get("AlarmNamePrefix", ""))
+            and call.get("StateValue") in (None, view.state.value)
+            and (not action or any(arn.startswith(action) for arn in view.alarm.all_actions))
+        )
+
+    found, more = call.paginate(filter(fits, visible(call)), lambda view: view.alarm.name)
+    return {"MetricAlarms": [shown_alarm(call.arns, view) for view in found], "CompositeAlarms": [], **more}
+
+
+@acts_on(f"{METRIC} Statistic ExtendedStatistic Period Unit")
+async def describe_alarms_for_metric(call: Call[Arns]) -> Mapping[str, Any]:
+    """As in CloudWatch, alarms with metric math are left out."""
+    metric = read_metric(call.params)
+
+    def fits(view: AlarmView) -> bool:
+        query = view.alarm.queries[0]
+        has = {"Statistic": query.stat, "ExtendedStatistic": "", "Period": query.period_s, "Unit": query.unit}
+        is_alike = all(has[name] == it for name, it in call.given(*has).items())
+        return not view.alarm.is_math and query.metric == metric and is_alike
+
+    found = sorted(filter(fits, visible(call)), key=lambda view: view.alarm.name)
+    return {"MetricAlarms": [shown_alarm(call.arns, view) for view in found]}
+
+
+@acts_on("AlarmNames")
+async def delete_alarms(call: Call[Arns]) -> Mapping[str, Any]:
+    """A name that no alarm has is passed over."""
+    deletions = tuple(it for name in dict.fromkeys(names_in(call)) for it in alarms.delete(name))
+    await call.commit(lambda _state: Offer(deletions, label="delete alarms") if deletions else None)
+    return {}
+
+
+@acts_on("AlarmName StateValue StateReason StateReasonData")
+async def set_alarm_state(call: Call[Arns]) -> Mapping[str, Any]:
+    """Set a state, which lasts until an evaluation of newer data."""
+    now, value, data = call.now(), StateValue(call.get("StateValue")), call.get("StateReasonData", "")
+    try:
+        json.loads(data or "{}")
+    except (ValueError, RecursionError):
+        raise ApiError("InvalidFormat", "StateReasonData is not valid JSON.") from None
+
+    def decide(state: ClusterState) -> Offer:
+        old = _require(call, state)
+        new = AlarmState(
+            value=value,
+            reason=call.get("StateReason"),
+            reason_data=data,
+            since=old.state.since if old.state.value is value else now,
+            evaluated_through=now + SETTLE_S,
+        )
+        return alarms.set_state(old, new, now)
+
+    await call.commit(decide)
+    return {}
+
+
+@acts_on("AlarmNames", serves="EnableAlarmActions DisableAlarmActions")
+async def switch_actions(call: Call[Arns]) -> Mapping[str, Any]:
+    is_enabled = call.operation == "EnableAlarmActions"
+
+    def decide(name: str, state: ClusterState) -> Offer | None:
+        old = _find(state, name)
+        if old is None or old.alarm.actions_enabled == is_enabled:
+            return None
+        return alarms.put(old, replace(old.alarm, actions_enabled=is_enabled, updated_at=call.now()))
+
+    for name in names_in(call):
+        await call.commit(partial(decide, name))
+    return {}
+
+
+@acts_on("ResourceARN")
+async def list_tags_for_resource(call: Call[Arns]) -> Mapping[str, Any]:
+    return {"Tags": tags.as_list(_require(call, call.state).alarm.tags)}
+
+
+@acts_on("ResourceARN Tags(Key Value) TagKeys", serves="TagResource UntagResource")
+async def change_tags(call: Call[Arns]) -> Mapping[str, Any]:
+    def decide(state: ClusterState) -> Offer:
+        old = _require(call, state)
+        return alarms.retag(old, tags.tagged(old.alarm, call.params))
+
+    await call.commit(decide)
+    return {}
