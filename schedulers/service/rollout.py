@@ -320,6 +320,9 @@ class Progress:
         back = self.fallback if self.stalled and tripped and tripped.enable and tripped.rollback else None
         if back is None:
             return
+        if tripped is configuration.alarms:  # healthy tasks prove nothing here: only a bake time does
+            baked = (one for one, known in self._older() if known.rollout_state is RolloutState.COMPLETED)
+            back = next(baked, back)
         self.broke = True
         others = tuple(d for d in self.service.deployments if d.id != back.id)
         again = replace(back, rolls_back=current.id, updated_at=self._now)

@@ -61,6 +61,16 @@ def test_an_alarm_rolls_a_deployment_back_and_the_rollback_is_not_watched(is_bak
     assert not any("ignores" in event for event in here.events())
 
 
+def test_the_rollback_passes_over_a_deployment_that_was_replaced_while_it_baked():
+    here, first = watching()
+    release(here)
+    here.run(10)
+    release(here)
+    turn(here, StateValue.ALARM)
+    here.run_until(here.steady, SOON_S)
+    assert len(here.running(deployment=first)) == 2
+
+
 def test_without_rollback_it_fails_and_its_tasks_stay():
     here, _ = watching(rollback=False)
     second = release(here)

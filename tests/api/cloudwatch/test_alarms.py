@@ -14,9 +14,11 @@ from api.cloudwatch.alarm_controller import INCOMPLETE, AlarmController
 from api.ecs.arns import EcsArns
 from api.stream.event import Type
 from api.stream.reading import read_after
-from cluster.alarms import HISTORY_MAX
+from cluster.alarms import HISTORY_MAX, find, set_state
 from cluster.measure.model import Point, Series, in_periods
 from cluster.measure.reader import Reader
+from cluster.records.alarms import AlarmState
+from journal.client import OfferRejected
 from journal.offers import prefix_range
 from tests.agent.world import CLUSTER, world
 from tests.api.virtual import Client, Failed, api_process
@@ -113,6 +115,25 @@ async def test_two_copies_follow_the_data_and_write_each_change_once_as_an_event
         assert [it["detail"]["state"]["value"] for it in sent] == ["ALARM", "OK", "ALARM", "OK"]
         assert sent[3]["detail"]["previousState"]["reason"] == "a drill"
         assert json.loads(sent[0]["detail"]["state"]["reasonData"])["recentDatapoints"] == [6]
+
+
+async def test_a_decision_does_not_outlive_what_it_was_made_from(tmp_path, autojump_clock):
+    gauges = Gauges()
+    gauges.values = {"errors": 1, "calls": 9}
+    async with watched(tmp_path, gauges) as (here, call):
+        await call("PutMetricAlarm", AlarmName="a", **SIMPLE | {"MetricName": "calls", "Threshold": 10})
+        await trio.sleep(21)
+        await call("PutMetricAlarm", AlarmName="a", **SIMPLE)
+        assert await states(call, 11) == {"a": "OK"}
+        assert await history(call, HistoryItemType="StateUpdate") == ["INSUFFICIENT_DATA to OK"]
+        for operation, params in (
+            ("SetAlarmState", {"AlarmName": "a", "StateValue": "ALARM", "StateReason": ""}),
+            ("DeleteAlarms", {"AlarmNames": ["a"]}),
+        ):
+            late = set_state(find(await here.now(), "a"), AlarmState(), 0.0)
+            await call(operation, **params)
+            with pytest.raises(OfferRejected):
+                await here.journal.offer(late)
 
 
 async def test_a_silent_machine_clears_no_alarm_and_a_failing_read_delays_no_other(
@@ -287,3 +308,7 @@ async def test_a_tenant_reaches_only_its_own_alarms_targets_and_policies(tmp_pat
                 await attempt
         with pytest.raises(Refused, match="is not confined"):
             await scaling("data", "RegisterScalableTarget", **target("data-ops"), **bounds)
+        with pytest.raises(Refused, match="is not confined"):
+            await put_alarm(
+                "data", "data-x", "data", OKActions=[policies["data"].replace("/data:", "/data-ops:")]
+            )
