@@ -58,6 +58,7 @@ from agent.runtimes import open_runtimes
 from agent.serve.files import Files
 from agent.serve.introspection import OFF, serve
 from agent.serve.listener import Port
+from agent.serve.sampler import Sampler
 from agent.serve.task_credentials import CREDENTIALS_PORT_FILE, HOST, TaskCredentials
 from agent.serve.task_metadata import (
     OWN_PORT_FILE,
@@ -84,6 +85,8 @@ from cluster.confinement import CONFINES
 from cluster.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES
 from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
+from cluster.measure.recorder import Recorder
+from cluster.measure.shapes import USE
 from cluster.records import ContainerInstance, LastStatus, VersionInfo, attributes, resources
 from cluster.records.logs import GroupRules
 from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES
@@ -333,6 +336,10 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             log,
             volumes,
         )
+        sampler = Sampler(agent, opened.cgroups, engine, options.sample_every_s)
+        recorder = Recorder(USE, folder.path, clock.now, log, options.sample_every_s)
+        port.history = recorder.respond
+        nursery.start_soon(recorder.run, partial(sampler.sample, 0), sampler.sample)
         directories = await keep_directories(options, folder, agent, port, journal, access, nursery, log)
         if engine is not None and opened.docker is not None:
             store_of_images = ImageStore(engine, folder.path)
@@ -340,7 +347,7 @@ async def _run(program: Program, options: AgentOptions, folder: AgentFolder, has
             keep_images(fetcher, opened.docker.pulls, port, nursery)
         agent.leaving = partial(_leave, directories, volumes, keeper)
         nursery.start_soon(port.serve, sockets, journal)
-        _show(agent, watched, options)
+        _show(agent, sampler, watched, options)
         if options.introspection != OFF:
             nursery.start_soon(serve, agent, options.introspection, options.names, version(), log)
         with trio.move_on_after(FIRST_COMPARISON_S):  # tasks are looked after without the journal, too
@@ -437,15 +444,16 @@ def _knows(agent: Agent, keeper: LogKeeper, task: str, container: str) -> bool:
     return any(each.name == container for each in local.definition.container_definitions)
 
 
-def _show(agent: Agent, watched: Watched, options: AgentOptions) -> None:
+def _show(agent: Agent, sampler: Sampler, watched: Watched, options: AgentOptions) -> None:
     """Let those who watch this process see how its agent is."""
     watched.replica = lambda: agent.revision
     watched.reasons.append(agent.presence.not_ready)
     agent.came_round = watched.rounds_of("tasks")
     if options.http_listen:
-        from agent.serve.metrics import metrics_of
+        from agent.serve.metrics import metrics_of, usage_of
 
         watched.metrics.append(partial(metrics_of, agent))
+        watched.metrics.append(partial(usage_of, sampler))
 
 
 def registration_of(

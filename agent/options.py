@@ -28,6 +28,7 @@ from agent.process.spec import (
 from agent.serve.introspection import OFF, Names
 from cluster.confinement import CONFINED, Confinement
 from cluster.keys import DEFAULT_CLUSTER, check_name
+from cluster.measure.history import INTERVAL_S
 from cluster.records.instances import NOT_NAMED
 from journal.program.skeleton import ProgramOptions
 from journal.security.access import Access, find_access
@@ -110,6 +111,7 @@ class AgentOptions(ProgramOptions):
     logs_listen: str = ""
     """Where what tasks wrote is served to the cluster, ``host:port``, or ``off``; "": any port, where the
     journal reaches this machine."""
+    sample_every_s: int = INTERVAL_S
 
     def access(self) -> Access | None:
         """Without ``identity`` it is ``folder/identity``, if that exists."""

@@ -45,6 +45,7 @@ class Opened:
     attributes: dict[str, str] = field(default_factory=dict)
     processes: ProcessRuntime | None = None
     docker: DockerRuntime | None = None
+    cgroups: Cgroups | None = None
 
     @property
     def each(self) -> list[ProcessRuntime | DockerRuntime]:
@@ -83,9 +84,9 @@ async def open_runtimes(
             opened[name] = await _docker(options, folder, environment, cgroups, own, api, log)
     first = opened[runtimes[0]]
     if len(opened) == 1:
-        return first
+        return replace(first, cgroups=cgroups)
     attributes = joined({name: each.attributes for name, each in opened.items()})
-    return Opened(first.size, attributes, opened[PROCESS].processes, opened[DOCKER].docker)
+    return Opened(first.size, attributes, opened[PROCESS].processes, opened[DOCKER].docker, cgroups)
 
 
 def joined(by_runtime: Mapping[str, Mapping[str, str]]) -> dict[str, str]:

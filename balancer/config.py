@@ -43,6 +43,12 @@ HEADERS_MAX = 500
 ADDED_HEADER_BYTES_MAX = 12 * 1024
 """Kept free in each buffer for the headers that a listener sets."""
 
+RING = "latencies"
+RING_BYTES = 128 * 1024
+LOG_FORMAT = "%b %Tr %rt"
+"""A line a response: its backend, the milliseconds until the target's headers, and a number of its own. The
+ring keeps the newest, so reading it costs the same at any rate of requests."""
+
 _HEAD = f"""\
     stats socket unix@admin.sock mode 600 level admin
     server-state-file servers
@@ -51,6 +57,10 @@ _HEAD = f"""\
     tune.maxrewrite {ADDED_HEADER_BYTES_MAX}
     tune.http.maxhdr {HEADERS_MAX}
     expose-experimental-directives
+
+ring {RING}
+    format raw
+    size {RING_BYTES}
 
 defaults
     timeout connect 2s
@@ -123,6 +133,8 @@ def _frontend(listener: Listener, wanted: Wanted, bind: str) -> Iterator[str]:
     if not is_tcp(listener):
         yield f"bind unix@{listener.port}.sock mode 600 accept-proxy"
         yield f"timeout http-keep-alive {wanted.idle_s(listener)}s"
+        yield f"log ring@{RING} local0"
+        yield f'log-format "{LOG_FORMAT}"'
         yield "option idle-close-on-response"
         if balancer.attributes.get(DROP_INVALID_ATTRIBUTE) == "true":
             yield "option http-restrict-req-hdr-names delete"

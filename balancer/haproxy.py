@@ -31,6 +31,9 @@ _NO_SERVERS = "1\n"
 """A state file with nothing but its version."""
 _STATE_FIELDS = 20
 """Of a server in a state file. Later ones (TLS, the port of checks) would override the new configuration."""
+_PROMPT = b"\n> "
+_STARTED = 19
+"""The place of a process's start in /proc/PID/stat, behind its name."""
 _BINARIES = ("/usr/sbin/haproxy", "/usr/local/sbin/haproxy")
 
 
@@ -53,9 +56,7 @@ class Running:
     structure: str = ""
     ports: set[int] = field(default_factory=set)
     slots: dict[str, list[Slot]] = field(default_factory=dict)
-    """By group, as what follows."""
-    requests: dict[str, int] = field(default_factory=dict)
-    errors: dict[str, int] = field(default_factory=dict)
+    """By group."""
 
 
 class Lingering(NamedTuple):
@@ -65,6 +66,27 @@ class Lingering(NamedTuple):
     session: str
     group: str
     slot: str
+
+
+class Session(trio.abc.AsyncResource):
+    """A connection to one worker that stays open between commands."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+    async def ask(self, command: str) -> str:
+        """Raises ``HaproxyError``, after which the session is of no use."""
+        answer = bytearray()
+        with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(ASK_S):
+            await self._stream.send_all(command.encode() + b"\n")
+            while len(answer) <= ANSWER_BYTES_MAX and (data := await self._stream.receive_some()):
+                answer += data
+                if answer.endswith(_PROMPT):
+                    return answer[: -len(_PROMPT)].decode("utf-8", "replace")
+        raise HaproxyError(f"HAProxy did not answer `{command}`")
 
 
 class Haproxy:
@@ -98,9 +120,7 @@ class Haproxy:
             group = proxy.removeprefix(BACKEND)
             if proxy.startswith(FRONTEND):
                 found.ports.add(int(proxy.removeprefix(FRONTEND)))
-            elif proxy.startswith(BACKEND) and row["svname"] == "BACKEND":
-                found.requests[group], found.errors[group] = int(row["stot"]), int(row["hrsp_5xx"] or 0)
-            elif proxy.startswith(BACKEND):
+            elif proxy.startswith(BACKEND) and row["svname"] != "BACKEND":
                 found.slots.setdefault(group, []).append(_slot(row))
         return found
 
@@ -222,11 +242,35 @@ class Haproxy:
         said = await self._ask(f"set ssl cert {file} <<\n{pem}") + await self._ask(f"commit ssl cert {file}")
         return "" if "Success!" in said else " ".join(said.split())
 
-    async def _ask(self, command: str, socket: str = "admin.sock") -> str:
-        folder = os.open(self._folder, os.O_PATH)  # its own path may be too long for a socket
+    async def open_session(self) -> tuple[Session, str]:
+        """Return a session with the current worker, and what tells that worker from every other."""
         try:
             with trio.fail_after(ASK_S):
-                async with await trio.open_unix_socket(f"/proc/self/fd/{folder}/{socket}") as stream:
+                session = Session(await self._connect("admin.sock"))
+        except (OSError, trio.TooSlowError) as error:
+            raise HaproxyError(f"HAProxy does not respond: {error}") from None
+        try:
+            await session.ask("prompt")
+            await session.ask("set timeout cli 3600")
+            pid = re.findall(r"(?m)^Pid: (\d+)", await session.ask("show info"))[0]
+            return session, f"{pid}/{_started(pid)}"
+        except BaseException as error:
+            await trio.aclose_forcefully(session)
+            if isinstance(error, IndexError | OSError):
+                raise HaproxyError("HAProxy's worker has exited") from None
+            raise
+
+    async def _connect(self, socket: str) -> trio.SocketStream:
+        folder = os.open(self._folder, os.O_PATH)  # its own path may be too long for a socket
+        try:
+            return await trio.open_unix_socket(f"/proc/self/fd/{folder}/{socket}")
+        finally:
+            os.close(folder)
+
+    async def _ask(self, command: str, socket: str = "admin.sock") -> str:
+        try:
+            with trio.fail_after(ASK_S):
+                async with await self._connect(socket) as stream:
                     await stream.send_all(command.encode() + b"\n")
                     if socket == "master.sock":  # a worker closes by itself when it has answered
                         await stream.send_eof()
@@ -239,8 +283,10 @@ class Haproxy:
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
             why = str(error) or "timed out"
             raise HaproxyError(f"HAProxy does not respond at {self._folder / socket}: {why}") from None
-        finally:
-            os.close(folder)
+
+
+def _started(pid: str) -> int:
+    return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[_STARTED])
 
 
 def _slot(row: Mapping[str, str]) -> Slot:

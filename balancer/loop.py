@@ -24,6 +24,7 @@ from balancer.certificates import Certificates
 from balancer.config import FILES_MAX, config_of
 from balancer.haproxy import Haproxy, HaproxyError, Running
 from balancer.holds import Holds, place_of
+from balancer.meter import Meter
 from balancer.probes import Probes
 from balancer.seen import see
 from balancer.slots import Address, Place, Slot, arrange, fitting, grown
@@ -67,7 +68,11 @@ class Balancing:
         name: str,
         bind: str,
         log: FilteringBoundLogger,
+        meter: Meter,
+        usage_address: str,
     ) -> None:
+        self.meter = meter
+        self._usage_address = usage_address
         self.running = Running()
         self.troubles: tuple[str, ...] = ()
         self.reloads = 0
@@ -235,6 +240,7 @@ class Balancing:
             self._haproxy.write(config)
             self._refused = ("", 0.0)
         elif trio.current_time() >= self._refused[1]:
+            await self.meter.read()
             try:
                 await self._haproxy.serve(config)
             except HaproxyError as error:
@@ -243,6 +249,7 @@ class Balancing:
                 self._log.info("haproxy.reloaded" if self.running.structure else "haproxy.started")
                 self._refused = ("", 0.0)
                 self.reloads += 1
+                await self.meter.read()
                 self._wake()
             self.running = await self._haproxy.look()
         if self._refused[0]:
@@ -331,6 +338,7 @@ class Balancing:
             serves=self._haproxy.runs(),
             ports=tuple(sorted(self.running.ports)),
             troubles=self.troubles,
+            usage=self._usage_address,
         )
         try:
             with trio.move_on_after(JOURNAL_S):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from journal.program.families import counter, counter_by, gauge, gauge_by
+from journal.program.families import counter, counter_by, counter_table, gauge, gauge_by
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -27,10 +27,14 @@ def metrics_of(balancing: Balancing) -> Iterator[Metric]:
     yield gauge_by("synod_balancer_targets_down", "Targets that were up and are now failing.", "group", down)
     sessions = {group: sum(slot.sessions for slot in of) for group, of in slots}
     yield gauge_by("synod_balancer_in_flight", "Requests or TCP connections in progress.", "group", sessions)
-    yield counter_by(
-        "synod_balancer_requests",
-        "Requests or TCP connections since the last reload.",
-        "group",
-        running.requests,
-    )
-    yield counter_by("synod_balancer_errors", "5xx responses since the last reload.", "group", running.errors)
+    totals, latencies = balancing.meter.totals.items(), balancing.meter.latencies.items()
+    requests = {group: counts.requests for group, counts in totals}
+    yield counter_by("synod_balancer_requests", "Requests or TCP connections.", "group", requests)
+    errors = {group: counts.target_5xx + counts.own_5xx for group, counts in totals}
+    yield counter_by("synod_balancer_errors", "5xx responses, of targets and its own.", "group", errors)
+    codes = {(group, f"{code}xx"): counts[code - 1] for group, counts in totals for code in range(2, 6)}
+    yield counter_table("synod_balancer_responses", "Responses of targets.", ("group", "code"), codes)
+    timed = {group: responses for group, (responses, _) in latencies}
+    yield counter_by("synod_balancer_timed_responses", "Responses whose latency is counted.", "group", timed)
+    waited = {group: seconds for group, (_, seconds) in latencies}
+    yield counter_by("synod_balancer_latency_seconds", "Time until targets' headers came.", "group", waited)

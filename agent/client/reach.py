@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import ssl
-from typing import Any
 
 import trio
 
 from agent.net.keepalive import notice_loss
-from cluster.ops import ClusterError
+from cluster.peers import SPEAKS_PLAIN, check_peer
+from cluster.peers import AgentAway as AgentAway
 from journal.endpoints import host_of, host_port
 from journal.security.access import Access
-from journal.security.credentials import Credentials, host_name_of, identity_of
+from journal.security.credentials import Credentials, host_name_of
 from journal.security.identity import Role
 
 OPEN_S_MAX = 10.0
-SPEAKS_PLAIN = "it has no TLS: start it with an identity"
-
-
-class AgentAway(ClusterError):
-    """An agent cannot be spoken to; the text says why."""
 
 
 async def connect(access: Access | None, address: str, instance: str) -> trio.abc.Stream:
@@ -49,7 +44,7 @@ async def reach(credentials: Credentials, address: str, instance: str) -> trio.S
             stream = trio.SSLStream(plain, context, server_hostname=host_name_of(Role.AGENT))
             try:
                 await stream.do_handshake()
-                check_agent(stream.getpeercert(), instance)
+                check_peer(stream.getpeercert(), Role.AGENT, instance)
             except BaseException:
                 await trio.aclose_forcefully(plain)
                 raise
@@ -60,14 +55,6 @@ async def reach(credentials: Credentials, address: str, instance: str) -> trio.S
         raise AgentAway(f"{where} cannot be reached: {error.strerror or error}") from None
     except trio.BrokenResourceError as error:
         raise AgentAway(f"{where}: {why_broken(error)}") from None
-
-
-def check_agent(certificate: Any, instance: str) -> None:
-    """Raise ``AgentAway`` where a verified certificate is not that of an instance's agent."""
-    found = identity_of(certificate)
-    if found is None or (found.role, found.name) != (Role.AGENT, instance):
-        who = found.short if found else "an unknown identity"
-        raise AgentAway(f"the agent of container instance {instance} was expected, but found {who}")
 
 
 def why_broken(error: BaseException) -> str:

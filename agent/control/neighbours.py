@@ -19,10 +19,10 @@ from agent.control.surroundings import Surroundings
 from agent.decide.model import LEFT
 from agent.decide.subnets import OF_AUTO, UNTOLD, auto_subnet, instances_of, ways
 from agent.host.folder import AgentFolder
-from agent.logs.serve import address_towards
 from agent.net.network import ENDED_S_MAX, SubnetRefused, TaskNetwork, clear, noted_subnet, routed_elsewhere
 from cluster import keys
 from cluster.keys import Kind
+from cluster.peers import address_towards
 from journal.client import Journal
 from journal.errors import JournalError
 from journal.offers import prefix_range

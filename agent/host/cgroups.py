@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.decide.model import LocalTask
+from agent.host.counters import Counters
 from agent.host.size import CPU_UNITS_A_CORE, mounts, read_or_empty
 from cluster.records import ContainerDefinition
 from cluster.sandbox import memory_mib
@@ -200,6 +201,11 @@ class Cgroups:
     def process_peak(self, task: str) -> str | None:
         """Return the file that has the most processes that a task had at one time, from Linux 6.1."""
         return None if self._pids is None else str(self._pids / self.base / task / "pids.peak")
+
+    def counters(self, task: str, container: str) -> Counters:
+        """Return where a process's use is counted. Version 1 may have no cpuacct there."""
+        group = self._group(task, container)
+        return Counters(self.version, f"{self._roots['cpu']}/{group}", f"{self._roots['memory']}/{group}")
 
     def has(self, task: str) -> bool:
         """Say whether ``remove`` has anything to do. A supervisor removes the groups of what has ended."""

@@ -8,9 +8,7 @@ journal reaches this machine, unless told otherwise: on loopback where the journ
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -19,8 +17,8 @@ from structlog.typing import FilteringBoundLogger
 
 from agent.logs.lines import Lines, Wanted
 from cluster.keys import NameInvalid, check_name
-from journal.endpoints import endpoint_of, host_port
-from journal.http import Reply, Request, Respond, listeners, text
+from cluster.peers import listen_for_peers
+from journal.http import Reply, Request, Respond, text
 
 PATH = "/v1/logs"
 STREAMS_PATH = "/v1/streams"
@@ -74,31 +72,7 @@ async def listen_for_logs(
     if listen == OFF:
         return [], ""
     try:
-        listen = listen or endpoint_of(await trio.to_thread.run_sync(partial(address_towards, endpoints)), 0)
-        sockets = await listeners(listen)
+        return await listen_for_peers(listen, endpoints)
     except (OSError, ValueError) as error:
         log.error("logs.unavailable", listen=listen, reason=str(error))
         return [], ""
-    host = host_port(listen)[0]
-    if host in ("", "0.0.0.0", "::"):
-        host = address_towards(endpoints)
-    port = sockets[0].socket.getsockname()[1]
-    return sockets, endpoint_of(host, port)
-
-
-def address_towards(endpoints: Sequence[str]) -> str:
-    """Return this machine's address in the network of the first endpoint that has a way there.
-
-    Nothing is sent: a datagram socket is only asked where it would send from. Raises ``OSError``.
-    """
-    trouble: OSError = OSError("no endpoint is known")
-    for endpoint in endpoints:
-        host, port = host_port(endpoint)
-        try:
-            family, kind, _, _, there = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
-            with socket.socket(family, kind) as asked:
-                asked.connect(there)
-                return str(asked.getsockname()[0])
-        except OSError as error:
-            trouble = error
-    raise trouble

@@ -2,5 +2,5 @@
 
 * To tasks: ``task_metadata``, ``task_credentials``.
 * To programs on its machine: ``introspection``, ``metrics``.
-* To the cluster: the ``listener`` for logs, sessions, volumes and ``usage``.
+* To the cluster: the ``listener`` for logs, sessions, volumes and ``usage``, which the ``sampler`` records.
 """

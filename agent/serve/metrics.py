@@ -6,13 +6,17 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from agent.host.size import CPU_UNITS_A_CORE
 from cluster.records import DesiredStatus, LastStatus
-from journal.program.families import gauge, gauge_by
+from journal.program.families import counter_table, gauge, gauge_by, gauge_table
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from agent.control.loop import Agent
+    from agent.serve.sampler import Sampler
+
+LABELS = ("task", "family", "service", "team")
 
 
 def metrics_of(agent: Agent) -> Iterator[Metric]:
@@ -29,6 +33,19 @@ def metrics_of(agent: Agent) -> Iterator[Metric]:
     yield gauge_by(
         "synod_agent_tasks", "Tasks on this machine; stopped ones while they are kept.", "state", states
     )
+
+
+def usage_of(sampler: Sampler) -> Iterator[Metric]:
+    """Yield the last sample of each running task."""
+    tasks = {tuple(it[0][name] for name in LABELS): it for it in sampler.latest.values()}
+    cpu = {key: cpu_s for key, (_, cpu_s, _) in tasks.items()}
+    yield counter_table("synod_task_cpu_seconds", "CPU time of a task's running containers.", LABELS, cpu)
+    memory = {key: used for key, (_, _, used) in tasks.items()}
+    yield gauge_table("synod_task_memory_bytes", "What a task uses, without idle file cache.", LABELS, memory)
+    cores = {key: int(labels["cpu"]) / CPU_UNITS_A_CORE for key, (labels, _, _) in tasks.items()}
+    yield gauge_table("synod_task_reserved_cpu_cores", "What a task reserves.", LABELS, cores)
+    reserved = {key: int(labels["memory"]) << 20 for key, (labels, _, _) in tasks.items()}
+    yield gauge_table("synod_task_reserved_memory_bytes", "What a task reserves.", LABELS, reserved)
 
 
 def _state(agent: Agent, task: str) -> str:

@@ -4,5 +4,8 @@
 * ``stored``: the source of users' own metrics; ``buckets`` PURE: how the journal keeps them.
 * ``queues``: the source of queues' metrics; ``depths`` PURE: their history.
 * ``queries``: statistics and metric math, which ``formula`` PURE parses and ``calculation`` PURE evaluates.
+* ``history`` PURE: a day of samples. ``shapes`` PURE: what agents and balancers keep in one. ``recorder``
+  takes the samples, saves them as ``frames`` and answers queries; ``gather`` asks many recorders.
+* ``usage``, ``traffic``: the sources of tasks' and of load balancers' metrics.
 * ``reader``: asks the source of a metric's namespace. The API and the schedulers both read through it.
 """

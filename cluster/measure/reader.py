@@ -6,9 +6,12 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import TYPE_CHECKING
 
+from cluster.measure.gather import Gatherer
 from cluster.measure.model import Series, Source
 from cluster.measure.queues import Followed, QueueMetrics
 from cluster.measure.stored import Stored
+from cluster.measure.traffic import TrafficSource
+from cluster.measure.usage import TaskUsage, UsageSource
 from cluster.records.metrics import Metric
 
 if TYPE_CHECKING:
@@ -26,6 +29,15 @@ class Reader:
         """Return a metric from ``start`` up to ``end``, in periods that are counted from ``start``."""
         source = self._of.get(metric.namespace) or self._of.get("")
         return await source.read(metric, start, end, period_s) if source else Series()
+
+    async def tasks(
+        self, cluster: str, service: str, start: float, end: float, period_s: float
+    ) -> dict[str, TaskUsage]:
+        """Return the utilization of each task of a service: see ``UsageSource.tasks``."""
+        usage = self._of.get(UsageSource.namespaces[0])
+        if not isinstance(usage, UsageSource):
+            return {}
+        return await usage.tasks(cluster, service, start, end, period_s)
 
     async def listed(self, namespace: str = "") -> list[Metric]:
         """Return the metrics of a namespace, or of all."""
@@ -53,4 +65,6 @@ async def open_reader(
         if queues is None:
             queues = (await stack.enter_async_context(aclosing(Followed(journal, wall, on_message)))).metrics
         sources: list[Source] = [Stored(journal, wall), queues]
+        gatherer = await stack.enter_async_context(aclosing(Gatherer(access, wall)))
+        sources += UsageSource(state, gatherer), TrafficSource(state, gatherer)
         yield Reader(sources)

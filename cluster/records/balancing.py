@@ -261,6 +261,8 @@ class BalancerProcess(Record):
     """Of the listeners that it serves."""
     troubles: tuple[str, ...] = ()
     """Why some of what is wanted is not served there, for people."""
+    usage: str = ""
+    """Where it serves its history of requests, ``host:port``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

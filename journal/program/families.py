@@ -64,9 +64,15 @@ def counter(name: str, help: str, value: float) -> Metric:
 
 
 def counter_by(name: str, help: str, label: str, values: Mapping[str, float]) -> Metric:
-    family = CounterMetricFamily(name, help, labels=[label])
+    return counter_table(name, help, (label,), {(key,): value for key, value in values.items()})
+
+
+def counter_table(
+    name: str, help: str, labels: Sequence[str], values: Mapping[tuple[str, ...], float]
+) -> Metric:
+    family = CounterMetricFamily(name, help, labels=labels)
     for key, value in sorted(values.items()):
-        family.add_metric([key], value)
+        family.add_metric(key, value)
     return family
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Set
 from typing import Final, NamedTuple
 
-from cluster.pools import pool_names
-from cluster.records.pools import MACHINE_ATTRIBUTE, Machine, MachineState
-
 from cluster.kinds import Kind
+from cluster.pools import pool_names
 from cluster.records import InstanceStatus
+from cluster.records.pools import MACHINE_ATTRIBUTE, Machine, MachineState
 from cluster.state import At, ClusterState
 
 ANY_POOL: Final = "*"

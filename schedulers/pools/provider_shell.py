@@ -14,14 +14,14 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 import trio
-from cluster.offers.pools import ERROR_CHARACTERS_MAX, machine_failed, machine_started, machine_stopped
-from cluster.pools import pool_view
-from cluster.records.pools import JOIN_TIMEOUT_S_DEFAULT, Machine, MachineState
 
 from cluster.admission import instance_for
 from cluster.controller.runtime import Surroundings
 from cluster.kinds import Kind
 from cluster.offers.common import label_of
+from cluster.offers.pools import ERROR_CHARACTERS_MAX, machine_failed, machine_started, machine_stopped
+from cluster.pools import pool_view
+from cluster.records.pools import JOIN_TIMEOUT_S_DEFAULT, Machine, MachineState
 from cluster.records.providers import Provider
 from cluster.state import At, ClusterState
 from cluster.update import change

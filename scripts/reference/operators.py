@@ -171,6 +171,7 @@ KINDS = {
     "gauge": ("gauge", None),
     "gauge_by": ("gauge", 2),
     "gauge_table": ("gauge", 2),
+    "counter_table": ("counter", 2),
     "GaugeMetricFamily": ("gauge", None),
     "counter": ("counter", None),
     "counter_by": ("counter", 2),

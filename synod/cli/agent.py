@@ -23,6 +23,7 @@ from synod.cli.options import (
     parse_address,
     program_options,
     resource_option,
+    sample_option,
 )
 from synod.cli.providers import pool_attributes, pool_options
 
@@ -217,6 +218,7 @@ def _introspection_address(text: str) -> str:
     help="Address at which task logs are served, or 'off'.  [default: any port, on the interface that "
     "reaches the journal]",
 )
+@sample_option
 @program_options
 @click.pass_context
 def agent(

@@ -22,7 +22,9 @@ from synod.cli.options import (
     examples,
     identity_options,
     option,
+    parse_address,
     program_options,
+    sample_option,
 )
 from synod.cli.output import warn
 
@@ -48,6 +50,16 @@ from synod.cli.output import warn
     help="Stop the HAProxy that a balancer left running; with --endpoints, also deregister the balancer.",
 )
 @option("--bind", default="", metavar="ADDRESS", help="IP address to listen on.  [default: all]")
+@option(
+    "--usage",
+    "usage_listen",
+    type=lambda text: text and parse_address(text),
+    default="",
+    metavar="HOST:PORT",
+    help="Address at which the history of requests is served.  [default: any port, on the interface that "
+    "reaches the journal]",
+)
+@sample_option
 @join_token_option
 @identity_options
 @program_options

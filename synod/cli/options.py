@@ -236,6 +236,14 @@ cluster_id_option = option("--cluster", metavar="ID", help="Expected id of the j
 team_option = option(
     "--team", default="", metavar="TEAM", help="Team to charge, in a shared cluster.  [default: your own]"
 )
+sample_option = option(
+    "--sample-every",
+    "sample_every_s",
+    type=click.IntRange(1, 5),
+    default=5,
+    metavar="SECONDS",
+    help="Interval between the samples of the usage history.",
+)
 cluster_name_option = option("--cluster-name", default="default", help="ECS cluster.")
 dir_option = option(
     "--dir",

@@ -16,8 +16,9 @@ from agent.client.merge import Stream, merged
 from agent.docker.log_driver import LogDefaults, log_config
 from agent.logs.files import read
 from agent.logs.lines import LINE_BYTES_MAX, OVERFLOWED, Line, Lines, Wanted
-from agent.logs.serve import PATH, address_towards, answering, listen_for_logs
+from agent.logs.serve import PATH, answering, listen_for_logs
 from agent.process.spec import LogLimits
+from cluster.peers import address_towards
 from cluster.records import LogConfiguration
 from journal.http import HttpServer
 from tests.support.agent.log_files import LOG, Wrote

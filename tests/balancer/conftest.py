@@ -12,6 +12,8 @@ from synod.local.balancers import balancer_plan
 from synod.local.state import free_ports
 from tests.balancer.world import WITHIN_S, World, until
 
+OFTEN = ("--sample-every", "1")
+
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory):
@@ -22,13 +24,14 @@ def world(tmp_path_factory):
         agents=1,
         schedulers=1,
         tls="require",
-        agent_args=("--task-subnet", "off"),
+        agent_args=("--task-subnet", "off", *OFTEN),
         scheduler_args=("--healthy-after", "0.1"),
     )
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         for number in (1, 2):
-            cluster.set_extra(*balancer_plan(folder, number))
+            name, options = balancer_plan(folder, number)
+            cluster.set_extra(name, [*options, *OFTEN])
         cluster.start()
         cluster.start_api(free_ports(1)[0])
         cluster.wait_ready(WITHIN_S)

@@ -14,12 +14,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+import httpx
 import trio
 from botocore.exceptions import BotoCoreError
 from click.testing import CliRunner
 
 from balancer.haproxy import Haproxy
 from cluster.targets import group_of_arn
+from journal.security.access import find_access
+from journal.security.credentials import host_name_of
+from journal.security.identity import Role
 from synod.cli.app import app
 from synod.local import LocalCluster
 from synod.local.state import free_ports
@@ -124,6 +128,12 @@ class World:
         done = CliRunner().invoke(app, [*map(str, words), "--dir", str(self.cluster.folder), "--json"])
         assert getattr(done.exception, "code", done.exit_code) == code, (done.output, done.exception)
         return str(done.exception) if code else json.loads(done.stdout)
+
+    def metrics(self, name):
+        context = find_access(self.cluster.folder / "identity" / "operator").credentials.client_context()
+        named = {"sni_hostname": host_name_of(Role(name.partition("-")[0]))}
+        with httpx.Client(verify=context, trust_env=False) as client:
+            return client.get(f"https://{self.cluster.programs()[name]}/metrics", extensions=named).text
 
     def server(self, name, host="127.0.0.1"):
         return self.stack.enter_context(closing(Server(name, host)))

@@ -1,0 +1,104 @@
+"""What HAProxy's counters and its log of latencies come to, by target group. PURE."""
+
+from __future__ import annotations
+
+import csv
+import operator
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from balancer.config import RING_BYTES
+from balancer.routing import BACKEND
+from cluster.measure.shapes import UNTIMED, Traffic
+
+_TIMED = re.compile(rf"(?m)^{BACKEND}(\S+) (\d+) \d+$")
+"""A line of ``balancer.config.LOG_FORMAT`` whose request a target answered."""
+
+
+class Counts(NamedTuple):
+    """Named as in ``Traffic``."""
+
+    requests: int = 0
+    target_2xx: int = 0
+    target_3xx: int = 0
+    target_4xx: int = 0
+    target_5xx: int = 0
+    own_5xx: int = 0
+
+    @property
+    def responses(self) -> int:
+        """Of targets."""
+        return self.target_2xx + self.target_3xx + self.target_4xx + self.target_5xx
+
+    def plus(self, other: Counts) -> Counts:
+        return Counts(*map(operator.add, self, other))
+
+    def since(self, before: Counts) -> Counts:
+        """Return the growth. ``own_5xx`` dips while a target's 5xx is being sent."""
+        return Counts(*(max(now - then, 0) for now, then in zip(self, before, strict=True)))
+
+
+def counts_in(stats: str) -> dict[str, Counts]:
+    """Return what one worker has counted, from its ``show stat``."""
+    rows = csv.reader(stats.splitlines())
+    names = next(rows)
+    total, first = names.index("stot"), names.index("hrsp_2xx")
+    found, codes = {}, [0, 0, 0, 0]
+    for row in rows:  # a backend's row follows those of its servers
+        if row and row[0].startswith(BACKEND):
+            own = [int(cell or 0) for cell in row[first : first + 4]]
+            if row[1] == "BACKEND":
+                found[row[0].removeprefix(BACKEND)] = Counts(
+                    int(row[total]), *codes, max(own[3] - codes[3], 0)
+                )
+                codes = [0, 0, 0, 0]
+            else:
+                codes = list(map(operator.add, codes, own))
+    return found
+
+
+class Latencies(NamedTuple):
+    by_group_ms: dict[str, list[int]]
+    last_line: str
+    is_excerpt: bool
+    """Whether the ring may have overwritten lines that were not read."""
+
+
+def latencies_in(events: str, last_line: str) -> Latencies:
+    """Return what a ring has after ``last_line``."""
+    lines = events.strip("\n")
+    new = f"\n{lines}\n".rpartition(f"\n{last_line}\n")[2] if last_line else lines
+    found: dict[str, list[int]] = {}
+    for group, latency_ms in _TIMED.findall(new):
+        found.setdefault(group, []).append(int(latency_ms))
+    return Latencies(found, lines.rpartition("\n")[2] or last_line, len(new) > RING_BYTES // 2)
+
+
+def rows_of(
+    times: Sequence[int],
+    counts: Counts,
+    latencies_ms: Sequence[int],
+    healthy: int,
+    unhealthy: int,
+    *,
+    is_excerpt: bool,
+) -> Iterable[Traffic]:
+    """Yield a group's rows. What was counted while nobody looked is spread over ``times``, not one burst.
+
+    ``is_excerpt``: the ring had only the newest latencies, which stand for all responses.
+    """
+    timed = len(latencies_ms)
+    if timed and is_excerpt:
+        timed = max(timed, counts.responses)
+    latency: tuple[float, ...] = (0, 0, UNTIMED, 0)
+    if timed:
+        mean_s, share = sum(latencies_ms) / len(latencies_ms) / 1e3, timed / len(times)
+        latency = (share, mean_s * share, min(latencies_ms) / 1e3, max(latencies_ms) / 1e3)
+    for number, time in enumerate(times):
+        shares = (it * (number + 1) // len(times) - it * number // len(times) for it in counts)
+        yield Traffic._make((time, 1, *shares, *(healthy,) * 3, *(unhealthy,) * 3, *latency))
+
+
+def added(totals: Mapping[str, Counts], more: Mapping[str, Counts]) -> dict[str, Counts]:
+    return {**totals, **{group: totals.get(group, Counts()).plus(it) for group, it in more.items()}}
