@@ -28,7 +28,6 @@ from agent.control.surroundings import Surroundings
 from agent.decide.model import ContainerState, LocalTask
 from agent.decide.subnets import AUTO
 from agent.directories.keeper import DirectoryKeeper
-from agent.directories.model import SHARED
 from agent.directories.start import keep_directories
 from agent.dns.listening import ROUTED
 from agent.dns.start import serve_names
@@ -82,7 +81,7 @@ from agent.volumes.keeper import VolumeKeeper
 from agent.volumes.store import Store
 from cluster.aliases import FOR_CONTAINERS
 from cluster.confinement import CONFINES
-from cluster.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES
+from cluster.demands import FILE_SYSTEM, HOOKS, JOB_DIRECTORIES, OPTIONS, PROBES, SHARED_DIRECTORIES
 from cluster.images import KEEPS_IMAGES
 from cluster.keys import NameInvalid, uuid_of
 from cluster.measure.recorder import Recorder
@@ -469,7 +468,7 @@ def registration_of(
         "os": "linux",
         RUNTIME: options.runtime.each[0],
         **({RUNTIMES: str(options.runtime)} if len(options.runtime.each) > 1 else {}),
-        JOB_DIRECTORIES.attribute: SHARED if options.shared_jobs else "",
+        JOB_DIRECTORIES.attribute: SHARED_DIRECTORIES if options.shared_jobs else "",
         PROBES.attribute: "",
         OPTIONS.attribute: "",
         HOOKS.attribute: "",

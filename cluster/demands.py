@@ -64,6 +64,8 @@ JOB_DIRECTORIES = Demand(
     "synod.job-directories", None, reason="cannot provide a job's directories: its agent is too old"
 )
 """Of a job's step with ``directories``."""
+SHARED_DIRECTORIES = "shared"
+"""The value of that attribute on an instance that has the shared file system."""
 MESOS_SANDBOXES = Demand(
     "synod.mesos-sandboxes", None, reason="cannot provide a Mesos sandbox: its agent is too old"
 )

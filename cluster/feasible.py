@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from cluster.demands import Demand, demands_of
+from cluster.kinds import Kind
 from cluster.query import Budget, BudgetSpent, InstanceFacts, Query, compiled, facts_of
 from cluster.reach import Reach
 from cluster.records import (
@@ -28,7 +29,7 @@ from cluster.records import (
 )
 from cluster.records.common import ALL_THERE_IS, RESOURCE_FIELD
 from cluster.records.pins import Pinned
-from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE
 from cluster.records.shares import UNLIMITED, charge_of
 from cluster.runtimes import processes_under, runtimes_of
 from cluster.state import ClusterState, InstanceView
@@ -250,6 +251,8 @@ class Judge:
             return 0
         if view.alive.record.trouble and self.trouble(view):
             return 0
+        if MACHINE_ATTRIBUTE in view.attributes and _is_being_stopped(self.state, view):
+            return 0
         left, claim = view.capacity.record, self.need.claim
         one_only = self.distinct or self._exclusive or claim.ports or claim.ports_udp
         room = 1 if one_only else ROOM_MAX
@@ -307,10 +310,19 @@ class Judge:
 Filter = Callable[[Judge, InstanceView, int], Iterator[Refusal]]
 
 
-def _active(_: Judge, view: InstanceView, __: int) -> Iterator[Refusal]:
+def _is_being_stopped(state: ClusterState, view: InstanceView) -> bool:
+    """Say whether it is a pool's machine that registered after it was given up."""
+    machines = state.records(Kind.MACHINE, view.cluster, view.attributes.get(POOL_ATTRIBUTE, ""))
+    at = machines.get(view.attributes.get(MACHINE_ATTRIBUTE, ""))
+    return at is not None and not at.record.is_wanted
+
+
+def _active(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:
     status = view.status
     if status is not InstanceStatus.ACTIVE:
         yield Refusal(str(status), f"is {status}, not ACTIVE", f"status ACTIVE instead of {status}")
+    elif _is_being_stopped(judge.state, view):
+        yield Refusal("INACTIVE", "joined after its pool gave it up", "a machine that stays")
 
 
 def _connected(judge: Judge, view: InstanceView, _: int) -> Iterator[Refusal]:

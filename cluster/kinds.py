@@ -174,6 +174,9 @@ class Kind(StrEnum):
     OPEN_ATTEMPT = "open attempt", Declaration(
         "cluster/<cluster>/job/<job>/open/<task>", "records.jobs.Attempt",
         "an attempt that runs, or a retry that waits", named_by="task", scheduler="put")
+    JOB_DATA = "job data", Declaration(
+        "cluster/<cluster>/job/<job>/data/<instance>", "records.jobs.JobData",
+        "a pool's machine has the only copy of an output or a checkpoint", scheduler="put")
     ATTEMPT = "attempt", _on_demand(
         "attempt/<cluster>/<job>/<step>/<index>/<number>", "records.jobs.Attempt",
         "the outcome of an attempt; written once", scheduler="create", agent_reads="attempt/**")

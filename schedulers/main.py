@@ -19,6 +19,7 @@ from schedulers.losses import GRACE_S_DEFAULT
 from schedulers.marathon.controller import MarathonController
 from schedulers.mesos.controller import FrameworkController
 from schedulers.names.controller import AliasController, NameController
+from schedulers.pools.controller import PoolController
 from schedulers.pools.provider import ProviderController
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service.absences import AbsenceController
@@ -75,7 +76,12 @@ def controllers(
             NameController(),
             AliasController(),
         ],
-        QUEUE: [JobController(grace_s=grace_s), QuotaController(), FrameworkController(grace_s=grace_s)],
+        QUEUE: [
+            JobController(grace_s=grace_s),
+            QuotaController(),
+            FrameworkController(grace_s=grace_s),
+            PoolController(),
+        ],
         SCHEDULE: [ScheduleController()],
     }
     return [controller for kind in by_kind if kind in kinds for controller in by_kind[kind]]

@@ -12,8 +12,6 @@ from cluster.index_sets import COUNT_MAX, unpacked
 from cluster.kinds import NAME
 from cluster.records.jobs import ATTEMPT_NUMBERS, Attempt, Outcome, Step, StepProgress
 
-SHARED = "shared"
-"""The value of ``JOB_DIRECTORIES`` on an instance that has the shared file system."""
 BATCH_ARCHIVES_MAX = 500
 """Of one request."""
 

@@ -289,6 +289,17 @@ class StepProgress(Record):
         return index_sets.problem(**{name: getattr(self, name) for name in sets})
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobData(Record):
+    """Attempts have left something on the disk of a pool's machine, which therefore stays.
+
+    Ended attempts say the same, but they are too many to follow.
+    """
+
+    has_output: bool = False
+    """Otherwise only checkpoints, which are of no use once the job has succeeded."""
+
+
 ATTEMPT_NUMBERS = 10_000
 """A task's attempts have numbers below this, however often its job is retried."""
 

@@ -12,6 +12,7 @@ from enum import StrEnum
 from cluster.codec import Record
 from cluster.kinds import NAME
 from cluster.records.common import Tag
+from cluster.records.instances import ContainerInstance
 
 POOL_ATTRIBUTE = "synod.pool"
 """The pool that an instance belongs to."""
@@ -27,6 +28,7 @@ SECONDS_MAX = 7 * 86_400
 WARMUP_S_MAX = 10_000
 DECISIONS_MAX = 20
 """That a pool's status keeps; older ones are in the event stream."""
+RESERVATIONS_MAX = 100
 
 
 class Switch(StrEnum):
@@ -178,19 +180,45 @@ class PoolDecision(Record):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MachineSample(Record):
+    """What the agent of the latest machine registered, which is more than a provider can describe."""
+
+    instance: ContainerInstance
+    description: str
+    """The digest of what the provider described then. With another one, the sample is void."""
+    taken_at: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reservation(Record):
+    """From ``since`` on, its tasks and those that wait would fill ``needed`` machines of ``running``."""
+
+    since: float
+    needed: int = 0
+    running: int = 0
+
+    @property
+    def percent(self) -> float:
+        """Return CapacityProviderReservation, with ECS's values for a pool without machines."""
+        if not self.running:
+            return 200.0 if self.needed else 100.0
+        return 100 * self.needed / self.running
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PoolStatus(Record):
     """A pool in one cluster. Every decision is conditional on it, so that copies do not both take one."""
 
-    surplus_since: float | None = None
-    """Since when the pool has had more machines than desired, without a break."""
+    surplus_times: tuple[float, ...] = ()
+    """Since when the pool has had one machine too many without a break, since when two, and so on."""
     failures: int = 0
     """How often in a row machines failed to start or join."""
     retry_at: float | None = None
-    """After a failure: no machine is requested before then."""
-    needed: int = 0
-    """Machines that its tasks and those that wait would fill."""
+    """After a failure: no machine is requested before then. Cleared when it has passed."""
+    sample: MachineSample | None = None
+    reservations: tuple[Reservation, ...] = ()
     decisions: tuple[PoolDecision, ...] = ()
-    """The latest, oldest first."""
+    """The latest of both, oldest first."""
 
 
 def _outside(what: str, value: float, least: int, most: int) -> str | None:

@@ -7,20 +7,22 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 from cluster import keys
+from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.index_sets import unpacked
 from cluster.keys import Kind
 from cluster.offers.common import put_if
 from cluster.offers.tasks import abandoning, stopping
 from cluster.query import QueryInvalid
 from cluster.records import StopCode, TaskStatus
-from cluster.records.jobs import Attempt, Dependency, JobState, JobStatus, Outcome, When
+from cluster.records.jobs import Attempt, Dependency, JobData, JobState, JobStatus, Outcome, When
+from cluster.records.pools import MACHINE_ATTRIBUTE
 from cluster.state import ClusterState, JobView, TaskView
 from journal.offers import Delete, Offer, Put
 from schedulers.job import avoid, outcomes, room
 from schedulers.job.demand import Source, Unplaceable, definition_of, need_of_run
 from schedulers.job.steps import Ended, StepDraft
 
-_SETTLING_OPERATIONS = 12
+_SETTLING_OPERATIONS = 13
 """The most that the end of one attempt takes."""
 
 
@@ -34,6 +36,7 @@ class Progress:
         self.status = view.observed.record if view.observed else JobStatus()
         self.steps = {it.name: StepDraft(it, view.progress(it.name)) for it in view.job.ordered_steps()}
         self.did: Counter[str] = Counter()
+        self._data: dict[str, JobData] = {}
         for attempt in (at.record for at in view.open.values()):
             if (step := self.steps.get(attempt.step)) and attempt.index < step.step.count:
                 (step.running if attempt.instance else step.retrying)[attempt.index] = attempt
@@ -181,6 +184,23 @@ class Progress:
             step.record = replace(step.record, suspects=avoid.noted(step.record.suspects, attempt, self._now))
         if attempt.outcome is Outcome.SUCCEEDED and attempt.output_bytes:
             step.record = replace(step.record, outputs=step.record.outputs + 1)
+        if attempt.output_bytes or attempt.checkpoint_bytes:
+            self._note_data(attempt)
+
+    def _note_data(self, attempt: Attempt) -> None:
+        """Keep a pool from giving up the machine."""
+        cluster, job = self._view.cluster, self._view.id
+        instance = self._state.instance(cluster, attempt.instance)
+        if instance is None or MACHINE_ATTRIBUTE not in instance.attributes:
+            return
+        if instance.attributes.get(JOB_DIRECTORIES.attribute) == SHARED_DIRECTORIES:
+            return
+        stored = self._state.records(keys.Kind.JOB_DATA, cluster, job).get(instance.id)
+        known = self._data.get(instance.id) or (stored.record if stored else None)
+        data = JobData(has_output=attempt.outcome is Outcome.SUCCEEDED and attempt.output_bytes > 0)
+        if known is None or data.has_output > known.has_output:
+            self._data[instance.id] = data
+            self._into.add(Offer((Put(keys.Kind.JOB_DATA.key(cluster, job, instance.id), data.pack()),)))
 
     def _compute_again(self, step: StepDraft, attempt: Attempt, status: TaskStatus) -> None:
         for name in {it.step for it in step.step.after if not it.job} & status.lost_inputs.keys():

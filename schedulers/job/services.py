@@ -21,10 +21,19 @@ PATIENCE_S = 3.0
 
 
 class ServiceDraft(Source):
-    def __init__(self, state: ClusterState, view: ServiceView, now: float, lacking_since: float) -> None:
+    def __init__(
+        self,
+        state: ClusterState,
+        view: ServiceView,
+        now: float,
+        lacking_since: float,
+        missing: int | None = None,
+    ) -> None:
+        """``missing``: how many tasks it lacks, if not all that it should have and does not."""
         super().__init__()
         service, primary = view.service, view.service.primary
-        missing = wanted_count(view) - len(state.service_index(view.cluster, view.name))
+        if missing is None:
+            missing = wanted_count(view) - len(state.service_index(view.cluster, view.name))
         if missing <= 0 or not service.is_replica or service.status is not ServiceStatus.ACTIVE:
             return
         if service.starts_after and not progress_of(view).is_released:

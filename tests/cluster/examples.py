@@ -163,6 +163,7 @@ RECORDS: dict[bytes, Any] = {
         "instance": INSTANCE,
     },
     keys.open_attempt(C, "j", "t2"): {"step": "a", "index": 2, "number": 2, "task": "t2", "failures": 1},
+    Kind.JOB_DATA.key(C, "j", INSTANCE): {"hasOutput": True},
     Kind.SHARE.key(C, "data"): {"weight": 2.0, "guaranteed": {"cpu": 128}, "maximum": {"tasks": 9}},
     Kind.QUOTA.key(C, "data"): {"tasks": 8 - 2**52},
     keys.charge(C, INSTANCE, "t1"): {"team": "data", "amounts": {"tasks": 1}},
@@ -247,7 +248,8 @@ RECORDS: dict[bytes, Any] = {
         "minimum": 1,
     },
     Kind.POOL_STATUS.key(C, "p"): {
-        "surplusSince": THEN,
+        "surplusTimes": [THEN],
+        "reservations": [{"since": THEN, "needed": 1, "running": 1}],
         "failures": 1,
         "retryAt": THEN,
         "decisions": [{"number": 1, "decidedAt": THEN, "act": "REQUEST", "machines": ["m"]}],

@@ -47,6 +47,7 @@ from cluster.records.frameworks import Framework
 from cluster.records.logs import LogGroupDeletion
 from cluster.records.marathon import AppDeployment
 from cluster.records.names import Namespace, Registry
+from cluster.records.pools import PoolStatus
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.records.shares import Share
 from journal.client import OffersUnresolved
@@ -124,6 +125,7 @@ def work_for_all(name):
         keys.status(name, "i", "t"): TaskStatus(last_status=LastStatus.RUNNING, started_at=NOW),
         keys.service_task(name, "web", "t"): ServiceTask(instance="i", deployment="ecs-svc/1"),
         keys.queued(name, "run"): RUN,
+        Kind.POOL_STATUS.key(name, "deleted"): PoolStatus(),
         Kind.APP_DEPLOYMENT.key(name, "done"): AppDeployment(version=1),
         keys.Kind.SHARE.key(name, "team"): Share(),
         keys.Kind.FRAMEWORK.key(name, "f"): Framework(name="f", info="{}"),
@@ -201,6 +203,7 @@ WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "marathon": 0.3,
     "frameworks": 0.3,
+    "pools": 0.3,
     "alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),

@@ -1,0 +1,71 @@
+"""What a pool's next machine will look like, so that placement's rules can be asked about it. PURE.
+
+The provider describes its size and attributes. Only its agent knows the rest, such as its runtimes. So the
+registration of the latest machine is kept as a sample; without one, the agent is assumed to meet whatever a
+task definition demands of it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from cluster.feasible import Need
+from cluster.kinds import digest
+from cluster.pools import PoolView
+from cluster.records import Alive, ContainerInstance, attributes, resources
+from cluster.records.instances import ADDRESS_ATTRIBUTE, HOST_ATTRIBUTE
+from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, MachineSample
+from cluster.records.providers import Provider
+from cluster.state import At, InstanceView
+from journal.types import Revision
+
+_OF_ONE_MACHINE = (HOST_ATTRIBUTE, ADDRESS_ATTRIBUTE, MACHINE_ATTRIBUTE)
+
+
+class NewMachine(NamedTuple):
+    view: InstanceView
+    """Connected and empty. It is in no state, and has no id."""
+    is_sampled: bool
+
+    def asked(self, need: Need) -> Need:
+        """Return as much of a need as can be checked against it."""
+        if self.is_sampled:
+            return need
+        known = tuple(demand for demand in need.demands if demand.attribute in self.view.attributes)
+        return replace(need, demands=known, networks=frozenset())
+
+
+def new_machine(pool: PoolView, provider: Provider) -> NewMachine:
+    sample = pool.status.sample
+    if sample is not None and sample.description != _digest_of(provider):
+        sample = None
+    described = resources(provider.cpu, provider.memory, named=provider.resources)
+    record = sample.instance if sample else ContainerInstance(registered_resources=described)
+    registered = {attribute.name: attribute.value or "" for attribute in record.attributes}
+    view = InstanceView(
+        cluster=pool.cluster,
+        id="",
+        registration=At(record, Revision(0)),
+        capacity=At(record.capacity(), Revision(0)),
+        alive=At(Alive(incarnation=""), Revision(0)),
+        attributes={**(registered if sample else provider.attributes), POOL_ATTRIBUTE: pool.name},
+    )
+    return NewMachine(view, sample is not None)
+
+
+def sample_of(instance: InstanceView, provider: Provider, now: float) -> MachineSample:
+    record = instance.record
+    common = {it.name: it.value or "" for it in record.attributes if it.name not in _OF_ONE_MACHINE}
+    sample = ContainerInstance(
+        registered_resources=record.registered_resources,
+        attributes=attributes(common),
+        version_info=record.version_info,
+        registered_at=record.registered_at,
+    )
+    return MachineSample(instance=sample, description=_digest_of(provider), taken_at=now)
+
+
+def _digest_of(provider: Provider) -> str:
+    named = sorted(provider.resources.items()), sorted(provider.attributes.items())
+    return digest(repr((provider.cpu, provider.memory, named)))[:16]

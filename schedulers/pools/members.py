@@ -1,0 +1,214 @@
+"""The machines of a pool as they count, and what keeps each one from being given up. PURE."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from functools import cached_property
+from math import inf
+
+from cluster.kinds import Kind
+from cluster.lifecycle import wanted_count
+from cluster.new_machines import NewMachine, new_machine
+from cluster.pools import PoolView, pool_names, pool_view
+from cluster.providers import provider_of
+from cluster.records import DesiredStatus, InstanceStatus
+from cluster.records.jobs import JobState
+from cluster.records.pools import MACHINE_ATTRIBUTE, CapacityProvider, Machine, MachineState
+from cluster.state import ClusterState, InstanceView, TaskView
+from cluster.volumes import SHOWN
+from schedulers.service.view import goal_of
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Member:
+    name: str
+    """Of its machine, or the id of an instance that was joined by hand."""
+    machine: Machine | None
+    instance: InstanceView | None
+    """None until its agent has registered."""
+    lost_at: float = inf
+    """When its agent will have been disconnected for the join timeout."""
+
+    def is_in(self, *states: MachineState) -> bool:
+        return self.machine is not None and self.machine.state in states
+
+    @property
+    def is_active(self) -> bool:
+        """Say whether it has joined, and nobody drains it."""
+        has_joined = self.machine is None or self.machine.state is MachineState.JOINED
+        return has_joined and self.instance is not None and self.instance.status is InstanceStatus.ACTIVE
+
+    @property
+    def is_connected(self) -> bool:
+        return self.instance is not None and self.instance.connected
+
+
+class Pool:
+    """A pool in one cluster, at one revision and time."""
+
+    def __init__(self, census: Census, view: PoolView) -> None:
+        self.view, self.name, self.status = view, view.name, view.status
+        self.is_deleted = view.desired is None
+        self.record = view.desired.record if view.desired else CapacityProvider(name=view.name, size=0)
+        self.provider = provider_of(census.state, view.name)
+        self.new: NewMachine | None = new_machine(view, self.provider) if self.provider else None
+        timeout_s = self.record.join_timeout_s
+        self.members = [
+            Member(name, at.record, instance, census.lost_at(instance, timeout_s))
+            for name, at in view.machines.items()
+            for instance in [census.instance_of(at.record)]
+        ]
+        own = {member.instance.id for member in self.members if member.instance}
+        others = (instance for instance in view.instances if instance.id not in own)
+        self.members += [Member(it.id, None, it, census.lost_at(it, timeout_s)) for it in others]
+        self.running = [it for it in self.members if it.is_active and census.now < it.lost_at]
+        self.requested = [it for it in self.members if it.is_in(MachineState.REQUESTED)]
+        self.draining = [it for it in self.members if it.is_in(MachineState.DRAINING) and it.is_connected]
+        self.size = len(self.running) + len(self.requested)
+        """The machines that take tasks, or soon will."""
+        unended = sum(it.machine is not None and not it.machine.has_ended for it in self.members)
+        by_hand = sum(it.machine is None for it in self.running)
+        self.vacancies = self.ceiling - unended - by_hand
+        """How many more it may request. A machine counts until its provider has stopped it."""
+        if self.provider and self.provider.machines_max is not None:
+            self.vacancies = min(self.vacancies, self.provider.machines_max - unended)
+
+    @property
+    def ceiling(self) -> int:
+        return self.record.maximum if self.record.size is None else self.record.size
+
+    @property
+    def moves_tasks(self) -> bool:
+        return self.record.moves_tasks and not self.is_deleted
+
+    @property
+    def may_request(self) -> int:
+        """Return how many machines it may request now. After a failure that is one, until one has joined."""
+        if self.provider is None or self.status.retry_at is not None:
+            return 0
+        return max(
+            0, min(self.vacancies, 1 - len(self.requested)) if self.status.failures else self.vacancies
+        )
+
+
+class Census:
+    """The pools of one cluster."""
+
+    def __init__(self, state: ClusterState, cluster: str, now: float) -> None:
+        self.state, self.cluster, self.now = state, cluster, now
+        self.pools = {
+            name: Pool(self, pool_view(state, cluster, name)) for name in pool_names(state, cluster)
+        }
+
+    def instance_of(self, machine: Machine) -> InstanceView | None:
+        if machine.instance:
+            return self.state.instance(self.cluster, machine.instance)
+        named = self.state.instances_with(self.cluster, MACHINE_ATTRIBUTE, machine.name)
+        started = (it for it in named if it.record.attribute(MACHINE_ATTRIBUTE) == machine.name)
+        return next((it for it in started if it.status is not InstanceStatus.INACTIVE), None)
+
+    @cached_property
+    def reachable_since(self) -> float | None:
+        """Return since when some agent has been connected; None: none is."""
+        alive = (view.alive.record for view in self.state.instances(self.cluster) if view.alive)
+        return min((it.connected_at for it in alive), default=None)
+
+    def lost_at(self, instance: InstanceView | None, timeout_s: float) -> float:
+        """After an outage of the network, every agent gets the whole timeout to come back."""
+        if instance is None or instance.away_since is None:
+            return inf
+        return max(instance.away_since, self.reachable_since or 0.0) + timeout_s
+
+    def is_daemon(self, task: TaskView) -> bool:
+        view = self.state.service(self.cluster, task.task.service) if task.task.service else None
+        return view is not None and not view.service.is_replica
+
+    def work_on(self, member: Member) -> list[TaskView]:
+        """Return the tasks that a machine is needed for: all that should run, except daemons."""
+        tasks = self.state.live_tasks(self.cluster, member.instance.id) if member.instance else ()
+        work = (
+            it for it in tasks if it.task.desired_status is DesiredStatus.RUNNING and not self.is_daemon(it)
+        )
+        return sorted(work, key=lambda it: (-it.task.cpu, -it.task.memory, it.id))
+
+    # -- what keeps a machine -----------------------------------------------------------
+
+    def keeps(self, member: Member) -> str:
+        """Return what would be lost with a machine, going on from "it"; "" if nothing would."""
+        if member.instance is None:
+            return ""
+        if self.has_unreadable_records:
+            return "may hold something: a record of a task, a job or a volume is invalid"
+        if data := self.data_on(member.instance.id):
+            return data
+        for task in self.state.live_tasks(self.cluster, member.instance.id):
+            if task.task.desired_status is DesiredStatus.RUNNING and (why := self._is_bound(task)):
+                return f"runs task {task.id[:SHOWN]}, which {why}"
+        return ""
+
+    @cached_property
+    def has_unreadable_records(self) -> bool:
+        kinds = Kind.TASK, Kind.STATUS, Kind.VOLUME, Kind.INVENTORY, Kind.JOB, Kind.JOB_DATA
+        prefix = Kind.CLUSTER.key(self.cluster) + b"/"
+        return any(key.startswith(prefix) for key in self.state.invalid) and self.state.has_invalid(*kinds)
+
+    def _is_bound(self, view: TaskView) -> str:
+        task = view.task
+        if (task.protected_until or 0.0) > self.now:
+            return "is protected"
+        if task.job is not None or self.is_daemon(view):
+            return ""
+        service = self.state.service(self.cluster, task.service) if task.service else None
+        if service is None or service.service.restart is not None:
+            return "nothing would restart elsewhere"
+        goal = goal_of(service.service, wanted_count(service))
+        if goal.desired > 0 and goal.maximum <= goal.desired <= goal.minimum:
+            return "its service may neither stop nor replace first"
+        return ""
+
+    def data_on(self, instance: str) -> str:
+        return self._volumes.get(instance) or self._job_data.get(instance, "")
+
+    @cached_property
+    def _volumes(self) -> dict[str, str]:
+        """A volume without a home counts too, unless another agent of the same Docker engine has it."""
+        state, cluster, kept = self.state, self.cluster, dict[str, str]()
+        for home in (at.record for at in state.volumes(cluster)):
+            for instance in filter(None, (home.instance, home.moving_to)):
+                kept.setdefault(instance, f"holds volume {home.name}")
+        copies = [
+            (instance, name, copy.store or at.record.store or instance)
+            for instance, at in state.inventories(cluster).items()
+            if (view := state.instance(cluster, instance)) and view.status is not InstanceStatus.INACTIVE
+            for name, copy in at.record.volumes.items()
+            if not (copy.missing or copy.unclaimed or state.volume(cluster, name))
+        ]
+        keepers: dict[tuple[str, str], str] = {}
+        for instance, name, store in sorted(copies, key=lambda it: (self._is_started(it[0]), it)):
+            if keepers.setdefault((name, store), instance) == instance:
+                kept.setdefault(instance, f"holds volume {name}")
+        return kept
+
+    def _is_started(self, instance: str) -> bool:
+        view = self.state.instance(self.cluster, instance)
+        return view is not None and MACHINE_ATTRIBUTE in view.attributes
+
+    @cached_property
+    def _job_data(self) -> dict[str, str]:
+        kept: dict[str, str] = {}
+        for job in self.state.jobs(self.cluster):
+            for instance, at in self.state.records(Kind.JOB_DATA, self.cluster, job).items():
+                view = self.state.job(self.cluster, job)
+                if at.record.has_output or (view and view.state is not JobState.SUCCEEDED):
+                    what = "an output" if at.record.has_output else "a checkpoint"
+                    kept.setdefault(instance, f"holds {what} of job {job}")
+        return kept
+
+    @cached_property
+    def open_attempts(self) -> Counter[str]:
+        """Return, by instance, the attempts whose outcome is not recorded: they may have left something."""
+        jobs = (
+            self.state.records(Kind.OPEN_ATTEMPT, self.cluster, it) for it in self.state.jobs(self.cluster)
+        )
+        return Counter(at.record.instance for attempts in jobs for at in attempts.values())

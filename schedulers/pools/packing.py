@@ -1,0 +1,217 @@
+"""How many machines each pool needs: what waits is packed onto its own, and then onto new ones. PURE.
+
+The work grows with the number of machines and of different demands, never with the length of an array: a
+machine takes all the tasks that it has room for at once, and those beyond the maximum are divided out.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+
+from cluster.feasible import Judge, Need, allowance, need_of_service
+from cluster.query import QueryInvalid
+from cluster.records import ServiceStatus
+from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.state import InstanceView
+from cluster.strategies import ANY_MACHINE, FARGATE, Origin, strategy_in
+from schedulers.job.demand import Demand
+from schedulers.pools.members import Census, Pool
+from schedulers.pools.sketch import Sketch
+
+NOT_COUNTED_MAX = 10
+"""Reasons that are kept for one pool."""
+
+
+@dataclass(slots=True)
+class Tally:
+    """What the packing has given to one pool."""
+
+    ids: list[str]
+    """Of its machines in the sketch, the fullest first."""
+    new: int = 0
+    """Machines that it would have to add."""
+    beyond: int = 0
+    """Further ones that tasks wait for, and that it cannot have."""
+    waiting: int = 0
+    """Tasks that wait for any of these, or for machines on their way."""
+    not_counted: list[str] = field(default_factory=list)
+    """What waits and makes it no larger, with the reason."""
+
+
+@dataclass(slots=True)
+class _Deal:
+    """Where the tasks of one demand go, until it is known whether all of a gang have a place."""
+
+    demand: Demand
+    left: int
+    judge: Judge
+    placed: Counter[str]
+    """By pool."""
+    given: Counter[str] = field(default_factory=Counter)
+    """By machine."""
+
+
+class Packing:
+    def __init__(self, census: Census, demands: Iterable[Demand]) -> None:
+        self._census, self._cluster = census, census.cluster
+        self.sketch = Sketch(census.state, census.cluster)
+        self.given: Counter[str] = Counter()
+        """By machine, how many waiting tasks it gets."""
+        self.stranded: set[str] = set()
+        """The sources of tasks that get no machine."""
+        self._coming: dict[str, Pool] = {}
+        """The machines that are not there yet."""
+        self._blanks = {name: self._blank(pool) for name, pool in census.pools.items()}
+        members = (member for pool in census.pools.values() for member in pool.members)
+        unready = {it.instance.id for it in members if it.instance and not it.is_active}
+        views = (it for it in self.sketch.instances(self._cluster) if it.id not in unready and it.capacity)
+        self.present = [view.id for view in sorted(views, key=_free)]
+        """Instances, the fullest first."""
+        self.tallies = {name: Tally([]) for name in census.pools}
+        for instance in self.present:
+            if tally := self.tallies.get(self.sketch.view(instance).attributes.get(POOL_ATTRIBUTE, "")):
+                tally.ids.append(instance)
+        for pool in census.pools.values():
+            for member in pool.requested if self._blanks[pool.name] else ():
+                self._add(pool, member.name)
+        for demand in demands:
+            try:
+                self._pack(demand)
+            except QueryInvalid:  # whoever places it says so
+                continue
+
+    def _blank(self, pool: Pool) -> InstanceView | None:
+        """Return a new machine of the pool, less its daemons."""
+        if pool.new is None:
+            return None
+        state, name = self._census.state, f"{pool.name}/blank"
+        self.sketch.imagine(replace(pool.new.view, id=name))
+        for service in (view.service for view in state.services(self._cluster)):
+            is_daemon = not service.is_replica and service.status is ServiceStatus.ACTIVE
+            if is_daemon and (at := state.definition(service.task_definition)):
+                need = pool.new.asked(need_of_service(service, at.record))
+                try:
+                    if Judge(self.sketch, need).room(self.sketch.view(name)):
+                        self.sketch.take(name, need.claim)
+                except QueryInvalid:
+                    continue
+        return self.sketch.view(name)
+
+    def _add(self, pool: Pool, name: str) -> str:
+        blank = self._blanks[pool.name]
+        assert blank is not None
+        self.sketch.imagine(replace(blank, id=name))
+        self._coming[name] = pool
+        self.tallies[pool.name].ids.append(name)
+        return name
+
+    # -- one demand ---------------------------------------------------------------------
+
+    def _pack(self, demand: Demand) -> None:
+        need = demand.need
+        strategy = strategy_in(self._census.state, self._cluster, need.pools, need.launch_type)
+        names = dict.fromkeys(FARGATE if name in ANY_MACHINE else name for name in strategy.pools)
+        pools = [self._census.pools[name] for name in names if name in self._census.pools]
+        count = min(demand.count, allowance(self.sketch, self._cluster, need))
+        count = 0 if count < demand.unit else count
+        if count < demand.count:
+            self._say(pools, demand, demand.count - count, f"the quota of team {demand.team} allows no more")
+        deal = _Deal(demand, count, Judge(self.sketch, need), Counter(demand.placed))
+        before = {pool.name: len(self.tallies[pool.name].ids) for pool in pools}
+        if strategy.origin is not Origin.OWN or FARGATE in names:
+            self._fill(deal, self.present, deal.left)
+        full: set[str] = set()
+        while deal.left and (shares := strategy.shares(deal.placed, deal.left, full)):
+            for name, share in shares.items():
+                pool = self._census.pools.get(FARGATE if name in ANY_MACHINE else name)
+                given = self._fill(deal, self._machines_of(pool, deal), share) if pool else 0
+                deal.placed[name] += given
+                if given < share:
+                    full.add(name)
+        if strategy.origin is not Origin.OWN:
+            self._fill(deal, list(self._coming), deal.left)
+        if demand.gang and deal.left:
+            for name, length in before.items():
+                self._remove_after(self.tallies[name], length)
+            deal.given, deal.left = Counter(), count
+        self._commit(deal)
+        if deal.left:
+            self._overflow(deal, pools)
+
+    def _machines_of(self, pool: Pool, deal: _Deal) -> Iterator[str]:
+        """Yield those that it has, and then new ones for as long as they are asked for."""
+        tally = self.tallies[pool.name]
+        yield from list(tally.ids)
+        if pool.record.follows_demand and self._room_on_new(pool, deal.demand.need):
+            while tally.new < pool.may_request + len(pool.draining):
+                tally.new += 1
+                yield self._add(pool, f"{pool.name}/{tally.new}")
+
+    def _remove_after(self, tally: Tally, length: int) -> None:
+        while len(tally.ids) > length:
+            del self._coming[tally.ids.pop()]
+            tally.new -= 1
+
+    def _fill(self, deal: _Deal, machines: Iterable[str], most: int) -> int:
+        """Give so many tasks to the first machines that have room; return how many had a place."""
+        need, left, each = deal.demand.need, most, iter(machines)
+        judges: dict[str, Judge] = {}
+        # The first task decides where a volume is, and all others follow it.
+        while left and not (need.volumes and deal.given) and (machine := next(each, None)):
+            judge = deal.judge
+            if (pool := self._coming.get(machine)) and pool.new:
+                if pool.name not in judges:
+                    judges[pool.name] = Judge(self.sketch, pool.new.asked(need))
+                judge = judges[pool.name]
+            if (taken := min(left, judge.room(self.sketch.view(machine)) - deal.given[machine])) > 0:
+                deal.given[machine] += taken
+                left -= taken
+        deal.left -= most - left
+        return most - left
+
+    def _room_on_new(self, pool: Pool, need: Need) -> int:
+        blank = self._blanks[pool.name]
+        return Judge(self.sketch, pool.new.asked(need)).room(blank) if blank and pool.new else 0
+
+    def _commit(self, deal: _Deal) -> None:
+        need = deal.demand.need
+        for machine, tasks in deal.given.items():
+            self.sketch.take(machine, need.claim, tasks, need.group)
+            self.given[machine] += tasks
+            if pool := self._coming.get(machine):
+                self.tallies[pool.name].waiting += tasks
+        self.sketch.charge(need.team, need.claim, deal.given.total())
+
+    def _overflow(self, deal: _Deal, pools: list[Pool]) -> None:
+        """Count tasks without a place for the first pool whose machines could take them."""
+        demand = deal.demand
+        self.stranded.add(demand.source)
+        for pool in pools:
+            blank, tally = self._blanks[pool.name], self.tallies[pool.name]
+            if blank is None or pool.new is None:
+                self._say([pool], demand, deal.left, "no provider has described its machines")
+            elif not (room := self._room_on_new(pool, demand.need)):
+                refusal = Judge(self.sketch, pool.new.asked(demand.need)).refusal(blank)
+                self._say(
+                    [pool], demand, deal.left, f"a new machine {refusal.reason if refusal else 'is unfit'}"
+                )
+            elif demand.need.volumes and (deal.given or demand.gang):
+                self._say([pool], demand, deal.left, "they share a volume, and so one machine")
+            else:
+                tally.beyond += -(-deal.left // room)
+                tally.waiting += deal.left
+                if demand.gang:
+                    self._say([pool], demand, deal.left, "the whole gang needs more machines than it can add")
+                return
+
+    def _say(self, pools: Iterable[Pool], demand: Demand, tasks: int, why: str) -> None:
+        for tally in (self.tallies[pool.name] for pool in pools):
+            if len(tally.not_counted) < NOT_COUNTED_MAX:
+                tally.not_counted.append(f"{tasks} task{'s' * (tasks != 1)} of {demand.claimant}: {why}")
+
+
+def _free(view: InstanceView) -> tuple[int, int, str]:
+    assert view.capacity is not None
+    return view.capacity.record.cpu, view.capacity.record.memory, view.id

@@ -1,0 +1,121 @@
+"""Moves a pool towards its desired size: requests, drains, undrains and releases machines. PURE."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from math import inf
+
+from cluster.records.pools import RESERVATIONS_MAX, Act, MachineState, Reservation
+from cluster.records.shares import SERVICE
+from schedulers.pools.changes import Changes
+from schedulers.pools.members import Member
+from schedulers.pools.outlook import Forecast, Outlook
+
+
+class Resize:
+    def __init__(self, forecast: Forecast, outlook: Outlook, changes: Changes, rng: random.Random) -> None:
+        self._forecast, self._census, self._now = forecast, forecast.census, forecast.census.now
+        self._outlook, self._pool, self._changes, self._rng = outlook, outlook.pool, changes, rng
+        changes.needed, changes.desired = outlook.needed, outlook.desired
+        self.wake_at = inf
+
+    def run(self) -> None:
+        lacking = self._outlook.desired - self._pool.size
+        if self._undrain(lacking):  # that changes what waits: the rest is decided from the next state
+            self._note_surplus(0)
+            return
+        self._release()
+        if lacking > 0:
+            self._request(lacking)
+        self._drain()
+        if not self._pool.is_deleted:
+            self._note_reservation()
+
+    def _numbers(self) -> str:
+        outlook, record = self._outlook, self._pool.record
+        if self._pool.is_deleted:
+            return "the cluster no longer has this pool"
+        if record.size is not None:
+            return f"the size was set to {record.size} by hand, and the pool has {self._pool.size}"
+        waiting = outlook.tally.waiting
+        return (
+            f"{waiting} task{' waits' if waiting == 1 else 's wait'}; {outlook.needed} needed,"
+            f" {outlook.desired} desired (target {record.scaling.target_capacity}%,"
+            f" {record.minimum} to {record.maximum}), and the pool has {self._pool.size}"
+        )
+
+    def _undrain(self, lacking: int) -> bool:
+        census, changes = self._census, self._changes
+        for member in sorted(self._pool.draining, key=lambda it: (-len(census.work_on(it)), it.name)):
+            why = self._numbers() if lacking > 0 else self._why_needed(member)
+            if why and changes.room:
+                changes.move(member, MachineState.JOINED)
+                changes.decide(Act.UNDRAIN, [member.name], why)
+                lacking -= 1
+        return bool(changes.touched)
+
+    def _why_needed(self, member: Member) -> str:
+        if kept := self._census.keeps(member):
+            return f"it {kept}"
+        services = {SERVICE + it.task.service for it in self._census.work_on(member)}
+        return "its tasks no longer fit elsewhere" if services & self._forecast.packing.stranded else ""
+
+    def _release(self) -> None:
+        census, changes = self._census, self._changes
+        empty = [
+            member
+            for member in self._pool.draining
+            if member.instance and not census.state.live_tasks(census.cluster, member.instance.id)
+            if not census.open_attempts[member.instance.id]
+        ][: changes.room]
+        for member in empty:
+            changes.move(member, MachineState.STOPPING, "it was not needed")
+        if empty:
+            changes.decide(Act.RELEASE, [member.name for member in empty], "drained and empty")
+
+    def _request(self, lacking: int) -> None:
+        pool, changes, scaling = self._pool, self._changes, self._pool.record.scaling
+        count = lacking
+        if pool.record.follows_demand:
+            wanted = (it.machine for it in pool.members if it.machine and it.machine.is_wanted)
+            warm_at = (it.requested_at + scaling.instance_warmup_period for it in wanted if it.instance)
+            warming = [at for at in warm_at if at > self._now]
+            step = scaling.maximum_scaling_step_size - len(pool.requested) - len(warming)
+            count = min(max(lacking, scaling.minimum_scaling_step_size), step)
+            if count < lacking:
+                self.wake_at = min([self.wake_at, *warming])
+        if names := [changes.request(self._rng) for _ in range(min(count, pool.may_request, changes.room))]:
+            changes.decide(Act.REQUEST, names, self._numbers())
+
+    def _drain(self) -> None:
+        """Each machine too many has a timer of its own, so a dip in demand costs only what lasted."""
+        outlook, pool, changes = self._outlook, self._pool, self._changes
+        away = sum(not member.is_connected for member in pool.running)
+        times = self._note_surplus(min(pool.size - away - outlook.desired, len(outlook.removable)))
+        idle_s = pool.record.idle_s if pool.record.size is None else 0.0
+        ripe = min(changes.room, sum(since + idle_s <= self._now for since in times))
+        self.wake_at = min([self.wake_at, *(since + idle_s for since in times[ripe:])])
+        changes.status = replace(changes.status, surplus_times=times[ripe:])
+        leaving = outlook.removable[:ripe]
+        if unjoined := [it for it in leaving if it.is_in(MachineState.REQUESTED)]:
+            for member in unjoined:
+                changes.move(member, MachineState.STOPPING, "it was no longer needed before it joined")
+            changes.decide(Act.RELEASE, [member.name for member in unjoined], self._numbers())
+        if joined := [it for it in leaving if it.is_in(MachineState.JOINED)]:
+            for member in joined:
+                changes.move(member, MachineState.DRAINING, "it is not needed")
+            changes.decide(Act.DRAIN, [member.name for member in joined], self._numbers())
+
+    def _note_surplus(self, surplus: int) -> tuple[float, ...]:
+        known = (min(since, self._now) for since in self._changes.status.surplus_times[: max(surplus, 0)])
+        times = (*known, *[self._now] * surplus)[: max(surplus, 0)]
+        self._changes.status = replace(self._changes.status, surplus_times=times)
+        return times
+
+    def _note_reservation(self) -> None:
+        status = self._changes.status
+        latest = Reservation(since=self._now, needed=self._outlook.needed, running=len(self._pool.running))
+        if not status.reservations or replace(status.reservations[-1], since=self._now) != latest:
+            reservations = (*status.reservations, latest)[-RESERVATIONS_MAX:]
+            self._changes.status = replace(status, reservations=reservations)

@@ -1,0 +1,88 @@
+"""Everything that waits for room in a cluster, as counts of tasks that need the same. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import replace
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from cluster.lifecycle import wanted_count
+from cluster.records import InstanceStatus
+from cluster.state import ClusterState, ServiceView
+from cluster.strategies import placed_of, strategy_in
+from schedulers.job.demand import Demand, Source
+from schedulers.job.draft import JobDraft
+from schedulers.job.runs import RunDraft
+from schedulers.job.services import ServiceDraft
+from schedulers.service import rolling
+from schedulers.service.view import goal_of, tasks_of
+
+
+class Waiting(NamedTuple):
+    demands: list[Demand]
+    """The most urgent first, and of those the largest."""
+    changes_at: float
+    """When more may wait though nothing is written."""
+
+
+def waiting(state: ClusterState, cluster: str, now: float) -> Waiting:
+    """Return what the job scheduler sees waiting, and the replacements that services start first."""
+    merged: dict[Hashable, Demand] = {}
+    changes_at = inf
+    for draft in _drafts(state, cluster, now):
+        try:
+            source = draft()
+        except Exception:  # the job scheduler reports it; it must not keep machines from the others
+            continue
+        changes_at = min(changes_at, source.wake_at if source.wake_at > now else inf)
+        for demand in source.demands:
+            need = demand.need
+            is_divided = len(strategy_in(state, cluster, need.pools, need.launch_type).items) > 1
+            alike = demand.shape, need.networks, demand.team, demand.priority
+            key = len(merged) if demand.gang or is_divided else alike
+            if key in merged:
+                merged[key].count += demand.count
+            else:
+                merged[key] = demand
+    return Waiting(sorted(merged.values(), key=_order), changes_at)
+
+
+def _order(demand: Demand) -> tuple[float, ...]:
+    return -demand.priority, -demand.need.claim.cpu, -demand.need.claim.memory, demand.submitted_at
+
+
+def _drafts(state: ClusterState, cluster: str, now: float) -> Iterator[Callable[[], Source]]:
+    for service in state.services(cluster):
+        yield partial(_of_service, state, service, now)
+    for name, run in state.queue(cluster).items():
+        yield partial(RunDraft, state, cluster, name, run, now)
+    for name in state.jobs(cluster):
+        if (job := state.job(cluster, name)) and not job.state.has_ended:
+            yield partial(JobDraft, state, job, now, lambda _instance: False)
+
+
+def _of_service(state: ClusterState, view: ServiceView, now: float) -> Source:
+    """Beyond its missing tasks, it needs room for the successors of those on a draining instance, and for
+    those of a deployment that may not stop an old task first."""
+    service, cluster = view.service, view.cluster
+    primary = service.primary.id if service.primary else ""
+    lines = [at.record for at in state.service_index(cluster, view.name).values()]
+    hosts = (state.instance(cluster, name) for name in {line.instance for line in lines})
+    is_deploying = any(line.deployment != primary for line in lines)
+    if not is_deploying and all(host and host.status is InstanceStatus.ACTIVE for host in hosts):
+        return ServiceDraft(state, view, now, now)
+    tasks, goal = (
+        tasks_of(state, cluster, service, lambda _instance: False, now),
+        goal_of(service, wanted_count(view)),
+    )
+    starts, active = rolling.starts(tasks.members, goal), [it for it in tasks.members if it.active]
+    count = starts.count + starts.short
+    if is_deploying:
+        starts_first = rolling.least_of(tasks.members, goal) >= goal.desired
+        count = max(goal.desired - sum(not it.leaving for it in active), starts.count * starts_first)
+    draft = ServiceDraft(state, view, now, now, missing=count)
+    placed = placed_of(tasks.views[it.id].task for it in active if rolling.keeps(it, goal))
+    draft.demands = [replace(demand, placed=placed) for demand in draft.demands]
+    return draft
