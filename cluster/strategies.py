@@ -9,6 +9,7 @@ and follow from the tasks that are there: nothing is remembered. A pool of weigh
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -16,7 +17,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf
 
-from cluster.kinds import Kind
+from cluster.kinds import NAME, Kind
 from cluster.records import CapacityProviderStrategyItem, Task
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState
@@ -137,6 +138,30 @@ def allowed_pools(own: Iterable[Item]) -> frozenset[str]:
 
 def placed_of(tasks: Iterable[Task]) -> Counter[str]:
     return Counter(task.capacity_provider_name for task in tasks)
+
+
+def read_items(texts: Iterable[str]) -> tuple[Item, ...]:
+    """Return the strategy of ``NAME[:WEIGHT[:BASE]]`` for each pool. Raises ``ValueError``."""
+    items = []
+    for text in texts:
+        found = re.fullmatch(rf"({NAME.pattern})(?::([0-9]{{1,9}})(?::([0-9]{{1,9}}))?)?", text.strip())
+        if not found:
+            raise ValueError(f"expected a pool as NAME, NAME:WEIGHT or NAME:WEIGHT:BASE, got {text[:100]!r}")
+        items.append(Item(capacity_provider=found[1], weight=int(found[2] or 1), base=int(found[3] or 0)))
+    if why := problem(items):
+        raise ValueError(why)
+    return tuple(items)
+
+
+def problem_in(state: ClusterState, cluster: str, items: Sequence[Item]) -> str | None:
+    """Return why work in a cluster cannot have a strategy. FARGATE need not be listed."""
+    listed = at.record.capacity_providers if (at := state.cluster(cluster)) else ()
+    usable = [name for name in listed if name in state.records(Kind.POOL)]
+    for name in (item.capacity_provider for item in items):
+        if name not in ANY_MACHINE and name not in usable:
+            has = ", ".join(usable) or "none"
+            return f"{name[:255]} is not a capacity provider of cluster {cluster}, which has {has}"
+    return problem(items)
 
 
 def problem(items: Sequence[Item]) -> str | None:

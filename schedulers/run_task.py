@@ -17,6 +17,7 @@ from typing import Any, Protocol
 import trio
 
 from cluster import offers
+from cluster.feasible import POOL
 from cluster.feed import Feed
 from cluster.keys import DEFAULT_CLUSTER
 from cluster.networks import NETWORKS_LABEL, networks_label
@@ -95,6 +96,7 @@ class Failure:
 
     code: str
     """ECS's code where one instance or reason is to blame (``RESOURCE:MEMORY``, ``AGENT``…);
+    ``CAPACITY_PROVIDER``: a pool would grow for it if it waited;
     ``UNKNOWN``: it may have been placed; ``UNAVAILABLE``: the journal did not take it."""
     reason: str
     """For a person."""
@@ -374,6 +376,6 @@ async def verdicts_of(journal: TakesOffers, batch: Sequence[Offer]) -> Sequence[
 
 
 def _no_room(plan: Plan) -> Failure:
-    codes = {refusal.code for refusal in plan.refused.values()}
+    codes = {POOL} if plan.awaited else {refusal.code for refusal in plan.refused.values()} - {POOL}
     code = codes.pop() if len(codes) == 1 else "RESOURCE" if codes else "NO_INSTANCES"
     return Failure(code=code, reason=plan.why, instances=plan.refused)

@@ -18,7 +18,7 @@ from api.commands.new_route import NewRoute, RouteOptions
 from api.commands.service_edits import Edits, edited, empty_definition
 from api.commands.services import outcome, permitted_service
 from api.commands.session import Json, Misused, Rejected, Session, validating
-from api.commands.tasks import placement_of, require_docker
+from api.commands.tasks import placement_of, pools_of, require_docker
 from api.ecs import present
 from api.ecs.balancing import following
 from api.ecs.definitions import checked_definition
@@ -29,6 +29,7 @@ from cluster.lifecycle import progress_of
 from cluster.ops import find_cluster, find_definition, find_service
 from cluster.records import RolloutState, ServiceStatus, TaskDefinition
 from cluster.records.pins import pinned_volumes
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.shares import TEAM_TAG
 from cluster.secrets import store
 from cluster.secrets.references import SecretMissing
@@ -56,6 +57,7 @@ async def create_service(
     edits: Edits | None = None,
     route: RouteOptions | None = None,
     constraints: tuple[str, ...] = (),
+    pools: tuple[str, ...] = (),
     daemon: bool = False,
     healthy_after_s: Annotated[int, SECONDS] = HEALTHY_AFTER_S,
     grace_s: Annotated[int | None, SECONDS] = None,
@@ -71,6 +73,8 @@ async def create_service(
         required = present.maps(placement_of((), constraints)[1])
     if daemon and count is not None:
         raise Misused("--mode global runs one task on each instance: leave out --count")
+    if daemon and pools:
+        raise Misused(f"--mode global takes no --pool: use --constraint 'attribute:{POOL_ATTRIBUTE} == NAME'")
     if route is not None and expose is None:
         raise Misused("--host, --path, --tcp, --certificate and --health-path need --expose")
     if expose is not None and not ports:
@@ -86,6 +90,7 @@ async def create_service(
         find_cluster(state, cluster)
     _require_free(state.service(cluster, name))
     require_docker(state, cluster)
+    strategy = present.maps(pools_of(state, cluster, pools))
     definition = await _checked(session, params)
     payer.check(definition)
     await _require_secrets(session, edits)
@@ -97,6 +102,7 @@ async def create_service(
         "cluster": cluster,
         "serviceName": name,
         "placementConstraints": required,
+        **({"capacityProviderStrategy": strategy} if strategy else {}),
         **({"schedulingStrategy": "DAEMON"} if daemon else {"desiredCount": 1 if count is None else count}),
         **({"tags": [{"key": TEAM_TAG, "value": team}]} if team else {}),
         **({} if grace_s is None else {"healthCheckGracePeriodSeconds": grace_s}),
@@ -122,10 +128,14 @@ async def edit_service(
     count: Annotated[int | None, COUNTS] = None,
     healthy_after_s: Annotated[int | None, SECONDS] = None,
     grace_s: Annotated[int | None, SECONDS] = None,
+    pools: tuple[str, ...] = (),
     force: bool = False,
     wait: bool = False,
 ) -> Json:
-    """Deploy a changed copy of a service's task definition. Returns as ``services.outcome``."""
+    """Deploy a changed copy of a service's task definition. Returns as ``services.outcome``.
+
+    ``pools``: in place of its capacity provider strategy; one empty string removes that.
+    """
     view = await permitted_service(session, cluster, name, "UpdateService")
     if view.service.status is not ServiceStatus.ACTIVE:
         raise Rejected(f"service {name} was deleted")
@@ -133,6 +143,9 @@ async def edit_service(
         raise Misused(f"service {name} runs one task on each instance: leave out --count")
     given = {"desiredCount": count, "healthCheckGracePeriodSeconds": grace_s}
     request: Json = {key: value for key, value in given.items() if value is not None}
+    if pools:
+        strategy = pools_of((await session.feed()).state, cluster, () if pools == ("",) else pools)
+        request["capacityProviderStrategy"] = present.maps(strategy)
     if edits is not None and (definition := await _revised(session, view, edits, container)):
         request["taskDefinition"] = definition
     state = (await session.feed()).state

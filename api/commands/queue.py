@@ -10,6 +10,8 @@ from api.commands.session import Json, Session
 from cluster import keys, offers
 from cluster.index_sets import below, members
 from cluster.ops import near
+from cluster.provisioning import any_task, ending, is_waiting
+from cluster.records import StopCode
 from cluster.records.jobs import Cancellation
 from cluster.state import ClusterState, JobView
 from cluster.update import change
@@ -124,6 +126,8 @@ async def _take_out(session: Session, cluster: str, name: str) -> bool:
     why = Cancellation(reason=f"removed from the queue{by}", requested_at=session.wall(), stops_tasks=False)
 
     def decide(state: ClusterState) -> tuple[Offer | None, bool]:
+        if (task := any_task(state, cluster, name)) and is_waiting(task):
+            return ending(task, StopCode.USER_INITIATED, f"Task {why.reason}", why.requested_at), True
         if at := state.queue(cluster).get(name):
             return offers.dequeue(cluster, name, at.revision), True
         view = state.job(cluster, name)

@@ -27,6 +27,7 @@ from api.ecs import definitions, rights, run_task
 from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import definition_of, tags_of
+from api.ecs.strategies import items_of
 from cluster import keys, offers, sandbox
 from cluster.confinement import owner_of
 from cluster.keys import DEFAULT_CLUSTER, check_name
@@ -46,6 +47,7 @@ from cluster.records.jobs import Job, Step
 from cluster.records.shares import Share
 from cluster.runtimes import DOCKER, PROCESS, RUNTIME, RUNTIMES, as_containers, ignored_image, kinds_in
 from cluster.state import At, ClusterState
+from cluster.strategies import problem_in
 from cluster.submission import MAIN, Submission, SubmittedStep
 from cluster.update import change
 from journal.limits import Limits
@@ -197,9 +199,10 @@ class _Checker:
             overrides=overrides,
             placement_constraints=run_task.constraints_of(call),
             placement_strategy=run_task.strategy_of(call),
+            capacity_provider_strategy=items_of(call.params),
             tags=tags_of(call),
         )
-        if problem := run.problem():
+        if problem := run.problem() or problem_in(call.state, self._cluster, run.capacity_provider_strategy):
             raise Misused(problem)
         return replace(given.step, run=self._payer.run(run, definition), variables={}, extra={}), definition
 
@@ -246,7 +249,7 @@ class _Checker:
             self._allowed.update(new)
 
 
-_OF_RUN = ("placementConstraints", "placementStrategy", "tags")
+_OF_RUN = ("placementConstraints", "placementStrategy", "capacityProviderStrategy", "tags")
 _OF_EXISTING = ("taskDefinition", "overrides")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Sized
 from dataclasses import asdict, fields, replace
 from functools import partial
@@ -13,6 +14,7 @@ from api.commands.service_edits import check_image, check_networks
 from api.commands.session import Json, Misused, Rejected, Session, validating
 from api.commands.waiting import wait_showing
 from cluster import ops
+from cluster.feasible import POOL
 from cluster.keys import check_name
 from cluster.progress import tasks_progress
 from cluster.records import ConstraintType, PlacementConstraint, PlacementStrategy, QueuedRun
@@ -20,6 +22,7 @@ from cluster.records.jobs import GANG_TASKS_MAX as QUEUED_GANG_TASKS_MAX
 from cluster.runtimes import no_docker
 from cluster.sandbox import limits_of
 from cluster.state import ClusterState, TaskView
+from cluster.strategies import Item, placed_of, problem_in, read_items
 
 if TYPE_CHECKING:
     from schedulers.run_task import RunResult
@@ -61,6 +64,7 @@ async def run_command(
     attributes: Mapping[str, str],
     strategy: tuple[str, ...] = (),
     constraints: tuple[str, ...] = (),
+    pools: tuple[str, ...] = (),
     ports: tuple[int, ...] = (),
     networks: tuple[str, ...] = (),
     working_directory: str = "",
@@ -108,6 +112,7 @@ async def run_command(
         require_docker(feed.state, cluster)
     elif cpu is None or memory is None:
         raise Misused("cpu and memory are required without an image")
+    items = pools_of(feed.state, cluster, pools)
     with validating():
         strategies, required = placement_of(strategy, constraints)
         definition: dict[str, Any] = {
@@ -139,6 +144,7 @@ async def run_command(
                 owner=owner,
                 placement_strategy=strategies,
                 placement_constraints=required,
+                capacity_provider_strategy=items,
                 **whose,
             )
             await session.warn_no_scheduler(for_jobs=True)
@@ -154,11 +160,12 @@ async def run_command(
             attributes=attributes,
             strategy=strategies,
             constraints=required,
+            pools=items,
             gang=gang,
             **definition,
             **whose,
         )
-        placed = await _in_batches(session, place, count, count if gang else BATCH_TASKS)
+        placed = await _in_batches(session, cluster, place, count, count if gang else BATCH_TASKS)
     if interactive and placed:
         await feed.until(lambda state: state.task(cluster, placed[0]) is not None)
     if wait and placed:
@@ -197,18 +204,22 @@ def require_docker(state: ClusterState, cluster: str) -> None:
 
 
 async def _in_batches(
-    session: Session, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
+    session: Session, cluster: str, place: Callable[..., Awaitable[RunResult]], count: int, batch: int
 ) -> list[str]:
     """Place ``count`` tasks; return the ids of those that were placed. After a failure no more are tried."""
     placed: list[str] = []
-    conflicts = 0
+    conflicts, by_pool = 0, Counter[str]()
     while count:
-        result = await place(count=min(count, batch))
+        result = await place(count=min(count, batch), placed=by_pool)
+        state = (await session.feed()).state
+        by_pool += placed_of(view.task for it in result.placed if (view := state.task(cluster, it.task)))
         count -= min(count, batch)
         placed += [each.task for each in result.placed]
         conflicts += result.conflicts
         failures = list(result.failures)
         if failures:
+            if failures[-1].code == POOL:
+                session.note("synod: a pool grows only for tasks that wait: add --wait-for-capacity")
             last = failures[-1]  # what was never offered is not unknown
             untried = replace(last, code="UNAVAILABLE", task="") if last.code == "UNKNOWN" else last
             failures, count = failures + [untried] * count, 0
@@ -256,6 +267,17 @@ async def permitted_family(
     await permissions.require("ecs:RunTask", resource, cluster)
     await permissions.require(register, resource)
     return family
+
+
+def pools_of(state: ClusterState, cluster: str, texts: Sequence[str]) -> tuple[Item, ...]:
+    """Parse ``--pool``, whose pools the cluster must have. Raises ``Misused``."""
+    try:
+        items = read_items(texts)
+    except ValueError as error:
+        raise Misused(f"--pool: {error}") from None
+    if why := problem_in(state, cluster, items):
+        raise Misused(f"--pool: {why}")
+    return items
 
 
 def placement_of(

@@ -26,6 +26,7 @@ from cluster.records import (
     StopCode,
     TaskStatus,
 )
+from cluster.records.tasks import NOWHERE
 from cluster.state import ClusterState, TaskView
 from cluster.transitions import TASK_LAST, may_become
 from journal.offers import Offer
@@ -99,6 +100,8 @@ async def _report(call: Call, changed: Callable[[TaskView, TaskStatus], TaskStat
     """Change the status of the call's task. This counts as a heartbeat of its instance."""
     cluster = cluster_of(call)
     task = TASKS.require(call, cluster, call.get("task", ""))
+    if task.instance == NOWHERE:
+        raise invalid("The task is on no container instance.")
     on = call.state.instance(cluster, task.instance)
     if on and (on.record.host or (on.alive and on.alive.record.incarnation != NO_AGENT)):
         raise invalid("The task is reported on by its own agent.")

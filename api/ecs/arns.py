@@ -62,6 +62,9 @@ class EcsArns(Arns):
     def service(self, cluster: str, name: str) -> str:
         return self.of(f"service/{cluster}/{name}")
 
+    def provider(self, name: str) -> str:
+        return self.of(f"capacity-provider/{name}")
+
     def definition(self, name: str) -> str:
         return self.of(f"task-definition/{name}")
 
@@ -83,6 +86,9 @@ class EcsArns(Arns):
 
     def read_service(self, given: str, cluster: str) -> str | None:
         return self._within(given, "service", cluster)
+
+    def read_provider(self, given: str) -> str:
+        return self._read(given, "capacity-provider").id
 
     def read_definition(self, given: str) -> str:
         """Return ``family`` or ``family:revision``. Raises ``ApiError``."""
@@ -109,7 +115,7 @@ class EcsArns(Arns):
     def _read(self, given: str, kind: str) -> Named:
         rest = self._resource(given, kind) if given.startswith("arn:") else given
         parts = rest.split("/")
-        if not all(_NAME.fullmatch(part) for part in parts) or len(parts) > (1 if kind == "cluster" else 2):
+        if not all(_NAME.fullmatch(part) for part in parts) or len(parts) > (1 if kind in _ALONE else 2):
             raise invalid(f"Invalid {kind} identifier {shortened(given)}.")
         if len(parts) == 2 and not given.startswith("arn:"):
             raise invalid(f"Invalid {kind} identifier {shortened(given)}: expected a name or an ARN.")
@@ -132,6 +138,8 @@ class EcsArns(Arns):
         return arn.resource
 
 
+_ALONE = ("cluster", "capacity-provider")
+"""Kinds that are in no cluster."""
 _KINDS = {
     "cluster",
     "container-instance",

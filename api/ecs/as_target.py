@@ -19,17 +19,19 @@ from api.ecs.arns import EcsArns
 from api.ecs.calls import Call
 from api.ecs.find import cluster_of
 from api.ecs.run_task import ALWAYS_EXEC, COUNT_MAX, NO_FIREWALL, constraints_of, strategy_of, wanted_task
+from api.ecs.strategies import items_of
 from cluster.records import QueuedRun
 from cluster.records.events import Rule, TargetPayer
 
 ECS_PARAMETERS = """
     TaskDefinitionArn TaskCount LaunchType Group EnableECSManagedTags PropagateTags
     PlacementConstraints(type expression) PlacementStrategy(type field)
+    CapacityProviderStrategy(capacityProvider weight base)
 """
 """The members of ``EcsParameters`` that take effect, besides ``Tags``, whose form depends on the service."""
 ECS_PARAMETERS_STORED = """
     NetworkConfiguration.awsvpcConfiguration(Subnets AssignPublicIp)
-    PlatformVersion CapacityProviderStrategy ReferenceId
+    PlatformVersion ReferenceId
 """
 NO_ROLE = Exemption(
     "unenforced",
@@ -69,6 +71,7 @@ def run_of(
             overrides=task.overrides,
             placement_constraints=constraints_of(run),
             placement_strategy=strategy_of(run),
+            capacity_provider_strategy=items_of(run.params),
             started_by=started_by,
             group=run.get("group", ""),
             tags=tuple(tag for tag in task.tags if not tag.key.startswith("aws:")),

@@ -14,10 +14,12 @@ from api.ecs.account import DEFAULTS, check_setting, effective
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import cluster_of, found_and_missing, tags_of
+from api.ecs.strategies import listing
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.jobs import all_jobs
 from cluster.keys import NameInvalid, check_name
+from cluster.provisioning import waiting_tasks
 from cluster.records import Cluster, ClusterStatus, ServiceStatus
 from cluster.state import At, ClusterState
 from journal.offers import Offer
@@ -25,12 +27,14 @@ from journal.offers import Offer
 DESCRIBED_MAX = 100
 INSIGHTS = "containerInsights"
 _SETTINGS = "settings capacityProviders defaultCapacityProviderStrategy"
+_DEFAULTS = """serviceConnectDefaults.namespace
+    capacityProviders defaultCapacityProviderStrategy(capacityProvider weight base)"""
 _NO_KMS = {
     "configuration": "there is no KMS and no transcript of exec; use TLS, disk encryption and the audit log"
 }
 
 
-@acts_on("clusterName tags(key value) serviceConnectDefaults.namespace", stored=_SETTINGS, unenforced=_NO_KMS)
+@acts_on(f"clusterName tags(key value) {_DEFAULTS}", stored="settings", unenforced=_NO_KMS)
 async def create_cluster(call: Call) -> Mapping[str, Any]:
     """Create a cluster; where there is an ACTIVE one of that name, return it as it is."""
     name = call.get("clusterName", "default")
@@ -48,25 +52,34 @@ def creation(wanted: Cluster, state: ClusterState) -> Offer | None:
     """Return the offer that creates a cluster, unless it is ACTIVE."""
     at = state.cluster(name := wanted.cluster_name)
     if at is None:
-        return offers.create_cluster(name, wanted)
-    if at.record.status is ClusterStatus.ACTIVE:
+        offer = offers.create_cluster(name, wanted)
+    elif at.record.status is ClusterStatus.ACTIVE:
         return None
-    return offers.create_cluster(name, wanted, before=at.record, revision=at.revision)
+    else:
+        offer = offers.create_cluster(name, wanted, before=at.record, revision=at.revision)
+    return _with_providers(offer, listing(state, Cluster(cluster_name=name), wanted))
+
+
+def _with_providers(offer: Offer, others: list[Offer]) -> Offer:
+    return offers.together(offer, *others, label=offer.label) if others else offer
 
 
 @acts_on(
-    "cluster serviceConnectDefaults.namespace",
-    stored=_SETTINGS,
+    f"cluster {_DEFAULTS}",
+    stored="settings",
     unenforced=_NO_KMS,
     serves="UpdateCluster UpdateClusterSettings PutClusterCapacityProviders",
 )
 async def update_cluster(call: Call) -> Mapping[str, Any]:
     """Change settings, configuration and defaults; what is not given stays."""
 
-    def decide(_: ClusterState) -> Offer | None:
+    def decide(state: ClusterState) -> Offer | None:
         at = _require(call, cluster_of(call))
         new = _record(call, at.record)
-        return None if new == at.record else offers.change_cluster(at.record, new, at.revision)
+        if new == at.record:
+            return None
+        offer = offers.change_cluster(at.record, new, at.revision)
+        return _with_providers(offer, listing(state, at.record, new))
 
     await call.commit(decide)
     return _shown(call, call.arns.read_cluster(call.get("cluster")))
@@ -116,7 +129,7 @@ def _require_empty(state: ClusterState, name: str) -> None:
         raise ApiError(
             "ClusterContainsTasksException", "The Cluster cannot be deleted while jobs are unfinished."
         )
-    if state.counts(name).live:
+    if state.counts(name).live or waiting_tasks(state, name):
         raise ApiError(
             "ClusterContainsTasksException", "The Cluster cannot be deleted while Tasks are active."
         )

@@ -10,13 +10,12 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from api.ecs.errors import client, invalid, unsupported
+from api.ecs.errors import client, invalid
 from cluster.keys import uuid_of
 from cluster.records import ContainerDefinition, LastStatus, NetworkMode, TaskDefinition
 from cluster.state import ClusterState, TaskView
+from cluster.strategies import ANY_MACHINE, FARGATE
 
-FARGATE = "FARGATE"
-PROVIDERS = (FARGATE, "FARGATE_SPOT")
 PLATFORM_VERSION = "1.4.0"
 """What LATEST means, and what is not said."""
 GIB = 1024
@@ -84,23 +83,14 @@ def compatibilities(record: TaskDefinition) -> list[str]:
     return found if fargate_problem(record) else [*found, FARGATE]
 
 
-def launch_of(params: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the launch type that a call asks for, and its capacity provider, "" for none.
-
-    Raises ``ApiError``. Of several providers the one with the largest share is named: all are the same here.
-    """
+def launch_of(params: Mapping[str, Any]) -> str:
+    """Return the launch type that a call asks for, or that its providers have. Raises ``ApiError``."""
     launch_type, strategy = params.get("launchType"), params.get("capacityProviderStrategy") or []
     if not strategy:
-        return launch_type or "EC2", ""
+        return launch_type or "EC2"
     if launch_type:
         raise invalid("Specifying both a launch type and capacity provider strategy is not supported.")
-    for item in strategy:
-        if item.get("capacityProvider") not in PROVIDERS:
-            raise unsupported(
-                f"capacityProvider {item.get('capacityProvider')}: expected {' or '.join(PROVIDERS)}."
-            )
-    largest = max(strategy, key=lambda item: (item.get("weight") or 0, item.get("base") or 0))
-    return FARGATE, str(largest["capacityProvider"])
+    return FARGATE if all(item.get("capacityProvider") in ANY_MACHINE for item in strategy) else "EC2"
 
 
 def check_launch(definition: TaskDefinition, launch_type: str, network: Mapping[str, Any] | None) -> None:

@@ -15,6 +15,8 @@ from cluster import records
 from cluster.codec import Record
 from cluster.keys import uuid_of
 from cluster.records import ContainerStatus, LastStatus, NetworkMode, Resource, Tag
+from cluster.records.pools import POOL_ATTRIBUTE
+from cluster.records.tasks import NOWHERE
 from cluster.state import At, ClusterState, InstanceView, TaskView
 
 ZONE = "ecs.availability-zone"
@@ -116,6 +118,7 @@ def instance(call: Call, view: InstanceView, *, with_tags: bool = False) -> dict
     tasks = call.state.counts(view.cluster, instance=view.id)
     return {
         "containerInstanceArn": call.arns.instance(view.cluster, view.id),
+        "capacityProviderName": view.attributes.get(POOL_ATTRIBUTE) or None,
         "ec2InstanceId": record.ec2_instance_id or None,
         "version": shown_version(call.state, view),
         "versionInfo": record.version_info.to_map() if record.version_info else {},
@@ -217,6 +220,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
     """Return a ``Task``."""
     wanted, status = view.task, view.status
     on = call.state.instance(view.cluster, view.instance)
+    is_placed = on is not None or view.instance != NOWHERE
     is_fargate = wanted.launch_type == FARGATE
     mesos = wanted.framework.shown if wanted.framework else {}
     return {
@@ -226,7 +230,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "capacityProviderName": wanted.capacity_provider_name or None,
         "clusterArn": call.arns.cluster(view.cluster),
         "connectivity": None if on is None else "CONNECTED" if on.connected else "DISCONNECTED",
-        "containerInstanceArn": call.arns.instance(view.cluster, view.instance),
+        "containerInstanceArn": call.arns.instance(view.cluster, view.instance) if is_placed else None,
         "containers": _containers(call, view),
         "cpu": str(wanted.cpu),
         "memory": str(wanted.memory),
@@ -235,7 +239,7 @@ def task(call: Call, view: TaskView, *, with_tags: bool = False) -> dict[str, An
         "enableExecuteCommand": wanted.enable_execute_command,
         "group": wanted.group,
         "healthStatus": (status.health_status if status else None) or "UNKNOWN",
-        "lastStatus": view.last_status,
+        "lastStatus": view.last_status if is_placed or view.stopped else "PROVISIONING",
         "launchType": wanted.launch_type or "EC2",
         "overrides": _overrides(view),
         "platformFamily": "Linux" if is_fargate else None,

@@ -26,10 +26,13 @@ from api.ecs.find import definition_at
 from api.ecs.log_groups import check_log_groups, to_define, to_log
 from api.ecs.names import to_be_named
 from api.ecs.tags import named_by
+from cluster.pools import listed_pools
+from cluster.provisioning import any_task
 from cluster.records import TaskDefinition
 from cluster.records.logs import AWSLOGS
 from cluster.secrets import references
 from cluster.state import At, ClusterState
+from cluster.strategies import ANY_MACHINE
 from cluster.task_keys import role_of
 from journal.types import Revision
 
@@ -72,11 +75,30 @@ def on(kind: str, name: str) -> Needs:
         for given in _all(call, name) or ["*"]:
             last = given.rpartition("/")[2]
             need = _need(call, call.arns.of(f"{kind}/{cluster}/{last}"), cluster)
-            if kind == "task" and (own := call.who.tenant_of(cluster)) and not call.state.task(cluster, last):
+            own = call.who.tenant_of(cluster)
+            if kind == "task" and own and not any_task(call.state, cluster, last):
                 need = need._replace(context={**need.context, TEAM: own[0]})  # it is MISSING, not forbidden
             yield need
 
     return needs
+
+
+def on_providers(name: str) -> Needs:
+    """Need the action on the capacity providers in the parameter ``name``; without any, on all."""
+
+    def needs(call: Call) -> Iterator[Need]:
+        for pool in [call.arns.read_provider(given) for given in _all(call, name)] or ["*"]:
+            yield _need(call, call.arns.provider(pool))
+
+    return needs
+
+
+def to_list_providers(call: Call) -> Iterator[Need]:
+    """A cluster starts machines in the pools that it lists, so adding one needs a permission on it."""
+    cluster = call.arns.read_cluster(call.get("cluster") or call.get("clusterName"))
+    for pool in set(call.get("capacityProviders", [])).difference(listed_pools(call.state, cluster)):
+        if pool not in ANY_MACHINE:
+            yield Need("ecs:PutClusterCapacityProviders", call.arns.provider(pool))
 
 
 def on_attributes(call: Call) -> Iterator[Need]:
@@ -241,6 +263,8 @@ def on_tagged(call: Call) -> Iterator[Need]:
     named = named_by(call)
     if named.kind == "task-definition":
         yield _need(call, call.arns.definition(named.id))
+    elif named.kind == "capacity-provider":
+        yield _need(call, call.arns.provider(named.id))
     elif named.kind == "cluster":
         yield _need(call, call.arns.cluster(named.id), named.id)
     else:
@@ -253,11 +277,15 @@ def _all(call: Call, name: str) -> list[str]:
 
 
 RIGHTS: Mapping[str, Needs] = {
-    "CreateCluster": all_of(on_clusters("clusterName"), to_be_named),
+    "CreateCluster": all_of(on_clusters("clusterName"), to_be_named, to_list_providers),
     "DeleteCluster": on_clusters("cluster"),
     "DescribeClusters": on_clusters("clusters"),
     "ListClusters": _by_action,
-    "PutClusterCapacityProviders": on_clusters("cluster"),
+    "PutClusterCapacityProviders": all_of(on_clusters("cluster"), to_list_providers),
+    "CreateCapacityProvider": on_providers("name"),
+    "DeleteCapacityProvider": on_providers("capacityProvider"),
+    "DescribeCapacityProviders": on_providers("capacityProviders"),
+    "UpdateCapacityProvider": on_providers("name"),
     "UpdateCluster": all_of(on_clusters("cluster"), to_be_named),
     "UpdateClusterSettings": on_clusters("cluster"),
     "DeregisterContainerInstance": on_clusters("cluster"),
@@ -327,7 +355,7 @@ PERMISSIONS = Permissions(
     sessions=["ecs:ExecuteCommand"],
     shared=(
         *("ecs:ListClusters", "ecs:ListAccountSettings", "ecs:DescribeTaskDefinition"),
-        *("ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies"),
+        *("ecs:ListTaskDefinitions", "ecs:ListTaskDefinitionFamilies", "ecs:DescribeCapacityProviders"),
     ),
     named={"iam:PassRole": ["role/"]},
     team=_team,

@@ -1,7 +1,8 @@
 """RunTask and StartTask.
 
 All tasks of a call are placed by one offer, as many as have a place; with a ``clientToken`` the same
-offer puts what the token stands for. So the call has happened, whole, or it has not, and the token
+offer puts what the token stands for, and it queues those that wait (``api.ecs.waiting``).
+ So the call has happened, whole, or it has not, and the token
 says which: a repetition, through whichever process, after whatever trouble, finds the token and answers
 the same. A repetition that runs beside the first one cannot place a second time, because
 the token must be absent.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
@@ -18,10 +20,10 @@ from typing import Any
 from api.auth.policy.charging import Payer, payer_of, team_in
 from api.aws.errors import translate
 from api.aws.parameters import Exemption, acts_on
-from api.ecs import present
+from api.ecs import present, waiting
 from api.ecs.calls import Call
 from api.ecs.definitions import OVERRIDABLE, with_amounts
-from api.ecs.errors import ApiError, invalid, unsupported
+from api.ecs.errors import ApiError, client, invalid, unsupported
 from api.ecs.expressions import CONSTRAINTS_MAX, check_constraint
 from api.ecs.find import (
     INSTANCES,
@@ -30,9 +32,10 @@ from api.ecs.find import (
     tags_of,
 )
 from api.ecs.network import FARGATE, check_launch, launch_of
-from cluster import offers
+from api.ecs.strategies import check_strategy, items_of
+from cluster import offers, provisioning
 from cluster.codec import RecordInvalid
-from cluster.feasible import QUOTA, Judge, Need, need_of, over_quota
+from cluster.feasible import POOL, QUOTA, Judge, Need, allowance, need_of, over_quota
 from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
@@ -45,6 +48,7 @@ from cluster.records import (
 )
 from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
+from cluster.strategies import Item, allowed_pools
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
@@ -97,7 +101,7 @@ class Outcome:
     refused="volumeConfigurations",
 )
 async def run_task(call: Call) -> Mapping[str, Any]:
-    """Place ``count`` tasks, as far as there is room; say of the rest why not."""
+    """Place ``count`` tasks as far as there is room, and let those wait whose pool can grow; say why not."""
     cluster = cluster_of(call)
     count = call.get("count", 1)
     if not 1 <= count <= COUNT_MAX:
@@ -116,17 +120,26 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         if known is not None:
             return [], _repeated(call, cluster, known.record, digest)
         definition, task = wanted_task(call, state)
-        need = _need(definition, task, constraints)
+        need = _need(definition, task, constraints, items_of(call.params))
         request = Request(cluster=cluster, need=need, count=count, strategy=strategy)
         with translate(StrategyInvalid, invalid, "placementStrategy: {}."):
             plan = place_over_offers(state, request, call.api.rng, call.now())
-        outcome = Outcome(tuple(ids[: len(plan.placements)]), _failures(plan) if plan.unplaced else ())
+        awaited = _awaited(call, state, request, plan)
+        failures = _failures(plan) if plan.unplaced > len(awaited) else ()
+        if failures and (over := over_quota(state, cluster, need, len(plan.placements) + len(awaited))):
+            failures = (TokenFailure(reason=QUOTA, detail=over),)
+        outcome = Outcome(tuple(ids[: len(plan.placements) + len(awaited)]), failures)
         if not outcome.tasks:
             return [], outcome
         parts = [
-            offers.place(cluster, instance, task_id, task, at=state.revision, by="RunTask", alone=plan.alone)
-            for instance, task_id in zip(plan.placements, ids, strict=False)
+            offers.place(
+                cluster, instance, ids[n], plan.named(task, n), at=plan.at, by="RunTask", alone=plan.alone
+            )
+            for n, instance in enumerate(plan.placements)
         ]
+        asked = replace(request, need=replace(need, constraints=constraints))
+        for task_id, pool in zip(ids[len(parts) :], awaited, strict=False):
+            parts.append(waiting.enqueuing(task_id, task, asked, pool))
         if token is not None:
             record = Token(
                 request=digest, tasks=outcome.tasks, failures=outcome.failures, created_at=call.now()
@@ -138,12 +151,24 @@ async def run_task(call: Call) -> Mapping[str, Any]:
     return _answer(call, cluster, await _place(call, decide))
 
 
+def _awaited(call: Call, state: ClusterState, request: Request, plan: Plan) -> list[str]:
+    """Return the pool of each task that is to wait. As in ECS, none does that asks for EC2 by launch type."""
+    if not plan.awaited or call.get("launchType", FARGATE) != FARGATE:
+        return []
+    cluster, need = request.cluster, request.need
+    queued = sum(view.task.team == need.team for view in provisioning.waiting_tasks(state, cluster))
+    pools = list(Counter(plan.awaited).elements())[: allowance(state, cluster, need) - len(plan.placements)]
+    if queued + len(pools) > (most := waiting.WAITING_MAX):
+        raise client(f"Tasks provisioning capacity limit exceeded: at most {most} may wait in a cluster.")
+    return pools
+
+
 def _failures(plan: Plan) -> tuple[TokenFailure, ...]:
-    refused = sorted(plan.refused.items())[:FAILURES_MAX]
-    if refused and refused[0][1].code == QUOTA:  # no instance is to blame
-        return (TokenFailure(reason=QUOTA, detail=plan.why),)
+    refused = sorted(it for it in plan.refused.items() if it[1].code != POOL)[:FAILURES_MAX]
     failures = tuple(TokenFailure(instance=it, reason=why.code, detail=why.reason) for it, why in refused)
-    return failures or (TokenFailure(reason="No Container Instances were found in your cluster."),)
+    where = "capacity provider" if plan.refused else "cluster"
+    nobody = TokenFailure(reason=f"No Container Instances were found in your {where}.", detail=plan.why_pools)
+    return failures or (nobody,)
 
 
 def _repeated(call: Call, cluster: str, token: Token, digest: str) -> Outcome:
@@ -244,7 +269,12 @@ async def _place(call: Call, decide: Callable[[ClusterState], tuple[list[Offer],
         await call.api.live.latest()
 
 
-def _need(definition: TaskDefinition, task: Task, constraints: tuple[PlacementConstraint, ...] = ()) -> Need:
+def _need(
+    definition: TaskDefinition,
+    task: Task,
+    constraints: tuple[PlacementConstraint, ...] = (),
+    pools: tuple[Item, ...] = (),
+) -> Need:
     return need_of(
         definition,
         overrides=task.overrides,
@@ -252,6 +282,8 @@ def _need(definition: TaskDefinition, task: Task, constraints: tuple[PlacementCo
         constraints=constraints,
         team=task.team,
         confined=task.confined,
+        pools=pools,
+        launch_type=task.launch_type,
     )
 
 
@@ -276,9 +308,11 @@ def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> 
     for name in ("group", "startedBy", "referenceId"):
         if len(call.get(name, "")) > TEXT_CHARACTERS_MAX:
             raise invalid(f"{name} can have at most {TEXT_CHARACTERS_MAX} characters.")
+    if payer is None or allowed_pools(items_of(call.params)):  # earlier releases stored FARGATE's unchecked
+        check_strategy(state, cluster, items_of(call.params))
     payer = payer or payer_for(call, state)
     payer.check(definition, group=group, started_by=call.get("startedBy", ""))
-    launch_type, provider = launch_of(call.params)
+    launch_type = launch_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     task = task_of(
         definition,
@@ -298,7 +332,6 @@ def wanted_task(call: Call, state: ClusterState, payer: Payer | None = None) -> 
     )
     task = replace(
         task,
-        capacity_provider_name=provider,
         platform_version=call.get("platformVersion", ""),
         network_configuration=call.get("networkConfiguration", {}),
     )
@@ -383,7 +416,7 @@ def refuse_unsupported(call: Call) -> None:
 
 
 def _answer(call: Call, cluster: str, outcome: Outcome) -> Mapping[str, Any]:
-    views = [call.state.task(cluster, task_id) for task_id in outcome.tasks]
+    views = [provisioning.any_task(call.state, cluster, task_id) for task_id in outcome.tasks]
     return {
         "tasks": [present.task(call, view, with_tags=True) for view in views if view is not None],
         "failures": [

@@ -27,6 +27,7 @@ from api.ecs.run_task import (
     strategy_of,
     warn_of_image,
 )
+from api.ecs.strategies import check_strategy
 from cluster import offers
 from cluster.codec import RecordInvalid
 from cluster.handover import takes_back
@@ -39,8 +40,10 @@ from cluster.records import (
     TaskDefinition,
     deployment_id,
 )
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.services import COUNT_MAX as COUNT_MAX
 from cluster.state import ClusterState, ServiceView
+from cluster.strategies import allowed_pools
 from journal.offers import Offer
 from schedulers.service.view import still_needed
 
@@ -143,7 +146,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
     count = call.get("desiredCount")
     if strategy is SchedulingStrategy.REPLICA and count is None:
         raise invalid("desiredCount is required for a REPLICA service.")
-    launch_type = launch_of(call.params)[0]
+    launch_type = launch_of(call.params)
     check_launch(definition, launch_type, call.get("networkConfiguration"))
     payer = payer_for(call, state)
     payer.check(definition)
@@ -164,6 +167,7 @@ def _new(call: Call, state: ClusterState, deployment: str) -> Service:
         "confined": payer.confined,
     }
     record = _updated(call, fields)
+    _check_pools(call, state, record)
     check_targets(call.get("loadBalancers", []), definition)
     check_groups(state, record.load_balancers, definition)
     return replace(record, deployments=(_deployment(call, record, deployment, {}),), tags=tags_of(call))
@@ -185,6 +189,13 @@ def _updated(call: Call, before: Mapping[str, Any]) -> Service:
     fields["deploymentConfiguration"] = fields.get("deploymentConfiguration", {}) | _configuration(call)
     with translate(RecordInvalid, invalid):
         return Service.from_map(fields)
+
+
+def _check_pools(call: Call, state: ClusterState, service: Service) -> None:
+    check_strategy(state, cluster_of(call), service.capacity_provider_strategy)
+    if not service.is_replica and allowed_pools(service.capacity_provider_strategy):
+        how = f"Use the constraint attribute:{POOL_ATTRIBUTE} == NAME."
+        raise invalid(f"The daemon scheduling strategy does not support capacityProviderStrategy. {how}")
 
 
 def _deployment(call: Call, service: Service, deployment: str, digests: Mapping[str, str]) -> Deployment:
@@ -258,7 +269,10 @@ def _changed(
         raise invalid("The daemon scheduling strategy does not support desiredCount.")
     name = before.task_definition if given is None else definition_of(state, call.arns, given).name
     new = _updated(call, {**before.to_map(), "taskDefinition": name})
-    launch_of(call.params)  # which checks the capacity providers
+    if new.capacity_provider_strategy != before.capacity_provider_strategy:
+        _check_pools(call, state, new)
+        if new.capacity_provider_strategy:
+            new = replace(new, launch_type=launch_of(call.params))
     is_deployed = _deployed(new) != _deployed(before)
     if is_deployed and new.team in call.who.tenant_of(view.cluster):
         new = replace(new, confined=True)  # even if an operator created it
@@ -272,8 +286,8 @@ def _changed(
             warn_of_image(call, state, at.record)
         if given or call.get("loadBalancers"):
             check_targets(fields.get("loadBalancers", []), at.record)
-        if given or call.get("networkConfiguration"):
-            check_launch(at.record, before.launch_type, fields.get("networkConfiguration"))
+        if given or call.get("networkConfiguration") or new.launch_type != before.launch_type:
+            check_launch(at.record, new.launch_type, fields.get("networkConfiguration"))
         if new.load_balancers != before.load_balancers:
             check_groups(state, new.load_balancers, at.record, before.load_balancers)
     if call.get("forceNewDeployment") or is_deployed:

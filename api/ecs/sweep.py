@@ -6,6 +6,7 @@
 * Tasks that were to stop on a deregistered instance count as STOPPED once its agent is gone, too: perhaps
   for good, with its machine. That harms nothing if it is not: the instance cannot connect again, so nothing
   is placed there, and its agent stops what was reported STOPPED.
+* Tasks that have been PROVISIONING for too long are STOPPED.
 * Deleted task definitions, services, instances and clusters are erased, and the definitions that jobs no
   longer need are deleted (``api.ecs.deleted``).
 
@@ -19,7 +20,7 @@ from functools import partial
 from itertools import chain, islice
 
 from api.core.settings import ApiSettings
-from api.ecs import deleted
+from api.ecs import deleted, waiting
 from api.ecs.tasks import give_up
 from cluster import keys, offers
 from cluster.controller import Context, Controller, Key, Result
@@ -78,6 +79,7 @@ def outlived(
         if date < now - (record.keep_s or 0.0):
             yield record.erase()
     yield from _lost(state, cluster, now)
+    yield from waiting.overdue(state, cluster, now)
 
 
 def _dated(

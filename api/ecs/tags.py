@@ -10,16 +10,18 @@ from typing import Any
 from api.auth.policy.charging import check_service_change
 from api.aws.parameters import acts_on
 from api.aws.tags import is_reserved
-from api.ecs import present
+from api.ecs import present, providers
 from api.ecs.arns import Named
 from api.ecs.attributes import changing_settings, settings_of
 from api.ecs.calls import Call
 from api.ecs.errors import ApiError, cluster_not_found, invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, Finder, tags_of
 from api.ecs.tasks import changing
-from cluster import offers
+from cluster import offers, provisioning
+from cluster.kinds import Kind
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.state import ClusterState
+from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 from schedulers.service.secrets import FOLLOWS
 
@@ -77,6 +79,12 @@ def _find(state: ClusterState, named: Named) -> tuple[Any, Callable[[Any], Offer
         case "task":
             if task := state.task(cluster, name):
                 return task.task, partial(changing, task)
+            if task := provisioning.any_task(state, cluster, name):
+                return task.task, partial(provisioning.changing, state, task)
+        case "capacity-provider":
+            if name in ANY_MACHINE or name in state.records(Kind.POOL):
+                pool = providers.require(state, name)
+                return pool.record, partial(providers.changing, pool)
         case "service":
             view = state.service(cluster, name)
             if view and (it := view.desired) and it.record.status is not ServiceStatus.INACTIVE:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -12,7 +12,7 @@ from api.ecs import present
 from api.ecs.calls import Call
 from api.ecs.errors import invalid
 from api.ecs.find import INSTANCES, SERVICES, TASKS, cluster_of, only_teams
-from cluster import offers
+from cluster import offers, provisioning
 from cluster.offers.tasks import stopping
 from cluster.records import DesiredStatus, LastStatus, StopCode, Task, TaskStatus
 from cluster.state import ClusterState, TaskView
@@ -53,6 +53,7 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
     desired = call.get("desiredStatus", "RUNNING")
     if desired == "PENDING" or call.get("daemonName") is not None:
         return {"taskArns": []}  # no task is ever desired to be PENDING, in ECS neither
+    teams = only_teams(call, cluster)
     found = call.state.list_tasks(
         cluster,
         instance=instance,
@@ -61,14 +62,24 @@ async def list_tasks(call: Call) -> Mapping[str, Any]:
         started_by=call.get("startedBy"),
         desired=DesiredStatus(desired),
         launch_type=call.get("launchType"),
-        teams=only_teams(call, cluster),
+        teams=teams,
         after=wanted.after or None,
         limit=wanted.size,
     )
+    ids = [view.id for view in found.items]
+    if desired == "RUNNING" and instance is None and service is None:
+        waiting = provisioning.waiting_tasks(call.state, cluster)
+        ids = sorted(ids + [it.id for it in waiting if it.id > wanted.after and _fits(call, it.task, teams)])
+    page = ids[: wanted.size]
     return {
-        "taskArns": [call.arns.task(cluster, view.id) for view in found.items],
-        "nextToken": wanted.next(found.more, found.items[-1].id if found.items else ""),
+        "taskArns": [call.arns.task(cluster, task_id) for task_id in page],
+        "nextToken": wanted.next(found.more or page != ids, page[-1] if page else ""),
     }
+
+
+def _fits(call: Call, task: Task, teams: Collection[str] | None) -> bool:
+    has = {"family": task.family, "startedBy": task.started_by, "launchType": task.launch_type}
+    return all(call.get(name, it) == it for name, it in has.items()) and (teams is None or task.team in teams)
 
 
 @acts_on("cluster task reason")
@@ -79,9 +90,13 @@ async def stop_task(call: Call) -> Mapping[str, Any]:
     reason = call.get("reason") or "Task stopped by user"
     if len(reason) > REASON_CHARACTERS_MAX:
         raise invalid(f"reason can have at most {REASON_CHARACTERS_MAX} characters.")
-    await call.commit(
-        lambda _: stopping(TASKS.require(call, cluster, view.id), StopCode.USER_INITIATED, reason, call.now())
-    )
+
+    def decide(_: ClusterState) -> Offer | None:
+        now = TASKS.require(call, cluster, view.id)
+        stop = provisioning.ending if provisioning.is_waiting(now) else stopping
+        return stop(now, StopCode.USER_INITIATED, reason, call.now())
+
+    await call.commit(decide)
     return {"task": present.task(call, call.state.task(cluster, view.id) or view, with_tags=True)}
 
 

@@ -10,7 +10,7 @@ from cluster.codec import Record, empty_map, on_wire
 from cluster.keys import PRIORITY_MAX
 from cluster.records.common import ClusterStatus, PlacementConstraint, PlacementStrategy, Tag
 from cluster.records.containers import TaskOverride
-from cluster.records.tasks import group_problem
+from cluster.records.tasks import Task, group_problem
 
 RUN_COUNT_MAX = 100_000
 """Tasks of one queued run. Its record could not list the ids of more."""
@@ -97,6 +97,8 @@ class QueuedRun(Record):
     """Whether a tenant submitted it: see ``cluster.confinement``."""
     reason: str = ""
     """Why it waits. Only schedulers of earlier releases write it; see ``why_waiting``."""
+    task: Task | None = None
+    """Of a RunTask that waits: its one task, whose id is the run's name. The API ends it at ``not_after``."""
 
     def problem(self) -> str | None:
         if self.count < 0:
@@ -107,6 +109,8 @@ class QueuedRun(Record):
             return f"priority {self.priority} is outside 0 to {PRIORITY_MAX}"
         if self.overrides and min(self.overrides.amounts(), default=0) < 0:
             return "overrides: cpu and memory must not be negative"
+        if self.task is not None and self.count != 1:
+            return f"a run that holds its task has the count 1, not {self.count}"
         return group_problem(self.group)
 
 

@@ -19,6 +19,8 @@ FAMILY_GROUP = "family:"
 MANAGED_TAG = "aws:ecs:"
 TAKEN_IN = "taken-in"
 """What started a task that was taken in, as ``startedBy`` says it."""
+NOWHERE = "unplaced"
+"""In place of the instance, of a task that waited as PROVISIONING and never had one."""
 INTERRUPTED = "DockerInterruptedError"
 """Begins the reason of a task that failed to start because its engine went away meanwhile."""
 

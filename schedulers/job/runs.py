@@ -2,7 +2,8 @@
 
 A run is submitted as a job of one step (``job_of_run``). Programs of earlier releases store a ``QueuedRun``
 instead (``offers.enqueue``), which takes its turn among the jobs (``RunDraft``). Such a run leaves the queue
-when its last task is placed, and its tasks are never retried. No run is preempted.
+when its last task is placed, and its tasks are never retried. So does a RunTask that waits, for each of its
+tasks (``QueuedRun.task``). No run is preempted.
 """
 
 from __future__ import annotations
@@ -97,14 +98,16 @@ class RunDraft(Source):
 
     def start(self, demand: Demand, plan: Plan, lender: str = "") -> None:
         run = self._at.record
-        task = task_of_run(run, self._definition, self._cluster, run.team, self._now)
+        task = run.task or task_of_run(run, self._definition, self._cluster, run.team, self._now)
         first = len(run.placed) + len(self._placed)
-        ids = [task_id(self._name, first + n) for n in range(len(plan.placements))]
+        ids = [
+            self._name if run.task else task_id(self._name, first + n) for n in range(len(plan.placements))
+        ]
         self._placed += ids
         self.add(*placing(self._cluster, plan, [(each, task) for each in ids]))
 
     def offer(self) -> Offer | None:
-        if not self._placed and not self._is_over:
+        if not self._placed and (not self._is_over or self._at.record.task):
             return None
         run, where = self._at.record, (self._cluster, self._name)
         left = replace(

@@ -293,3 +293,8 @@ program_options = options(
     ),
 )
 """Of every long-running program. They are named like the fields of ``ProgramOptions``."""
+
+
+def pool_option(more: str = "") -> Any:
+    help = f"Run only in this pool of machines; repeatable, to divide the tasks by base and weight.{more}"
+    return option("--pool", "pools", multiple=True, metavar="NAME[:WEIGHT[:BASE]]", help=help)

@@ -14,6 +14,7 @@ from cluster.keys import DEFAULT_CLUSTER, check_definition
 from cluster.ops import near
 from cluster.records import Claim
 from cluster.state import ClusterState
+from cluster.strategies import read_items
 from schedulers.dry_run import DryRun, dry_run
 from schedulers.placement import Request
 from synod.cli.common import Target, cluster_options, load_state
@@ -60,7 +61,8 @@ def plan(
         warn(f"there is no cluster {cluster_name}{near(cluster_name, state.clusters)}")
     with validating():
         strategies, constraints = placement_of(strategy, options.pop("constraints"))
-        need = _need(state, definition, constraints=constraints, **options)
+        pools = read_items(options.pop("pools"))
+        need = _need(state, definition, constraints=constraints, pools=pools, **options)
         request = Request(cluster=cluster_name, need=need, count=count, strategy=strategies)
         done = dry_run(state, request, random.Random(seed))
     if target.as_json:

@@ -14,7 +14,7 @@ import click
 
 from synod.cli.environment import environment_options
 from synod.cli.failures import misuse
-from synod.cli.options import PORT, option, options, pairs_option, parse_size, team_option
+from synod.cli.options import PORT, option, options, pairs_option, parse_size, pool_option, team_option
 
 Json = dict[str, Any]
 
@@ -137,6 +137,7 @@ common = options(
         help="Command that succeeds in an idle container; a scale-in stops those first. '' removes it.",
     ),
     _time("--idle-interval", help="Time between two runs of --idle-cmd; at first 10s."),
+    pool_option(" With update, '' removes them."),
     option("--detach", "-d", is_flag=True, help="Return at once."),
 )
 creating = options(
@@ -229,6 +230,7 @@ def _of_service(given: Json) -> Json:
     return {
         "edits": _given(edits),
         "count": given["count"],
+        "pools": given["pools"],
         "healthy_after_s": given["healthy_after"],
         "grace_s": given["health_start_period"],
     }

@@ -25,6 +25,7 @@ from synod.cli.options import (
     options,
     pairs_option,
     parse_size,
+    pool_option,
     team_option,
 )
 from synod.cli.output import Listing, clock, emit_json, table, warn
@@ -57,6 +58,7 @@ placement_options = options(
         metavar="EXPRESSION",
         help="Placement constraint in the cluster query language, or distinctInstance; repeatable.",
     ),
+    pool_option(),
 )
 
 
@@ -139,8 +141,9 @@ def run_task(target: AnyTarget, cwd: str, owner: str, cluster_name: str, **param
         cwd = cwd and str(Path(cwd).absolute())
     else:
         raise misuse("Missing argument 'COMMAND...', or --image")
-    if not params["networks"]:
-        del params["networks"]  # likewise
+    for name in ("networks", "pools"):
+        if not params[name]:
+            del params[name]  # likewise
     limits = params.pop("limits")
     if params.pop("sandbox"):  # sent only then: an API that does not know it refuses the command
         if cwd:

@@ -20,7 +20,7 @@ DEPTH_MAX = 8
 _DIRECTIVE = re.compile(r"#SYNOD(?:\s|$)|(?i:#\s*synod\s+(?=[\w.-]+=))")
 """Spelled otherwise, it needs a ``key=``: a comment may well begin with a command of ours."""
 _FLAGS = ("gang", "sandbox", "sequential", "preemptible")
-_LISTS = ("retryon", "noretryon", "strategy")
+_LISTS = ("retryon", "noretryon", "strategy", "pool")
 """Their items are separated by commas."""
 
 

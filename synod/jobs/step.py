@@ -13,6 +13,7 @@ from cluster.keys import PRIORITY_MAX
 from cluster.query import QueryInvalid, compiled
 from cluster.records import QueuedRun, Sandbox
 from cluster.records.jobs import ATTEMPTS_MAX, Dependency, Outcome, RetryRule, Step, When
+from cluster.strategies import read_items
 from cluster.submission import SubmittedStep
 from synod.jobs import definition, values
 from synod.jobs.launch import Script
@@ -21,7 +22,17 @@ from synod.jobs.values import Fields, between, several, string
 KEYS = (
     *definition.KEYS,
     *("count", "parallel", "sequential", "gang", "after", "after_each", "when", "priority", "preemptible"),
-    *("attempts", "retry_on", "no_retry_on", "retry_delay", "timeout", "constraints", "strategy", "tags"),
+    *(
+        "attempts",
+        "retry_on",
+        "no_retry_on",
+        "retry_delay",
+        "timeout",
+        "constraints",
+        "strategy",
+        "pool",
+        "tags",
+    ),
 )
 ELSEWHERE = {
     written: key
@@ -34,6 +45,7 @@ ELSEWHERE = {
         "attempts": "retries retry maxretries",
         "timeout": "time",
         "working_directory": "cwd workdir chdir",
+        "pool": "pools partition capacityprovider",
         "tasks": "steps jobs",
         "name": "jobname",
     }.items()
@@ -69,6 +81,7 @@ def read_step(
     run: dict[str, Any] = {
         "placementConstraints": task.get("constraints", _constraints, []),
         "placementStrategy": task.get("strategy", _strategy, []),
+        "capacityProviderStrategy": task.get("pool", _pools, []),
         "tags": tags,
     }
     run = {key: value for key, value in run.items() if value}
@@ -139,6 +152,15 @@ def _constraints(value: Any, where: str) -> list[Mapping[str, str]]:
             raise Unfit(f"{place}: {error}") from None
         constraints.append({"type": "memberOf", "expression": expression})
     return constraints
+
+
+def _pools(value: Any, where: str) -> list[Mapping[str, Any]]:
+    texts = [string(item, place) for place, item in several(value, where)]
+    try:
+        items = read_items(texts)
+    except ValueError as error:
+        raise Unfit(f"{where}: {error}") from None
+    return [item.to_map() for item in items]
 
 
 def _strategy(value: Any, where: str) -> list[Mapping[str, str]]:

@@ -14,6 +14,7 @@ from collections.abc import Collection
 from cluster.arn import Arn
 from cluster.confinement import owner_of
 from cluster.iam.documents import Need
+from cluster.provisioning import any_task
 from cluster.records import ServiceStatus
 from cluster.state import ClusterState
 
@@ -58,7 +59,7 @@ def team_of(state: ClusterState, need: Need) -> str:
     match arn.resource.split("/") if arn else ():
         case ["task-definition", name]:
             return owner_of(name, state.shares(cluster))
-        case ["task", where, name] if where == cluster and (task := state.task(cluster, name)):
+        case ["task", where, name] if where == cluster and (task := any_task(state, cluster, name)):
             # What an operator started may be root on its machine.
             return task.task.team if task.task.confined or need.action != "ecs:ExecuteCommand" else ""
         case ["service" | "service-deployment" | "service-revision", where, name, *_] if where == cluster:

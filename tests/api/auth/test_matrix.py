@@ -33,6 +33,7 @@ READS = r".*:(Describe|List|Get|Filter|Test|DiscoverInstances).*"
 VALUES = r"secretsmanager:Get.*|ssm:Get.*"
 SHARED = r"""
     ecs:(ListClusters|ListAccountSettings|DescribeTaskDefinition|ListTaskDefinition.*)
+    | ecs:DescribeCapacityProviders
     | logs:DescribeLogGroups | secretsmanager:(ListSecrets|GetRandomPassword) | ssm:DescribeParameters
     | elbv2:Describe.* | events:(ListRule.*|ListEventBuses|TestEventPattern) | scheduler:ListSchedule.*
     | batch:(Describe.*|ListJobs|ListSchedulingPolicies|CancelJob|TerminateJob)
@@ -42,7 +43,8 @@ SHARED = r"""
 """
 """What a team may do that is not about its own things."""
 NO_TEAM = r"""
-    ecs:(Put|Delete)AccountSetting.* | ec2:DescribeInstances | elbv2:RegisterTargets
+    ecs:(Create|Update|Delete)CapacityProvider
+    | ecs:(Put|Delete)AccountSetting.* | ec2:DescribeInstances | elbv2:RegisterTargets
     | events:(PutEvents|DescribeEventBus|ListApiDestinations|Create.*)
 """
 """What no team may do."""

@@ -30,7 +30,7 @@ from tests.support.api.tenants import read, shared_cluster
 ECS_FOR_TENANTS = r"""
     (Run|Start|Stop)Task | (Describe|List)(Tasks|Services|Clusters|ContainerInstances) | .*TaskProtection
     | (Create|Update|Delete)Service | .*Service(Deployments|Revisions) | (Tag|Untag|ListTagsFor)Resource
-    | ListAttributes | ListAccountSettings | .*TaskDefinition.*
+    | ListAttributes | ListAccountSettings | DescribeCapacityProviders | .*TaskDefinition.*
 """
 ROUTES_NOT_FOR_TENANTS = r".*/(nodes|commits|(Put|Delete)Quota)"
 

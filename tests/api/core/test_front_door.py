@@ -49,7 +49,7 @@ def test_services_share_the_address(client: Any) -> None:
     ("service", "operation", "params", "code"),
     [
         ("sts", "get_session_token", {}, "UnsupportedOperationException"),
-        ("ecs", "create_capacity_provider", {"name": "a"}, "UnsupportedFeatureException"),
+        ("ecs", "describe_task_sets", {"cluster": "a", "service": "a"}, "UnsupportedFeatureException"),
         ("iam", "list_users", {}, "InvalidAction"),
         ("ec2", "describe_volumes", {}, "UnsupportedOperationException"),
         ("dynamodb", "list_tables", {}, "UnknownOperationException"),

@@ -37,7 +37,12 @@ def test_errors_have_ecs_form(served: Served) -> None:
     for target, body, code, status in (
         (None, b"{}", "UnknownOperationException", 400),
         (f"{TARGET}.MakeCoffee", b"{}", "UnknownOperationException", 400),
-        (f"{TARGET}.CreateCapacityProvider", b'{"name":"a"}', "UnsupportedFeatureException", 400),
+        (
+            f"{TARGET}.StopServiceDeployment",
+            b'{"serviceDeploymentArn":"a"}',
+            "UnsupportedFeatureException",
+            400,
+        ),
         (f"{TARGET}.ListClusters", b"{", "SerializationException", 400),
         (f"{TARGET}.ListClusters", b'{"maxResults":"x"}', "InvalidParameterException", 400),
         (f"{TARGET}.RunTask", b"{}", "InvalidParameterException", 400),

@@ -58,7 +58,7 @@ def test_what_has_no_tags(ecs: Ecs, arns: dict[str, str], fails: Fails) -> None:
     base = "arn:aws:ecs:us-east-1:123456789012:"
     for arn, code in (
         ("garbage", "InvalidParameterException"),
-        (f"{base}capacity-provider/x", "InvalidParameterException"),
+        (f"{base}capacity-provider/x", "ResourceNotFoundException"),
         (f"{base}task-definition/tags", "InvalidParameterException"),
         (f"{base}task-definition/tags:99", "ResourceNotFoundException"),
         (f"{base}task/tags/nothing", "ResourceNotFoundException"),

@@ -171,7 +171,7 @@ def test_start_task_goes_where_it_is_told(ecs: Ecs, fails: Fails) -> None:
         ({"taskDefinition": "nothing"}, "ClientException"),
         ({"taskDefinition": "a/b"}, "InvalidParameterException"),
         ({"launchType": "FARGATE"}, "InvalidParameterException"),
-        ({"capacityProviderStrategy": [{"capacityProvider": "x"}]}, "UnsupportedFeatureException"),
+        ({"capacityProviderStrategy": [{"capacityProvider": "x"}]}, "InvalidParameterException"),
         ({"group": "service:web"}, "InvalidParameterException"),
         ({"startedBy": "x" * 256}, "InvalidParameterException"),
         ({"clientToken": "x" * 65}, "InvalidParameterException"),

@@ -60,6 +60,7 @@ GIVEN: dict[str, dict[str, Any]] = {
     },
     "ecs": {
         **dict.fromkeys(("cluster", "clusterName", "clusters"), "web"),
+        "capacityProviders": "FARGATE",
         "resourceArn": arn("ecs", "service/web/api"),
         "serviceDeploymentArns": arn("ecs", "service-deployment/web/api/1"),
         "serviceRevisionArns": arn("ecs", "service-revision/web/api/1"),
