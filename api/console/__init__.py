@@ -20,7 +20,8 @@ any API process can answer it. Changes go through the ECS API or ``api.commands`
 ``jobs``       graphs, attempts and shares; ``job_rows`` (pure)
 ``rollback``   rolls a service back to the image digests that ran
 ``nodes``      the journal's nodes, commits and conflicts
-``inside``     logs and usage, from agents
+``inside``     logs, from agents
+``usage``      plots, from agents and balancers
 ``terminal``   commands in containers; ``screen`` is what they show
 =============  ==============================================================
 

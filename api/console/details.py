@@ -81,9 +81,13 @@ async def detail(past: Past, kind: str, visit: Visit) -> Json:
 
 def _machine(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
     view = state.instance(viewer.cluster, name)
-    return (
-        {"address": targets.address_of(view), "attributes": sorted(view.attributes.items())} if view else None
-    )
+    if view is None:
+        return None
+    return {
+        "address": targets.address_of(view),
+        "attributes": sorted(view.attributes.items()),
+        "usage": viewer.who.may(viewer.of_team("")),
+    }
 
 
 def _described(state: ClusterState, viewer: Viewer, name: str) -> TaskDefinition | None:

@@ -1,21 +1,15 @@
-"""What only agents know of tasks: what they write, and what they use."""
+"""What only agents know of tasks: what they write."""
 
 from __future__ import annotations
 
-from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
-import trio
-
-from agent.client.ask import Agents
 from agent.client.deletions import Deletions
 from agent.client.logs import LogReader, LogsAway
-from agent.client.reach import AgentAway
 from agent.logs.lines import LINES_MAX, Wanted
-from agent.serve import usage as agents_usage
-from api.aws.errors import ApiError, invalid
+from api.aws.errors import ApiError
 from api.console import wire
 from api.console.past import Past
 from api.console.rows import Json
@@ -26,8 +20,6 @@ from cluster.state import ClusterState, TaskView
 from journal.security.access import Access, find_access
 
 PAGE_LINES = 500
-TASKS_MAX = 20
-"""Whose usage one request asks for."""
 ASK_TIMEOUT_S = 3.0
 
 
@@ -84,29 +76,6 @@ async def logs(past: Past, visit: Visit) -> Json:
         "next": str(lines[-1].end if lines else after),
         "older": has_older,
     }
-
-
-async def usage(visit: Visit) -> Json:
-    """Return what the tasks in ``ids`` have used, as far as their agents say."""
-    viewer, state = wire.viewer_of(visit), visit.api.live.state
-    ids = visit.request.query.get("ids", "").split(",")
-    if len(ids) > TASKS_MAX:
-        raise invalid(f"ids can name at most {TASKS_MAX} tasks.")
-    visit.require(*(viewer.on("tasks", task) for task in ids))
-    found: Json = {}
-
-    async def ask(task: str) -> None:
-        view = state.task(viewer.cluster, task)
-        machine = state.instance(view.cluster, view.instance) if view else None
-        if machine is not None and machine.record.logs:
-            with suppress(AgentAway, ValueError, TypeError, KeyError):
-                said = (await agents.get(machine, agents_usage.PATH, {"task": task})).json()
-                found[task] = {name: float(said[name]) for name in ("time", "cpuSeconds", "memoryBytes")}
-
-    async with aclosing(Agents(ASK_TIMEOUT_S, access_of(visit))) as agents, trio.open_nursery() as nursery:
-        for task in ids:
-            nursery.start_soon(ask, task)
-    return {"tasks": found}
 
 
 def access_of(visit: Visit) -> Access | None:

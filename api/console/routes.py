@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from api.console import definitions, deployments, details, files, inside, jobs, rollback, wire
+from api.console import definitions, deployments, details, files, inside, jobs, rollback, usage, wire
 from api.console.alerts import Alerts
 from api.console.changes import changes
 from api.console.nodes import Nodes, commits
@@ -51,7 +51,8 @@ def console_routes(journal: Journal, feed: SharedFeed, nursery: trio.Nursery) ->
         _route("GET", "nodes", Nodes(journal).respond),
         _route("GET", "commits", partial(commits, timeline)),
         _route("GET", "logs", partial(inside.logs, past)),
-        _route("GET", "usage", inside.usage),
+        _route("GET", "usage", partial(usage.usage, past)),
+        _route("GET", "traffic", usage.traffic),
         _route("POST", "terminal/open", terminals.open),
         _route("GET", "terminal/screen", terminals.screen),
         _route("POST", "terminal/type", terminals.type),

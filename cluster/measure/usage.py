@@ -79,9 +79,13 @@ class UsageSource:
             found[task] = TaskUsage(*(Series(points, peer not in missing, PERCENT) for points in both))
         return found
 
-    async def ask(self, cluster: str, query: Query) -> Gathered:
-        """Ask the agents that may know. Rows are ``Use``; ``cluster.measure.shapes`` has the labels."""
+    async def ask(self, cluster: str, query: Query, only: str = "") -> Gathered:
+        """Ask the agents that may know, or ``only`` that of one instance.
+
+        Rows are ``Use``; ``cluster.measure.shapes`` has the labels.
+        """
         machines = _machines(self._state(), cluster, query, self._gatherer.wall())
+        machines = [it for it in machines if only in ("", it.id)]
         peers = [
             Peer(Role.AGENT, it.id, it.record.logs) for it in machines if it.connected and it.record.logs
         ]

@@ -11,10 +11,11 @@ export const SAMPLES_MAX = 300;
  * @param {string} name
  * @param {Point[]} points
  * @param {(value: number) => string} format
- * @param {{value?: string, remark?: string, isBad?: boolean}} [shown] the value, where it is not the last point's
+ * @param {{value?: string, remark?: string, isBad?: boolean, of?: string}} [shown]
+ *   the value, where it is not the last point's; `of` tells plots of one name apart
  */
-export function plot(name, points, format, { value, remark, isBad } = {}) {
-  const pointer = kept(`plot ${name}`, () => ({ share: NaN }));
+export function plot(name, points, format, { value, remark, isBad, of } = {}) {
+  const pointer = kept(`plot ${name} ${of}`, () => ({ share: NaN }));
   const [first, last] = [points.at(0), points.at(-1)];
   const peak = Math.max(0, ...points.map((point) => point[1]));
   /** @param {Point} point */

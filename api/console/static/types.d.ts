@@ -204,7 +204,7 @@ interface Answers {
     warnings: string[];
   };
   timeline: { marks: [revision: number, time: number][] };
-  machines: { may: string[]; address: string; attributes: [string, string][] };
+  machines: { may: string[]; address: string; attributes: [string, string][]; usage: boolean };
   services: {
     may: string[];
     why: Why | null;
@@ -246,7 +246,8 @@ interface Answers {
   nodes: { time: number; nodes: JournalNode[]; conflicts: Conflict[] };
   commits: { commits: Commit[] };
   logs: { lines: LogLine[]; next: string; older: boolean };
-  usage: { tasks: Record<string, { time: number; cpuSeconds: number; memoryBytes: number }> };
+  usage: { cpu: Point[]; memory: Point[]; missing: number };
+  traffic: { requests: Point[]; errors: Point[]; latency: Point[]; missing: number };
   "terminal/open": { terminal: string };
   "terminal/screen": { lines: StyledText[][]; applicationKeys: boolean; version: number; ended: string };
   "terminal/type": {};

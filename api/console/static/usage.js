@@ -1,44 +1,76 @@
-// What tasks use, as their agents report it.
+// What tasks use and balancers serve, up to the time shown, from the histories of agents and balancers.
 
+import { amend, here } from "./address.js";
 import { get } from "./api.js";
-import { cpu, memory } from "./format.js";
-import { sum } from "./model.js";
-import { plot, SAMPLES_MAX } from "./plots.js";
-import { isLive, moment, rows } from "./replica.js";
+import { h } from "./dom.js";
+import { count, cpu, latency, memory, number } from "./format.js";
+import { plot } from "./plots.js";
+import { isLive, moment, pastRevision } from "./replica.js";
 import { repeated } from "./watch.js";
+import { quiet, select } from "./widgets.js";
 
-const MEASURED_MAX = 20;
+/** In seconds. @type {Record<string, number>} */
+const SPANS = { "5 minutes": 300, "1 hour": 3600, "6 hours": 6 * 3600, "1 day": 86400 };
+const CHECK_MS = 500;
+/** The present is asked for again this many times in a span. */
+const REFRESHES = 150;
 
-/** @typedef {{last: Answers["usage"]["tasks"], cpu: Point[], memory: Point[]}} Usage */
+const spanName = () => Object.keys(SPANS).find((name) => name === here.query.plots) ?? "5 minutes";
 
-/** @param {Task[]} tasks @param {Usage | undefined} before @param {AbortSignal} signal @returns {Promise<Usage>} */
-async function sample(tasks, before = { last: {}, cpu: [], memory: [] }, signal) {
-  const { tasks: last } = await get("usage", { ids: tasks.map(({ id }) => id).join(",") }, signal);
-  const rates = Object.entries(last).flatMap(([id, { time, cpuSeconds }]) => {
-    const then = before.last[id];
-    return then && time > then.time
-      ? [(Math.max(0, cpuSeconds - then.cpuSeconds) / (time - then.time)) * 1024]
-      : [];
-  });
-  /** @param {Point[]} points @param {number[]} values @returns {Point[]} */
-  const withMean = (points, values) =>
-    values.length ? [...points.slice(-SAMPLES_MAX), [moment(), sum(values, Number) / values.length]] : points;
-  const sizes = Object.values(last).map(({ memoryBytes }) => memoryBytes / 2 ** 20);
-  return { last, cpu: withMean(before.cpu, rates), memory: withMean(before.memory, sizes) };
+/** Chooses how far back a page's plots of usage go. */
+export const spanChoice = () =>
+  h(
+    "p",
+    null,
+    quiet("Usage of the last "),
+    select("Span of usage", spanName(), Object.keys(SPANS), (plots) => amend({ plots })),
+  );
+
+/** @template {"usage" | "traffic"} N @param {N} name @param {Params} params */
+function course(name, params) {
+  const span = SPANS[spanName()];
+  /** @param {{asked: string, answer: Answers[N]} | undefined} before @param {AbortSignal} signal */
+  async function step(before, signal) {
+    const until = isLive() ? undefined : Math.ceil(moment());
+    const asked = `${span} ${until ?? Math.floor((moment() * REFRESHES) / span)}`;
+    if (before?.asked === asked) return before;
+    return { asked, answer: await get(name, { ...params, span, until, at: pastRevision() }, signal) };
+  }
+  return repeated(`${name} ${params.id}`, CHECK_MS, step).value?.answer;
 }
 
-/** What a task uses, or several on average, since the page was opened. @param {string} key @param {Task[]} tasks */
-export function usage(key, tasks) {
-  const running = tasks.filter(({ state }) => state === "running").slice(0, MEASURED_MAX);
-  if (!isLive() || !running.length) return null;
-  const { value } = repeated(`usage ${key}`, 2000, (/** @type {Usage | undefined} */ before, signal) =>
-    sample(running, before, signal),
-  );
-  const each = rows.tasks.has(key) ? "" : " per task";
+/** @param {{missing: number}} answer @param {string} who */
+const silent = ({ missing }, who) => (missing ? `no answer from ${count(missing, who)}` : undefined);
+
+/**
+ * Of a service, the mean of its tasks.
+ * @param {"tasks" | "services" | "machines"} of @param {string} id
+ * @param {{cpu: number, memory: number} | undefined} has what it may use
+ */
+export function usage(of, id, has) {
+  const used = course("usage", { of, id });
+  if (!used || !(used.cpu.length || used.missing)) return null;
+  const what = { tasks: "", services: " per task", machines: " used" }[of];
+  const lacks = silent(used, "agent");
   return [
-    plot(`CPU${each}`, value?.cpu ?? [], cpu, {
-      remark: running[0].cpu ? `of ${cpu(running[0].cpu)}` : "none is reserved",
+    plot(`CPU${what}`, used.cpu, cpu, {
+      remark: lacks ?? (has && (has.cpu ? `of ${cpu(has.cpu)}` : "none is reserved")),
     }),
-    plot(`Memory${each}`, value?.memory ?? [], memory, { remark: `of ${memory(running[0].memory)}` }),
+    plot(`Memory${what}`, used.memory, memory, { remark: lacks ?? (has && `of ${memory(has.memory)}`) }),
   ];
+}
+
+/** @param {string} id of a target group */
+export function traffic(id) {
+  const served = course("traffic", { id });
+  if (!served?.requests.length) return null;
+  const remark = silent(served, "balancer") ?? "a minute";
+  const isBad = Boolean(served.errors.at(-1)?.[1]);
+  return h(
+    "div.cards",
+    null,
+    plot("Requests", served.requests, number, { remark, of: id }),
+    plot("Errors", served.errors, number, { remark, isBad, of: id }),
+    plot("Latency", served.latency, latency, { remark: "on average", of: id }),
+  );
 }

@@ -42,7 +42,7 @@ OTHERWISE = {
     "/console/?": set(CALLERS),  # static files
     "/v1/ping": set(USERS),
     ".*/terminal/(screen|type|close)": set(USERS),  # each finds only the terminals that it opened
-    ".*/balancers": {*READERS, "other"},
+    ".*/(balancers|traffic)": {*READERS, "other"},
     ".*/(nodes|commits)": {"admin", "reader"},
     ".*/teams": WRITERS,  # the one user there is the team's
     ".*/synod/(ListSecrets|ListRoutes|ListAlarms)": {*READERS, "other"},

@@ -185,6 +185,9 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
     expect(lines).to_have_text([re.compile(MARKUP), re.compile("later")])
     assert me.page.locator("main img").count() == 0
     expect(me.the("figure", "Memory")).to_contain_text(re.compile(r"\d MiB of 64 MiB"))
+    with me.page.expect_response(re.compile(r"/usage\?.*span=86400")) as answered:
+        me.page.get_by_label("Span of usage").select_option("1 day")
+    assert answered.value.ok
     with pytest.raises(Error, match="TrustedHTML"):
         me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
 

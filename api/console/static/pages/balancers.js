@@ -2,6 +2,7 @@ import { href } from "../address.js";
 import { h } from "../dom.js";
 import { count, short } from "../format.js";
 import { list, table } from "../lists.js";
+import { spanChoice, traffic } from "../usage.js";
 import { watch } from "../watch.js";
 import {
   empty,
@@ -108,10 +109,12 @@ export function balancerPage(id) {
     null,
     title(id, [healthOf(balancer), ` · ${balancer.type} load balancer`]),
     section("Rules", null, table("rules", balancer.routes, ROUTES)),
+    spanChoice(),
     groupsOf(all, balancer.routes).map((group) =>
       section(
         `Target group ${group.id}`,
         targetCounts(all.checked, group.states),
+        traffic(group.id),
         table("targets", group.targets, targetColumns(all)),
       ),
     ),

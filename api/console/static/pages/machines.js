@@ -7,6 +7,7 @@ import { measure, offeredOn, tasksOn, tiles, used } from "../map.js";
 import { history, machineName, machines, tasks } from "../model.js";
 import { plot } from "../plots.js";
 import { rows } from "../replica.js";
+import { spanChoice, usage } from "../usage.js";
 import { watch } from "../watch.js";
 import {
   ago,
@@ -71,7 +72,9 @@ export function machinePage(id) {
       h("div.machine", { class: machine.state }, tiles(machine, measure(), true)),
       plot("CPU claimed", history(own).cpu, cpu, { remark: `of ${cpu(machine.has.cpu)}` }),
       plot("Memory claimed", history(own).memory, memory, { remark: `of ${memory(machine.has.memory)}` }),
+      more?.usage && usage("machines", id, machine.has),
     ),
+    more?.usage && spanChoice(),
     columns(section("Tasks", null, taskList(liveFirst(own), "Machine")), [
       section(
         "About",

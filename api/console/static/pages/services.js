@@ -11,7 +11,7 @@ import { applyCompose } from "../projects.js";
 import { reachedAt } from "../reached.js";
 import { pastRevision, rows } from "../replica.js";
 import { START_SERVICE, startButtons, updateActions } from "../starting.js";
-import { usage } from "../usage.js";
+import { spanChoice, usage } from "../usage.js";
 import { repeated, watch } from "../watch.js";
 import {
   ago,
@@ -160,8 +160,9 @@ export function servicePage(id) {
         isBad: isBad(service.health),
         remark: service.health === "finished" ? "all have finished" : `of ${number(service.wanted)} wanted`,
       }),
-      usage(id, own),
+      usage("services", id, ordered[0]),
     ),
+    spanChoice(),
     columns(
       [
         more && deployments(id, more.deployments),

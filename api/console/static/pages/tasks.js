@@ -9,7 +9,7 @@ import { machineName, placed, tasks } from "../model.js";
 import { derived, isLive, rows } from "../replica.js";
 import { runButtons } from "../starting.js";
 import { shellOf, terminal } from "../terminal.js";
-import { usage } from "../usage.js";
+import { spanChoice, usage } from "../usage.js";
 import { watch } from "../watch.js";
 import {
   ago,
@@ -132,7 +132,7 @@ export function taskPage(id) {
   const container = names.find((name) => name === here.query.container) ?? names[0];
   const mayExec =
     isLive() && task.state === "running" && task.health !== "away" && more?.may.includes("ExecuteCommand");
-  const plots = usage(id, [task]);
+  const plots = usage("tasks", id, task);
   const containers = (more?.containers ?? []).map((each) =>
     task.health === "away" ? { ...each, state: "unknown" } : each,
   );
@@ -149,6 +149,7 @@ export function taskPage(id) {
     columns(
       [
         plots && h("div.cards", null, plots),
+        spanChoice(),
         section("Containers", null, table("containers", containers, CONTAINERS)),
         container &&
           section(
