@@ -104,10 +104,10 @@ def test_a_dead_balancer_agent_and_scheduler_are_named(me, stage):
     me.open("balancers")
     expect(me.the("table", "balancers").locator(".badge")).to_have_text(["serving", "1 healthy"])
     me.the("table", "balancers").get_by_role("link").click()
-    expect(me.the("figure", "Errors")).to_contain_text("0 a minute")
     assert httpx.get(f"http://127.0.0.1:{outside}/", trust_env=False).status_code == 200
     expect(me.the("figure", "Latency")).to_contain_text(re.compile(r"\d ms on average"))
     expect(me.the("figure", "Requests")).to_contain_text(re.compile(r"peak [1-9]"))
+    expect(me.the("figure", "Errors")).to_contain_text("0 a minute")
     me.open("balancers")
 
     for name in ("balancer-1", "agent-1"):

@@ -34,7 +34,8 @@ async def test_a_service_is_plotted_up_to_any_time_and_for_its_own_team(tmp_path
 
         await it.aws("data", "CreateService", serviceName="data-web", taskDefinition="data-f", desiredCount=0)
 
-        now = int(trio.current_time()) // 300 * 300
+        now = 1_800_000_000
+        object.__setattr__(it.app.api, "wall", lambda: now)
         for time in range(now - 3600, now, 5):
             used = {
                 ("a", "data"): 100,
