@@ -10,12 +10,12 @@ from typing import Annotated
 
 from agent.client.reach import AgentAway
 from agent.directories.client import download
-from agent.directories.model import SHARED, Source, batches, place_of
+from agent.directories.model import Source, batches, place_of
 from agent.directories.sources import step_outputs
 from api.commands.job_lookup import require_reading, selected, visible_job
 from api.commands.session import Json, Misused, Session
 from cluster import index_sets
-from cluster.demands import JOB_DIRECTORIES
+from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.records import InstanceStatus
 from cluster.state import ClusterState, InstanceView
 
@@ -98,7 +98,9 @@ class _Transfer:
 
     def _stand_ins(self, owner: str) -> list[InstanceView]:
         others = (it for it in self.state.instances(self.cluster) if it.id != owner and it.connected)
-        sharing = (it for it in others if it.record.attribute(JOB_DIRECTORIES.attribute) == SHARED)
+        sharing = (
+            it for it in others if it.record.attribute(JOB_DIRECTORIES.attribute) == SHARED_DIRECTORIES
+        )
         return [it for it in sharing if it.id not in self.away][:STAND_INS_MAX]
 
     async def _pass_on(self, source: Source, offset: int, piece: bytes) -> None:
