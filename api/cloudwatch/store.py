@@ -6,6 +6,7 @@ the calls to a namespace that arrive during a write share the next: many tasks o
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,9 +25,11 @@ from cluster.measure.buckets import (
     POINTS,
     RENEW_S,
     SERIES,
+    TIERS,
     Buckets,
     Chunk,
     StoredMetric,
+    chunks_between,
     chunks_of,
     first_key_after,
     series_key,
@@ -178,7 +181,17 @@ def _in_parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[first : first + KEYS_AT_ONCE] for first in range(0, len(items), KEYS_AT_ONCE))
 
 
-# -- expiry -----------------------------------------------------------------------------
+# -- deletion and expiry ----------------------------------------------------------------
+
+
+async def delete(journal: Journal, series: str, now: float) -> None:
+    """Delete a metric. Its values go first, so that a later metric of its name does not show them."""
+    for tier in TIERS:
+        keys = [chunk.key for chunk in chunks_between(series, tier, -math.inf, math.inf, now)]
+        records = (await journal.get_many(keys)).records
+        if deletes := tuple(Delete(key) for key, record in zip(keys, records, strict=True) if record):
+            await journal.offer(Offer(deletes, label="delete metric values"))
+    await METRICS.delete(journal, series, label="delete metric")
 
 
 class ExpiredBuckets(Scan):

@@ -23,7 +23,7 @@ READS = ("Describe", "Get", "List")
 QUERY_CHARACTERS_MAX = 2_000
 """A read whose parameters are longer is sent with POST: proxies limit URLs, and so does the API."""
 
-AWS_SERVICES = ("ecs", "elbv2")
+AWS_SERVICES = ("cloudwatch", "ecs", "elbv2")
 """Those that commands call, by their package in ``api``."""
 OPERATIONS = {
     operation: module
@@ -43,6 +43,7 @@ OPERATIONS = {
             *("ApplyProject", "ApplyCompose", "WaitProject", "ListProjects", "DeleteProject"),
             "DescribeProjectRuntime",
         ),
+        "metrics": ("DeleteMetrics",),
         "secrets": ("ListSecrets", "GetSecret", "PutSecret", "DeleteSecrets"),
         "schedules": (
             *("ListSchedules", "ListRuns", "PutSchedule", "PutJobSchedule", "EnableSchedule"),

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, NamedTuple
 
+from cluster.measure.buckets import series_of
 from cluster.measure.calculation import Calculation, Line, selected
 from cluster.measure.formula import Apply, Name, Node, QueryInvalid, parse, walk
 from cluster.measure.model import STATISTICS, Series
@@ -83,12 +84,16 @@ async def answer(
     ``period_s``: for queries that name none. Raises ``QueryInvalid`` for a ``problem``, and past a limit.
     """
     steps, lines, incomplete, points = _plan(queries, period_s), {}, set(), 0
+    read: dict[tuple[str, int], Series] = {}  # once, so that the statistics of a metric agree
     for query, step_s, _, inputs in steps:
         if query.metric is None:
             if not inputs.isdisjoint(incomplete):
                 incomplete.add(query.id)
             continue
-        series = in_unit(await reader.read(query.metric, start, end, step_s), query.unit)
+        which = series_of(query.metric), step_s
+        if which not in read:
+            read[which] = await reader.read(query.metric, start, end, step_s)
+        series = in_unit(read[which], query.unit)
         if (points := points + len(series.points)) > POINTS_MAX:
             why = f"The metrics have more than {POINTS_MAX} points"
             raise QueryInvalid(f"{why}; use a longer period or a shorter time")

@@ -41,6 +41,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "instance": ("instance", "List, drain and remove container instances."),
         "volume": ("volume", "List, move and remove pinned volumes."),
         "secret": ("secret", "Manage secrets for tasks."),
+        "metric": ("metric", "List, read and publish metrics."),
         "sql": ("sql", "Query the cluster's state with SQL."),
     },
     "Events": {

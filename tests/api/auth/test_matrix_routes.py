@@ -117,6 +117,8 @@ def of_commands(app, task):
         "quiet": True,
         "changes": {},
         "stage": "A",
+        "namespace": CLUSTER,
+        "dimensions": {},
         "value": "eA==",
         "expression": "@daily",
         "timezone": "UTC",

@@ -72,6 +72,7 @@ REFUSES = {
     "volume move data --to 3f2a": "has no ",
     "volume pin data 3f2a": "has no ",
     "volume rm data": "has no volume 'data'",
+    "metric rm shop/Backlog": "there is no stored metric shop/Backlog",
     "secret rm pasword": "did you mean password?",
     "webhook rm caht": "did you mean chat?",
     "undelivered --rule alarm --retry": "there is no rule alarm",
@@ -109,6 +110,7 @@ NEEDS_NO_TARGET = {
     "lease grant 5": CREATES,
     "member add 2={dead}": CREATES,
     "secret put new --value 1": CREATES,
+    "metric put new/Backlog 1": CREATES,
     "webhook add new https://example.com": CREATES,
     "user create new --admin --no-profile": CREATES,
     "token create agent": "a token may be for a new name; it warns where one should exist",
@@ -162,6 +164,8 @@ READS = (
     "retention show",
     "secret get password",
     "secret list",
+    "metric list",
+    "metric get shop/Backlog",
     "sql 'select 1'",
     "events",
     "webhook list",
@@ -311,6 +315,31 @@ def test_what_was_so_already_is_not_reported_as_done(say: Synod) -> None:
         done = say(line)
         assert done.code == 0 and said in done.out, done
     assert say("cron resume nightly --json").json == {"name": "nightly", "paused": False, "changed": True}
+
+
+def test_a_metric_is_put_read_and_deleted(say: Synod) -> None:
+    for line in ("2 -d Route=/a", "4 -d Route=/a --unit Count", "-d Route=/b -- -1"):
+        assert say(f"metric put shop/web/Hits {line}").code == 0
+    assert say("metric list shop/web -d Route=/b").out.split()[-2:] == ["shop/web/Hits", "Route=/b"]
+    points = say("metric get shop/web/Hits -d Route=/a --json").json["points"]
+    assert (sum(it["sum"] for it in points), sum(it["samples"] for it in points)) == (6, 2)
+    assert say("metric get shop/web/Hits -d Route=/b").out.split()[-5:] == ["-1", "-1", "-1", "-1", "1"]
+    done = say("metric get shop/web/Hits")
+    assert done.code == 1 and "has no values in that time with these dimensions" in done.err
+    for line, said in (
+        ("Hits 1", "expected NAMESPACE/NAME"),
+        ("a/b nan", "finite"),
+        ("AWS/a/b 1", "reserved"),
+    ):
+        done = say(f"metric put {line}")
+        assert done.code != 0 and said in done.err, done
+
+    assert say("metric rm shop/web/Hits -d Route=/a").out == "deleted 1 metric\n"
+    assert [it["dimensions"] for it in say("metric list shop/web --json").json["metrics"]] == [
+        {"Route": "/b"}
+    ]
+    assert say("metric put shop/web/Hits 7 -d Route=/a --unit Bytes").code == 0
+    assert [it["sum"] for it in say("metric get shop/web/Hits -d Route=/a --json").json["points"]] == [7]
 
 
 def test_a_schedule_that_no_scheduler_would_run_says_so(say: Synod) -> None:
