@@ -7,8 +7,8 @@ the calls to a namespace that arrive during a write share the next: many tasks o
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -25,11 +25,9 @@ from cluster.measure.buckets import (
     POINTS,
     RENEW_S,
     SERIES,
-    TIERS,
     Buckets,
     Chunk,
     StoredMetric,
-    chunks_between,
     chunks_of,
     first_key_after,
     series_key,
@@ -42,13 +40,14 @@ from cluster.records.metrics import Metric
 from cluster.update import change, transact
 from journal.client import Journal
 from journal.client.transactions import Transaction
-from journal.offers import Delete, DeleteRange, Offer, Put
+from journal.offers import Delete, DeleteRange, Offer, Put, prefix_range
 
 T = TypeVar("T")
 
 METRICS_MAX = 2_000
 KEYS_AT_ONCE = 300
 """Of one offer, which the journal limits in operations and in bytes."""
+RECOUNT_S = 2.0
 SWEEP_S = 60.0
 
 
@@ -67,7 +66,11 @@ async def put(api: Api, namespace: str, data: Sequence[Datum], now: float) -> No
         named[series] = _merged(named.get(series), StoredMetric(metric=metric, unit=unit, written_at=now))
         for chunk in chunks_of(series, point.time, now):
             adding[chunk].append(point)
-    await _register(api, namespace, named)
+    new: list[str] = []
+    for some in _in_parts(list(named.items())):
+        new += await change(api.journal, _NoCopy(), partial(_renewal, api.journal, dict(some)))
+    if new:
+        await api.local(_Registry).create(namespace, {series: named[series] for series in new})
     lane = api.local(_lanes).setdefault(namespace, _Lane())
     await lane.add(api.journal, adding)
 
@@ -86,39 +89,56 @@ def _merged(known: StoredMetric | None, new: StoredMetric) -> StoredMetric:
     return replace(known, unit=unit, written_at=new.written_at if is_old else known.written_at)
 
 
-async def _register(api: Api, namespace: str, named: Mapping[str, StoredMetric]) -> None:
+async def _renewal(
+    journal: Journal, named: Mapping[str, StoredMetric], _state: None
+) -> tuple[Offer | None, list[str]]:
+    """Return the offer that updates the records of these metrics, and which of them have none."""
     keys = [series_key(series) for series in named]
-    records = (await api.journal.get_many(keys)).records
-    known = (METRICS.decode(key, it.value if it else None) for key, it in zip(keys, records, strict=True))
-    due = [name for name, old in zip(named, known, strict=True) if _merged(old, named[name]) != old]
-
-    async def register(some: Sequence[str], transaction: Transaction) -> None:
-        stored = await METRICS.list(transaction)  # so it conflicts with every other new metric
-        if new := len(named.keys() - stored.keys()):
-            _check_room(api, namespace, stored, new)
-        for name in some:
-            if (record := _merged(stored.get(name), named[name])) != stored.get(name):
-                transaction.put(series_key(name), record.pack())
-
-    for some in _in_parts(due):
-        async with api.local(_registering):
-            await transact(api.journal, partial(register, some), f"metrics of {namespace}")
+    puts, expect, new = [], [], []
+    for series, key, record in zip(named, keys, (await journal.get_many(keys)).records, strict=True):
+        if record is None:
+            new.append(series)
+        elif (merged := _merged(known := METRICS.decode(key, record.value), named[series])) != known:
+            puts.append(Put(key, merged.pack()))
+            expect.append((key, record.mod))
+    return Offer(tuple(puts), expect=tuple(expect), label="renew metrics") if puts else None, new
 
 
-def _registering(_api: Api) -> trio.Lock:
-    return trio.Lock()
+class _Registry:
+    """Creates metrics. That takes a count of all, so a count that is a moment old may refuse in its place."""
 
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._turn = trio.Lock()
+        self._held, self._known, self._counted_at = Tally(), set[str](), -math.inf
 
-def _check_room(api: Api, namespace: str, stored: Mapping[str, StoredMetric], new: int) -> None:
-    team = api.teams.owner(namespace)
-    held = Tally((api.teams.owner(each.metric.namespace), Usage(1)) for each in stored.values())
-    if len(stored) + new > METRICS_MAX:
-        why = f"There can be at most {METRICS_MAX} metrics, and there are {len(stored)}"
-    elif not held.admits(team, Usage(new), Usage(METRICS_MAX)):
-        why = f"Team {team} has used its share of the {METRICS_MAX} metrics: {SHARE_RULE}"
-    else:
-        return
-    raise ApiError("LimitExceeded", f"{why}. Each set of dimensions makes a metric of its own.")
+    async def create(self, namespace: str, new: Mapping[str, StoredMetric]) -> None:
+        async def create(some: Sequence[str], transaction: Transaction) -> None:
+            stored = await METRICS.list(transaction)  # so it conflicts with every other new metric
+            owners = Counter(self._api.teams.owner(each.metric.namespace) for each in stored.values())
+            self._held = Tally((owner, Usage(count)) for owner, count in owners.items())
+            self._known, self._counted_at = set(stored), trio.current_time()
+            self._check_room(namespace, new)
+            for series in some:
+                if (merged := _merged(stored.get(series), new[series])) != stored.get(series):
+                    transaction.put(series_key(series), merged.pack())
+
+        async with self._turn:
+            if trio.current_time() - self._counted_at < RECOUNT_S:
+                self._check_room(namespace, new)
+            for some in _in_parts(list(new)):
+                await transact(self._api.journal, partial(create, some), f"new metrics of {namespace}")
+
+    def _check_room(self, namespace: str, new: Mapping[str, StoredMetric]) -> None:
+        team, more = self._api.teams.owner(namespace), len(new.keys() - self._known)
+        if len(self._known) + more > METRICS_MAX:
+            why = f"There can be at most {METRICS_MAX} metrics, and there are {len(self._known)}"
+        elif more and not self._held.admits(team, Usage(more), Usage(METRICS_MAX)):
+            why = f"Team {team} has used its share of the {METRICS_MAX} metrics: {SHARE_RULE}"
+        else:
+            return
+        advice = "Each set of dimensions makes a metric of its own; `synod metric rm` deletes some"
+        raise ApiError("LimitExceeded", f"{why}. {advice}.")
 
 
 # -- their values -----------------------------------------------------------------------
@@ -156,7 +176,7 @@ def _lanes(_api: Api) -> WeakValueDictionary[str, _Lane]:
 
 
 class _NoCopy:
-    """For ``change``: buckets are read from the journal, so there is no copy to wait for."""
+    """For ``change``: these records are read from the journal, so there is no copy to wait for."""
 
     state = None
 
@@ -184,14 +204,20 @@ def _in_parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
 # -- deletion and expiry ----------------------------------------------------------------
 
 
-async def delete(journal: Journal, series: str, now: float) -> None:
-    """Delete a metric. Its values go first, so that a later metric of its name does not show them."""
-    for tier in TIERS:
-        keys = [chunk.key for chunk in chunks_between(series, tier, -math.inf, math.inf, now)]
-        records = (await journal.get_many(keys)).records
-        if deletes := tuple(Delete(key) for key, record in zip(keys, records, strict=True) if record):
-            await journal.offer(Offer(deletes, label="delete metric values"))
-    await METRICS.delete(journal, series, label="delete metric")
+async def delete(journal: Journal, doomed: Collection[str]) -> None:
+    """Delete metrics by series. Their values go first, so that a later metric of the name has none."""
+
+    async def delete_keys(keys: Sequence[bytes]) -> None:
+        for some in _in_parts(keys):
+            await journal.offer(Offer(tuple(map(Delete, some)), label="delete metrics"))
+
+    ends = {series.encode() for series in doomed}
+    start, end = prefix_range(POINTS)
+    while start:
+        page = await journal.scan_page(start, end)
+        await delete_keys([key for key, _ in page.items if key.rpartition(b"/")[2] in ends])
+        start = page.next_key or b""
+    await delete_keys([series_key(series) for series in doomed])
 
 
 class ExpiredBuckets(Scan):

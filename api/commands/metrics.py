@@ -22,6 +22,5 @@ async def delete_metrics(
     if not doomed:
         why = " with these dimensions" if named else near(name, {metric.name for metric in own.values()})
         raise Rejected(f"there is no stored metric {namespace[:255]}/{name[:255]}{why}")
-    for series in doomed:
-        await delete(session.journal, series, session.wall())
+    await delete(session.journal, doomed)
     return {"deleted": len(doomed)}

@@ -89,7 +89,7 @@ _service_parameters = acts_on(
     ignored={
         **NO_VPC,
         "gatewayConnectors": "there are no gateways",
-        "monitoring": "there are no CloudWatch metrics",
+        "monitoring": "every service has metrics at high resolution",
     },
     unenforced=UNENFORCED,
     refused="""volumeConfigurations vpcLatticeConfigurations loadBalancers.loadBalancerName

@@ -229,7 +229,8 @@ class Calculation:
 
 def selected(metrics: Iterable[str], arguments: Sequence[Node]) -> list[str]:
     """Return the ids that ``METRICS`` stands for, with these arguments."""
-    return [name for name in metrics if all(part in name for part in arguments if isinstance(part, str))]
+    part = arguments[0] if arguments and isinstance(arguments[0], str) else ""
+    return [name for name in metrics if part in name]
 
 
 def _at(value: float | Line, time: float) -> float:

@@ -83,7 +83,7 @@ async def answer(
 
     ``period_s``: for queries that name none. Raises ``QueryInvalid`` for a ``problem``, and past a limit.
     """
-    steps, lines, incomplete, points = _plan(queries, period_s), {}, set(), 0
+    steps, lines, incomplete, points = _plan(queries, period_s), {}, set[str](), 0
     read: dict[tuple[str, int], Series] = {}  # once, so that the statistics of a metric agree
     for query, step_s, _, inputs in steps:
         if query.metric is None:
@@ -151,8 +151,9 @@ def _own_problem(query: MetricQuery) -> str | None:
 
 def _inputs(tree: Node, by_id: Mapping[str, MetricQuery]) -> frozenset[str]:
     names = {node.name for node in walk(tree) if isinstance(node, Name) and node.name in by_id}
+    metrics = [name for name, query in by_id.items() if query.metric]
     for node in {node for node in walk(tree) if isinstance(node, Apply) and node.function == "METRICS"}:
-        names.update(selected((name for name, query in by_id.items() if query.metric), node.arguments))
+        names.update(selected(metrics, node.arguments))
     return frozenset(names)
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
@@ -83,8 +83,10 @@ class _Copy:
     store: str
     replica: Replica
     stack: AsyncExitStack
-    read_at: float
-    backlog: Backlog
+    unindexed: list[bytes]
+    """A full queue takes seconds. If a read is cancelled meanwhile, the next one goes on from there."""
+    read_at: float = 0.0
+    backlog: Backlog = field(default_factory=Backlog)
 
 
 class Followed:
@@ -117,6 +119,11 @@ class Followed:
             copy = self._copies.get(queue) or await self._follow(queue, settings.store)
             copy.read_at = now
             try:
+                while copy.unindexed:
+                    if len(copy.unindexed) % INDEXED_AT_ONCE == 0:
+                        await trio.lowlevel.checkpoint()
+                    waiting = copy.unindexed.pop()
+                    _index(copy.backlog, waiting, copy.replica.get(waiting))
                 await copy.replica.wait_for(reply.revision)
             except JournalError:
                 await self._drop(queue)
@@ -132,21 +139,16 @@ class Followed:
         await self._copies.pop(queue).stack.aclose()
 
     async def _follow(self, queue: str, store: str) -> _Copy:
-        async with AsyncExitStack() as stack:
-            replica = await stack.enter_async_context(self._journal.replica(envelope_key(store, "")))
-            backlog = Backlog()
-            replica.subscribe(partial(self._hear, queue, backlog))
-            for number, key in enumerate([key for key, _ in replica.scan()]):
-                if number % INDEXED_AT_ONCE == 0:
-                    await trio.lowlevel.checkpoint()
-                _index(backlog, key, replica.get(key))
-            self._copies[queue] = _Copy(store, replica, stack.pop_all(), trio.current_time(), backlog)
-        return self._copies[queue]
+        stack = AsyncExitStack()
+        replica = await stack.enter_async_context(self._journal.replica(envelope_key(store, "")))
+        copy = self._copies[queue] = _Copy(store, replica, stack, [key for key, _ in replica.scan()])
+        replica.subscribe(partial(self._hear, queue, copy))
+        return copy
 
-    def _hear(self, queue: str, backlog: Backlog, key: bytes, record: Record | None) -> None:
-        _index(backlog, key, record)
-        if queue in self._copies:
-            self.metrics.note(queue, backlog, self._wall())
+    def _hear(self, queue: str, copy: _Copy, key: bytes, record: Record | None) -> None:
+        _index(copy.backlog, key, record)
+        if not copy.unindexed and self._copies.get(queue) is copy:
+            self.metrics.note(queue, copy.backlog, self._wall())
         if record is not None and record.version == 1:
             self._on_message(queue)
 

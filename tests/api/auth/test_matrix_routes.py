@@ -117,7 +117,7 @@ def of_commands(app, task):
         "quiet": True,
         "changes": {},
         "stage": "A",
-        "namespace": CLUSTER,
+        "namespace": f"{CLUSTER}-x",
         "dimensions": {},
         "value": "eA==",
         "expression": "@daily",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ from cluster.feed import share
 from cluster.measure import queues
 from cluster.measure.buckets import POINTS, TIERS
 from cluster.measure.reader import open_reader
+from cluster.measure.stored import METRICS
 from journal.offers import prefix_range
 from tests.agent.world import World, world
 from tests.api.virtual import Client, Failed, api_process
@@ -250,12 +251,28 @@ async def test_limits_of_metrics_and_of_the_rate_leave_room_for_other_teams(
         await watch.put(*several(2), namespace="db")
         with pytest.raises(Failed, match="at most 8 metrics, and there are 6"):
             await watch.put(*several(3), namespace="operator")
+        with monkeypatch.context() as patch, pytest.raises(Failed, match="LimitExceeded"):
+            patch.delattr("cluster.update.Table.list")  # a refusal does not count again
+            await watch.put(*several(3), namespace="operator")
         await watch.put(*several(4) * 3)
         with pytest.raises(Failed, match="Throttling: Rate exceeded"):
             await watch.put(*several(4))
         await watch.put(*several(2) * 2, namespace="db")
         watch.now += 1
         await watch.put(*several(4))
+
+
+async def test_two_processes_cannot_exceed_the_limit_together(tmp_path, autojump_clock, monkeypatch) -> None:
+    async def put(watch: Watch, name: str) -> None:
+        with suppress(Failed):
+            await watch.put({"MetricName": name, "Value": 1})
+
+    monkeypatch.setattr(store, "METRICS_MAX", 1)
+    async with watched(tmp_path) as (here, watch), api_process(here) as other:
+        async with trio.open_nursery() as writers:
+            writers.start_soon(put, watch, "a")
+            writers.start_soon(put, Watch(other), "b")
+        assert len(await watch.names()) == 1
 
 
 async def test_the_largest_call_is_stored_and_listed_in_pages(tmp_path, autojump_clock) -> None:
@@ -265,6 +282,8 @@ async def test_the_largest_call_is_stored_and_listed_in_pages(tmp_path, autojump
         names = [metric["MetricName"] for metric in first["Metrics"]]
         assert names + await watch.names(NextToken=first["NextToken"]) == [f"m{n:03d}" for n in range(1000)]
         assert await watch.get(MetricName="m999") == [(0, 1, 999, 999, 999, 999)]
+        await store.delete(watch.api.journal, list(await METRICS.list(watch.api.journal))[1:])
+        assert (await watch.size())[0] == 1 + len(TIERS)
 
 
 async def test_pages_of_data_have_each_point_once(tmp_path, autojump_clock) -> None:
