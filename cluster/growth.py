@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from cluster.fargate import other_machines
 from cluster.feasible import Judge, Need
 from cluster.pools import PoolView, pool_view
 from cluster.providers import provider_of
@@ -29,7 +30,7 @@ def why_full(state: ClusterState, cluster: str, pool: str, need: Need) -> str:
     if provider is None:
         return "has no provider that starts machines"
     if pool in ANY_MACHINE:
-        if state.instance_count(cluster) > len(view.instances):
+        if other_machines(state, cluster):
             return "does not grow in a cluster that has other machines"
         why = _why_no_machine(view, provider, None)
     elif view.desired is None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from cluster.fargate import fargate_pool
 from cluster.kinds import Kind
 from cluster.records import ClusterStatus, InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE, CapacityProvider, Machine, MachineState, PoolStatus
 from cluster.state import At, ClusterState, InstanceView
+from cluster.strategies import FARGATE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,10 +36,11 @@ class PoolView:
 def pool_view(state: ClusterState, cluster: str, name: str) -> PoolView:
     """Return a pool, whether or not it exists."""
     instances = state.instances_with(cluster, POOL_ATTRIBUTE, name)
+    desired = state.records(Kind.POOL).get(name) if name in listed_pools(state, cluster) else None
     return PoolView(
         cluster=cluster,
         name=name,
-        desired=state.records(Kind.POOL).get(name) if name in listed_pools(state, cluster) else None,
+        desired=fargate_pool(state, cluster) if name == FARGATE else desired,
         observed=state.records(Kind.POOL_STATUS, cluster).get(name),
         machines=state.records(Kind.MACHINE, cluster, name),
         instances=tuple(view for view in instances if view.status is not InstanceStatus.INACTIVE),
@@ -56,4 +59,5 @@ def pool_names(state: ClusterState, cluster: str) -> list[str]:
     A machine is written together with its pool's status, which outlives it.
     """
     in_use = (name for name in listed_pools(state, cluster) if name in state.records(Kind.POOL))
-    return sorted({*in_use, *state.records(Kind.POOL_STATUS, cluster)})
+    implicit = [FARGATE] if fargate_pool(state, cluster) else []
+    return sorted({*in_use, *implicit, *state.records(Kind.POOL_STATUS, cluster)})

@@ -17,6 +17,7 @@ from api.ecs.find import cluster_of, found_and_missing, tags_of
 from api.ecs.strategies import listing
 from cluster import offers
 from cluster.codec import RecordInvalid
+from cluster.fargate import other_machines
 from cluster.jobs import all_jobs
 from cluster.keys import NameInvalid, check_name
 from cluster.provisioning import waiting_tasks
@@ -120,7 +121,7 @@ def _require_empty(state: ClusterState, name: str) -> None:
         raise ApiError(
             "ClusterContainsServicesException", "The Cluster cannot be deleted while Services are active."
         )
-    if state.instance_count(name):
+    if other_machines(state, name):  # on AWS, Fargate's machines are no container instances
         raise ApiError(
             "ClusterContainsContainerInstancesException",
             "The Cluster cannot be deleted while Container Instances are active or draining.",

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from cluster.fargate import fargate_pool, way_to_machines
 from cluster.feasible import Need
 from cluster.growth import why_full
 from cluster.state import ClusterState
@@ -82,5 +83,9 @@ class Dealer:
         """Return what the tasks without a place wait for, or why their pools are full."""
         if awaited := self.awaited(unplaced):
             return "; ".join(f"pool {pool} has no room and can grow" for pool in awaited)
-        named = (pool for pool in self._strategy.pools if pool not in ANY_MACHINE)
+        is_fargate = not ANY_MACHINE.isdisjoint(self._strategy.pools)
+        if is_fargate and (way := way_to_machines(self._state, self._cluster)):
+            return f"the cluster has no container instances; {way}"
+        has_pool = is_fargate and fargate_pool(self._state, self._cluster) is not None
+        named = (pool for pool in self._strategy.pools if has_pool or pool not in ANY_MACHINE)
         return "; ".join(f"pool {pool} has no room and {self._full(pool)}" for pool in named)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Set
 from typing import Final, NamedTuple
 
+from cluster.fargate import could_use_pool
 from cluster.kinds import Kind
 from cluster.pools import pool_names
 from cluster.records import InstanceStatus
 from cluster.records.pools import MACHINE_ATTRIBUTE, Machine, MachineState
 from cluster.state import At, ClusterState
+from cluster.strategies import FARGATE
 
 ANY_POOL: Final = "*"
 START, STOP = "start", "stop"
@@ -33,6 +35,8 @@ def served_pools(state: ClusterState, configured: Collection[str]) -> set[str]:
         pools.update(state.records(Kind.POOL))
         for cluster in state.cluster_names():
             pools.update(pool_names(state, cluster))
+            if could_use_pool(state, cluster):
+                pools.add(FARGATE)
     return pools
 
 

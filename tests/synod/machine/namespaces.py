@@ -83,6 +83,11 @@ class Host:
         assert done.code == 0, (line, done)
         return done
 
+    def converse(self, line: str) -> subprocess.Popen[str]:
+        """Start a command with pipes for its input and output."""
+        pipe = subprocess.PIPE
+        return subprocess.Popen([*self._enter, line], env=ENVIRONMENT, stdin=pipe, stdout=pipe, text=True)
+
     def start(self, line: str) -> Path:
         """Start a command that stays in the foreground; return the file with its output."""
         log = self.folder / f"command-{len(self._started)}.log"

@@ -1,0 +1,82 @@
+"""A FARGATE service in a new cluster under `synod up --tls require`, from its first machine to its last."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from journal import sync
+from journal.offers import prefix_range
+from journal.security.records import TOKENS
+from synod.local import LocalCluster, LocalClusterError
+from synod.local.aws import client
+from synod.local.provider import LocalProvider
+from synod.local.state import free_ports
+from tests.support.waiting import until
+from tests.synod.cli.conftest import FAST, Synod
+
+DEFINITION = {
+    "family": "own",
+    "networkMode": "awsvpc",
+    "requiresCompatibilities": ["FARGATE"],
+    "cpu": "256",
+    "memory": "512",
+    "containerDefinitions": [{"name": "main", "image": "busybox", "command": ["sleep", "3600"]}],
+}
+SERVICE = {
+    "serviceName": "own",
+    "taskDefinition": "own",
+    "launchType": "FARGATE",
+    "desiredCount": 1,
+    "networkConfiguration": {"awsvpcConfiguration": {"subnets": ["subnet-01234567"]}},
+}
+OFTEN = {"Delay": 0.1, "MaxAttempts": 1200}
+
+
+def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_path: Path) -> None:
+    cluster = LocalCluster.create(
+        tmp_path / "c", nodes=1, schedulers=1, api_port=free_ports(1)[0], node_args=FAST
+    )
+    here = "--dir", str(cluster.folder)
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        assert synod("up", "--detach", "--no-detect", "--tls", "require", *here).code == 0
+        ecs = stack.enter_context(closing(client(cluster)))
+
+        def counts() -> tuple[int, int]:
+            [own] = ecs.describe_clusters(clusters=["own"])["clusters"]
+            return own["runningTasksCount"], own["pendingTasksCount"]
+
+        ecs.create_cluster(clusterName="own")
+        ecs.register_task_definition(**DEFINITION)
+        ecs.create_service(cluster="own", **SERVICE)
+        until(lambda: counts() == (1, 0))
+        [plan] = cluster.pool_agents
+        instance = cluster.instance_of(plan.agent)
+
+        processes = cluster.tasks()
+        assert plan.name in synod("down", "--json", *here).json["stopped"]
+        assert processes and not any(each.alive for each in processes)
+        with pytest.raises(LocalClusterError, match="is down"):
+            LocalProvider.load(cluster.folder).start_machine("own", "FARGATE", "late", "")
+        assert synod("up", "--detach", "--no-detect", *here).code == 0
+        until(cluster.tasks)
+        pid = cluster.running()[plan.name]
+        LocalProvider.load(cluster.folder).start_machine("own", "FARGATE", plan.machine, "")
+        assert cluster.pool_agents == [plan] and cluster.running()[plan.name] == pid
+
+        ecs.delete_service(cluster="own", service="own", force=True)
+        ecs.get_waiter("services_inactive").wait(cluster="own", services=["own"], WaiterConfig=OFTEN)
+        assert ecs.list_container_instances(cluster="own")["containerInstanceArns"]
+        assert ecs.delete_cluster(cluster="own")["cluster"]["status"] == "INACTIVE"
+        until(lambda: not cluster.pool_agents)
+        assert plan.name not in cluster.running() and not cluster.agent_folder(plan.agent).exists()
+        states = {it["who"]: it["state"] for it in synod("ca", "list", "--json", *here).json["identities"]}
+        assert states[f"agent/{instance}"] == "revoked"
+        with sync.connect(cluster.endpoints, **cluster.terms) as journal:
+            assert not journal.scan(*prefix_range(TOKENS)).items
+            assert journal.get(f"identity/clusters/agent/{instance}".encode()).value == b"own"
+    logs = [*cluster.folder.glob("logs/*.log"), *cluster.folder.glob("node-1/audit/*")]
+    assert not any("synod-agent-" in each.read_text() or "may not" in each.read_text() for each in logs)
