@@ -43,10 +43,11 @@ def served_pools(state: ClusterState, configured: Collection[str]) -> set[str]:
 def has_turn(state: ClusterState, pool: str, scheduler: str) -> bool:
     """Say whether it is for this scheduler to start and stop the pool's machines.
 
-    That is the oldest one whose program works. It only saves calls: programs must bear duplicates anyway.
+    That is the newest one whose program works, so one that restarts does not wait for its own old lease. It
+    only saves calls: programs must tolerate duplicates anyway.
     """
     copies = state.records(Kind.PROVIDER, pool)
-    return scheduler == min(copies, key=lambda name: (bool(copies[name].record.error), name), default=None)
+    return scheduler == max(copies, key=lambda name: (not copies[name].record.error, name), default=None)
 
 
 def hosts_of(state: ClusterState, pool: str) -> Iterator[tuple[Host, Machine]]:

@@ -107,7 +107,8 @@ class ProviderShell:
         backoff = self._backoff()
         while True:
             try:
-                async with self._journal.lease(self._timing.lease_s) as lease:
+                # Not revoked: during a restart, waiting tasks should not take the pool for full.
+                async with self._journal.lease(self._timing.lease_s, revoke=False) as lease:
                     self._name = f"{await self._journal.revision():020d}-{lease.id:x}"
                     await self._publish(lease.id)
             except PermissionDenied:

@@ -116,7 +116,7 @@ async def test_copies_that_are_killed_at_any_time_leave_exactly_the_wanted_machi
         for name, state in [(it, "REQUESTED") for it in names] + [(it, "STOPPING") for it in names[::2]]:
             await cloud.put(name, MachineState(state))
             await trio.sleep(rng.random())
-            copies.pop(0).cancel()
+            copies.pop(rng.randrange(2)).cancel()
             copies.append(cloud.scheduler())
         await cloud.until(lambda it: it.started_at, names[1::2])
         await cloud.until(lambda it: it.has_ended, names[::2])
@@ -169,6 +169,8 @@ async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypa
         assert "expected cpu" in providers_of(state, "p")[0].error and provider_of(state, "p") is None
         good = cloud.scheduler("good")
         await cloud.here.until(lambda state: provider_of(state, "p"))
+        cloud.scheduler("bad")
+        await cloud.here.until(lambda state: len(providers_of(state, "p")) == 3)
         await cloud.put("m")
         await cloud.until(lambda it: it.started_at)
         assert cloud.machines == {"m"}

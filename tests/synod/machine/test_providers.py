@@ -116,6 +116,7 @@ def test_a_new_host_joins_with_the_manuals_command_and_only_once(site: Site, tmp
     assert "was used already" in site.new_host(4).run(f". {told}; {join}").err
     assert host.machine_name in site.server.ok("synod machine list").out
     site.destroy_once_it_runs("cloud")
-    until(lambda: "revoked" in host.run("synod status").err)
+    agent = json.loads((host.data / "machine.json").read_text())["instance"]
+    until(lambda: re.search(f"agent/{agent} .* revoked", site.server.ok("synod ca list").out))
     assert site.server.ok("synod machine provider --none").out == "this server has no provider\n"
     assert site.server.run(f"synod get identity/providers/scheduler/{site.server.machine_name}").code
