@@ -3,7 +3,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-tests up down status demo needs-root test test-quick conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
+.PHONY: help setup setup-tests up down status demo needs-root test test-quick test-providers conformance sim mutants chaos chaos-control soak check format proto bench bench-swarm bench-tasks bench-check bench-compare catch-up reference lock clean
 
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -56,6 +56,9 @@ test: needs-root setup-tests ## Run all tests, as root; a skipped test is a fail
 
 test-quick: $(STAMP) ## Run the quick tests that need no root, in under three minutes
 	@$(BIN)/pytest --dist loadgroup -n $(WORKERS) @tests/quick.txt $(ARGS)
+
+test-providers: needs-root $(STAMP) ## Start FARGATE tasks on machines made of namespaces, with and without a provider
+	@$(BIN)/pytest -q tests/synod/machine/providers.py $(ARGS)
 
 conformance: needs-root setup-tests ## Run third-party clients against Synod, as root; prints client, version and result
 	@$(MAKE) -s --no-print-directory $(STAMP)

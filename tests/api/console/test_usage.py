@@ -3,7 +3,6 @@
 import json
 
 import pytest
-import trio
 from botocore.awsrequest import AWSRequest
 
 from cluster.measure.gather import Found, Gathered, Gatherer

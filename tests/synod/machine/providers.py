@@ -1,4 +1,7 @@
-"""FARGATE in new clusters on machines made of namespaces, in each of the ways of docs/pools.md."""
+"""FARGATE in new clusters on machines made of namespaces, in each of the ways of docs/pools.md.
+
+``make test-providers`` runs this file; ``make test`` has no time for it.
+"""
 
 from __future__ import annotations
 
