@@ -21,6 +21,7 @@ from schedulers.mesos.controller import FrameworkController
 from schedulers.names.controller import AliasController, NameController
 from schedulers.pools.controller import PoolController
 from schedulers.pools.provider import ProviderController
+from schedulers.scaling.controller import ScalingController
 from schedulers.schedule.controller import ScheduleController
 from schedulers.service.absences import AbsenceController
 from schedulers.service.bounds import HEALTHY_AFTER_S_DEFAULT
@@ -75,6 +76,7 @@ def controllers(
             MarathonController(),
             NameController(),
             AliasController(),
+            ScalingController(),
         ],
         QUEUE: [
             JobController(grace_s=grace_s),

@@ -32,6 +32,7 @@ from cluster.projects import is_active, projects_of, service_name, services_of
 from cluster.records import LoadBalancer, Service, ServiceStatus, StopCode, TaskDefinition
 from cluster.records.projects import Project, ProjectMember
 from cluster.records.services import Condition, Dependency
+from cluster.scaling import scaled
 from cluster.state import ServiceView
 from journal.offers import Offer, prefix_range
 
@@ -214,6 +215,8 @@ class _Planning:
         elif view is not None and is_active(view):
             params["schedulingStrategy"] = "REPLICA"
         params |= member.service
+        if scaled(self._state, self._cluster, name):
+            params.pop("desiredCount", None)
         if view and is_active(view) and view.service.health_check_grace_period_seconds not in _OWN_GRACES:
             params.pop(GRACE, None)
         if reset := {key: value for key, value in _CONFIGURATION_DEFAULTS.items() if key in stated}:

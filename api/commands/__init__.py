@@ -36,6 +36,7 @@ OPERATIONS = {
         "job_outputs": ("GetJobOutputs",),
         "templates": ("PutTemplate", "ListTemplates", "DeleteTemplate"),
         "services": ("ListServices", "DescribeService", "UpdateService", "RollBackService", "WaitDeployment"),
+        "autoscale": ("PutAutoscaling", "DeleteAutoscaling"),
         "removal": ("DeleteServices",),
         "deploy": ("CreateService", "EditService"),
         "apps": ("ApplyApps", "WaitApps"),

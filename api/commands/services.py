@@ -15,6 +15,7 @@ from cluster.ops import find_cluster, find_definition, find_service
 from cluster.progress import awaited_check, keeps_failing, service_progress, tasks_progress
 from cluster.records import DeploymentRollout, RolloutState, ServiceStatus
 from cluster.rollback import NothingEarlier, digests_of, previous_release
+from cluster.scaling import scaled
 from cluster.state import ClusterState, Phase, ServiceView
 from schedulers.service.bounds import breaker_threshold
 from schedulers.service.placing import desired_count
@@ -35,7 +36,17 @@ async def describe_service(session: Session, *, cluster: str, name: str) -> Json
         **_described(state, view),
         "tasks": [task.id for task in state.service_tasks(cluster, name)],
         "events": [{"at": event.created_at, "message": event.message} for event in view.rollout.events],
+        "scaling": scaling_shown(state, cluster, name),
     }
+
+
+def scaling_shown(state: ClusterState, cluster: str, name: str) -> Json | None:
+    """Return how a service scales, and its latest activities; None if it does not."""
+    if (of := scaled(state, cluster, name)) is None:
+        return None
+    from schedulers.scaling.shown import shown
+
+    return shown(of)
 
 
 async def update_service(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 
 from cluster.feasible import DISTINCT_INSTANCE, MEMBER_OF, MEMBER_OF_MARK, NETWORK, VOLUME
+from cluster.records.services import SCALED, STAYS
 from schedulers.service.events import STUCK, UNABLE, UNHEALTHY
 
 PLACEMENT_FAILURE = "SERVICE_TASK_PLACEMENT_FAILURE"
@@ -22,6 +23,8 @@ _ACTIONS = (
     (UNABLE, "ERROR", PLACEMENT_FAILURE),
     ("is not AZ balanced", "INFO", "SERVICE_REBALANCING_STARTED"),
     ("has moved tasks between zones", "INFO", "SERVICE_REBALANCING_COMPLETED"),
+    (SCALED, "INFO", "SERVICE_DESIRED_COUNT_UPDATED"),
+    (STAYS, "WARN", "SERVICE_DESIRED_COUNT_HELD"),  # not ECS's
     # ECS has the messages below, and makes no events of them.
     ("registered ", "INFO", "SERVICE_TARGETS_REGISTERED"),
     ("deregistered ", "INFO", "SERVICE_TARGETS_DEREGISTERED"),

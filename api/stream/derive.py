@@ -8,7 +8,7 @@ becomes its ``version``, and the detail comes from the function that answers Des
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple
@@ -83,7 +83,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     drafts = [*_tasks(call, changed, updated_at), *_instances(call, changed, updated_at)]
     for name, old in zip(services, before, strict=True):
         if view := state.service(*name):
-            drafts += _of_service(arns, view, old.rollout if old else Rollout())
+            drafts += _of_service(state, arns, view, old.rollout if old else Rollout())
     drafts += _published(commit)
     drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
     drafts += _batch_jobs(call, batch_before)
@@ -148,8 +148,8 @@ def _instances(call: Describing, changed: Sequence[Parsed], updated_at: str) -> 
             yield _Draft(Type.INSTANCE, [shown["containerInstanceArn"]], detail, cluster)
 
 
-def _of_service(arns: EcsArns, view: ServiceView, before: Rollout) -> Iterator[_Draft]:
-    def draft(kind: Type, detail: dict[str, str]) -> _Draft:
+def _of_service(state: ClusterState, arns: EcsArns, view: ServiceView, before: Rollout) -> Iterator[_Draft]:
+    def draft(kind: Type, detail: Mapping[str, object]) -> _Draft:
         whole = _json({**detail, "clusterArn": arns.cluster(view.cluster)})
         arn = arns.service(view.cluster, view.name)
         return _Draft(kind, [arn], whole, view.cluster, view.name, team=view.service.team)
@@ -168,7 +168,19 @@ def _of_service(arns: EcsArns, view: ServiceView, before: Rollout) -> Iterator[_
     known = {told.id for told in before.events}
     for told in reversed(view.rollout.events):
         if told.id not in known and (detail := action(told.message)):
-            yield draft(Type.SERVICE, {**detail, "createdAt": iso(told.created_at)})
+            numbers = _scaling(state, view, told.id)
+            yield draft(Type.SERVICE, {**detail, **numbers, "createdAt": iso(told.created_at)})
+
+
+def _scaling(state: ClusterState, view: ServiceView, event: str) -> dict[str, object]:
+    """Return the numbers of the scaling activity that a service's event tells of, if it does."""
+    status = state.records(Kind.SCALING_STATUS, view.cluster).get(view.name)
+    for activity in status.record.activities[:1] if status else ():
+        if activity.id == event:
+            fields = activity.to_map()
+            names = ("before", "after", "policy", "value", "target", "notScaled")
+            return {"scaling": {name: fields[name] for name in names if name in fields}}
+    return {}
 
 
 def _deployment(rollout: DeploymentRollout, state: RolloutState, reason: str) -> dict[str, str]:

@@ -19,6 +19,7 @@ EVENTS_MAX = 100
 
 UNABLE = "was unable to place a task"
 STUCK = "was unable to stop or start tasks during a deployment"
+SCALED, STAYS = "was scaled from", "stays at"
 FAILED_HEALTH_CHECKS = ("failed container health checks", "failed ELB health checks")
 """ECS's wording of events and stop reasons: the scheduler writes it, and ``cluster.health`` recognizes it."""
 

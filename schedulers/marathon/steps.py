@@ -10,6 +10,7 @@ from cluster import offers
 from cluster.kinds import Kind
 from cluster.records import Deployment, RolloutState, Service, ServiceStatus, deployment_id
 from cluster.records.marathon import App, AppAction, AppDeployment, AppVersion, Verb
+from cluster.scaling import scaled
 from cluster.state import At, ClusterState, ServiceView
 from journal.offers import Offer
 from schedulers.service.rolling import keeps
@@ -51,10 +52,11 @@ def with_version(
 ) -> Service:
     """Return a service as a version wants it. What an app cannot describe stays, such as target groups."""
     before = view.service
+    keeps_count = verb is Verb.RESTART and scaled(state, view.cluster, view.name) is not None
     service = replace(
         before,
         task_definition=version.task_definition,
-        desired_count=version.instances,
+        desired_count=before.desired_count if keeps_count else version.instances,
         placement_constraints=version.placement_constraints,
         placement_strategy=version.placement_strategy,
         deployment_configuration=replace(

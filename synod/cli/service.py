@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from journal.text import printable
-from synod.cli import completing, service_options
+from synod.cli import autoscale, completing, service_options
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import DONE, FAILED, CommandFailed, misuse
@@ -31,6 +31,7 @@ existing = click.argument("name", shell_complete=completing.services)
         "synod service list",
         "synod service show web",
         "synod service scale web 5 --wait",
+        "synod service autoscale web --min 2 --max 20 --cpu 60",
         "synod service restart web --wait       replace all tasks in a rolling deployment",
         "synod service rollback web --wait      to the last version that was rolled out completely",
         "synod service rm web --force",
@@ -40,6 +41,9 @@ existing = click.argument("name", shell_complete=completing.services)
 )
 def service() -> None:
     """Create, update, scale and roll back services."""
+
+
+service.add_command(autoscale.autoscale)
 
 
 @service.command(
@@ -133,6 +137,9 @@ def show(target: AnyTarget, name: str, cluster_name: str) -> None:
         click.echo(
             f"\nTasks (`synod ps` has more): {' '.join(task[:SHOWN_TASK] for task in result['tasks'])}"
         )
+    if scaling := result.get("scaling"):
+        click.echo(f"\nIt {autoscale.summary(scaling)}.")
+        autoscale.show_policies(scaling)
     if events := result["events"][:EVENTS_SHOWN]:
         click.echo()
         table(("time", "event"), [(clock(event["at"]), event["message"]) for event in events])

@@ -48,6 +48,7 @@ from cluster.records.logs import LogGroupDeletion
 from cluster.records.marathon import AppDeployment
 from cluster.records.names import Namespace, Registry
 from cluster.records.pools import PoolStatus
+from cluster.records.scaling import Scaling
 from cluster.records.secrets import SecretVersion, StoredSecret
 from cluster.records.shares import Share
 from journal.client import OffersUnresolved
@@ -124,6 +125,7 @@ def work_for_all(name):
         keys.task(name, "i", "t"): task_of(JOB, created_at=NOW, group="service:web", started_by="ecs-svc/1"),
         keys.status(name, "i", "t"): TaskStatus(last_status=LastStatus.RUNNING, started_at=NOW),
         keys.service_task(name, "web", "t"): ServiceTask(instance="i", deployment="ecs-svc/1"),
+        Kind.SCALING.key(name, "web"): Scaling(id="s", service_created_at=0, minimum=3, maximum=3),
         keys.queued(name, "run"): RUN,
         Kind.POOL_STATUS.key(name, "deleted"): PoolStatus(),
         Kind.APP_DEPLOYMENT.key(name, "done"): AppDeployment(version=1),
@@ -202,6 +204,7 @@ SWEEP_S = 2.0
 WITHIN_S = {
     **dict.fromkeys(("service", "secrets", "names", "aliases", "queue", "quotas", "schedule", "rules"), 0.3),
     "marathon": 0.3,
+    "scaling": 0.3,
     "frameworks": 0.3,
     "pools": 0.3,
     "alarms": 0.3,

@@ -61,6 +61,7 @@ REFUSES = {
     "service update web --count 1": "has no service web",
     "project down shop": "has no project shop",
     "service scale web 1": "has no service web",
+    "service autoscale web --max 2 --cpu 50": "has no service web",
     "service restart web": "has no service web",
     "service rollback web": "has no service web",
     "service rm web": "has no service web",

@@ -1,0 +1,125 @@
+"""What the state says of a service that scales. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from cluster import alarms
+from cluster.alarms import AlarmView
+from cluster.feasible import allowance, need_of_service
+from cluster.health import State, tasks_health
+from cluster.lifecycle import progress_of
+from cluster.records import RolloutState
+from cluster.records.alarms import Comparison, StateValue
+from cluster.records.scaling import Measure, Steps, Tracking
+from cluster.scaling import Scaled, policy_in
+from cluster.state import ClusterState, Phase
+from schedulers.scaling.causes import WAKE_TARGET
+from schedulers.scaling.decide import Facts
+from schedulers.scaling.samples import Serving
+from schedulers.scaling.steps import Breach
+from schedulers.scaling.tracking import USAGE, Sample, scale_in_after_s
+
+WAKE = "synod:wake"
+"""The name of the policy that ``tracked`` adds."""
+
+
+class AlarmValues(NamedTuple):
+    revision: int
+    """Of the alarm that they were read for."""
+    values: Sequence[float]
+    """Of its evaluation periods."""
+    complete: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """What was last read for a service."""
+
+    samples: Mapping[str, tuple[Tracking, Sequence[Sample]]] = field(default_factory=dict)
+    """By name, with the policy that they were read for."""
+    alarms: Mapping[str, AlarmValues] = field(default_factory=dict)
+    at: float = 0.0
+
+
+def tracked(of: Scaled) -> dict[str, Tracking]:
+    """Return the tracking policies by name.
+
+    If they measure only tasks, the minimum is 0 and the service has a load balancer, one is added that wants
+    a task whenever there are requests.
+    """
+    own = {policy.name: policy.tracking for policy in of.scaling.policies if policy.tracking}
+    is_blind = own and all(each.measure in USAGE for each in own.values())
+    if is_blind and of.scaling.minimum == 0 and of.view.service.load_balancers:
+        wait_s = max(map(scale_in_after_s, own.values()))
+        own[WAKE] = Tracking(
+            measure=Measure.REQUESTS,
+            target=WAKE_TARGET,
+            scale_in_after_s=wait_s,
+            scale_in_cooldown_s=0,
+            disable_scale_in=True,
+        )
+    return own
+
+
+def serving(state: ClusterState, of: Scaled) -> list[Serving]:
+    views = [it for it in state.service_tasks(of.view.cluster, of.view.name) if it.phase is Phase.RUNNING]
+    return [
+        Serving(view.id, (view.status and view.status.started_at) or 0.0, health.state is not State.STARTING)
+        for view, health in zip(views, tasks_health(state, views), strict=True)
+    ]
+
+
+def acted_on(of: Scaled, view: AlarmView) -> Iterator[tuple[str, Steps]]:
+    """Yield the step policies of a service that an alarm applies now."""
+    named = set(map(policy_in, view.acting))
+    for policy in of.scaling.policies:
+        if policy.steps and (of.view.cluster, of.view.name, policy.name) in named:
+            yield policy.name, policy.steps
+
+
+def facts_of(state: ClusterState, of: Scaled, observed: Observed) -> Facts:
+    cluster, service, policies = of.view.cluster, of.view.service, tracked(of)
+    counts = state.counts(cluster, group=service.group)
+    newest = state.counts(cluster, started_by=service.primary.id) if service.primary else counts
+    has_older = counts.running + counts.pending > newest.running + newest.pending
+    definition, affordable = state.definition(service.task_definition), None
+    if service.team and definition:
+        affordable = counts.live + allowance(state, cluster, need_of_service(service, definition.record))
+    breaches: dict[str, list[Breach]] = {}
+    for name, read in sorted(observed.alarms.items()):
+        if (view := alarms.find(state, name)) and view.revision == read.revision:
+            for policy, steps in acted_on(of, view):
+                breaches.setdefault(policy, []).append(_breach(view, steps, read))
+    return Facts(
+        scaling=of.scaling,
+        status=of.status,
+        desired=service.desired_count,
+        running=min(counts.running, service.desired_count),
+        tracked=policies,
+        samples={name: it for name, (policy, it) in observed.samples.items() if policies.get(name) == policy},
+        breaches=breaches,
+        is_deploying=has_older and progress_of(of.view).rollout_state is RolloutState.IN_PROGRESS,
+        affordable=affordable,
+    )
+
+
+def _breach(view: AlarmView, steps: Steps, read: AlarmValues) -> Breach:
+    alarm, is_ok, value = view.alarm, view.state.value is StateValue.OK, None
+    if read.values:
+        extreme = {"Minimum": min, "Maximum": max}.get(steps.aggregation)
+        value = extreme(read.values) if extreme else sum(read.values) / len(read.values)
+    is_by_hand = view.state.set_until is not None
+    if is_by_hand and value is not None and alarm.breaches(value) == is_ok:
+        value = None
+    return Breach(
+        alarm=alarm.name,
+        threshold=alarm.threshold,
+        is_upward=(alarm.comparison in (Comparison.AT_LEAST, Comparison.ABOVE)) != is_ok,
+        value=value,
+        is_certain=is_by_hand or (value is not None and read.complete),
+        since=view.state.since,
+        period_s=alarm.period_s,
+    )
