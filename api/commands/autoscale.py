@@ -171,7 +171,9 @@ def _policies(
         raise Misused("--scale-in-after needs a policy, such as --cpu 60")
     for name, tracking in trackings.items():
         waiting = tracking if wait_s is None else replace(tracking, scale_in_after_s=wait_s)
-        policies[name] = replace(policies.get(name, Policy(name=name, created_at=now)), tracking=waiting, steps=None)
+        policies[name] = replace(
+            policies.get(name, Policy(name=name, created_at=now)), tracking=waiting, steps=None
+        )
     return tuple(policies.values())
 
 

@@ -57,7 +57,9 @@ class ScalingController(Shelled):
 
     def keys(self, context: Context) -> Iterable[Key]:
         state = context.state
-        stored = ((it, name) for it in state.cluster_names() for kind in _OWN for name in state.records(kind, it))
+        stored = (
+            (it, name) for it in state.cluster_names() for kind in _OWN for name in state.records(kind, it)
+        )
         return sorted({*stored, *self._memories})
 
     def keys_for(self, context: Context, changed: Parsed) -> Iterable[Key]:
@@ -87,13 +89,17 @@ class ScalingController(Shelled):
         decision, self._memories[key] = decide(facts, self._memories.get(key, Memory()), now, zone_of)
         if decision:
             return Result([offer_of(state, of, decision)])
-        due = min((next_at(each, of.status.scheduled_through, zone_of) for each in of.scaling.actions), default=inf)
+        due = min(
+            (next_at(each, of.status.scheduled_through, zone_of) for each in of.scaling.actions), default=inf
+        )
         return Result(wake_at=None if due == inf else due)
 
     async def shell(self, surroundings: Surroundings) -> None:
         if not self._watched:
             await self._news.wait()
-        from schedulers.scaling.observe import open_observer  # a cluster in which nothing scales loads none of it
+        from schedulers.scaling.observe import (
+            open_observer,
+        )  # a cluster in which nothing scales loads none of it
 
         def on_message(queue: str) -> None:
             self._read_now(self._consumers.pop(queue, ()))
@@ -113,11 +119,15 @@ class ScalingController(Shelled):
                     nursery.start_soon(watch, key)
                 await self._news.wait()
 
-    async def _watch(self, key: Key, observer: Observer, around: Surroundings, limit: trio.CapacityLimiter) -> None:
+    async def _watch(
+        self, key: Key, observer: Observer, around: Surroundings, limit: trio.CapacityLimiter
+    ) -> None:
         while key in self._watched:
             urgent = self._watched[key] = trio.Event()
             if of := scaled(around.feed.state, *key):
-                for queue in (it.tracking.queue for it in of.scaling.policies if it.tracking and it.tracking.queue):
+                for queue in (
+                    it.tracking.queue for it in of.scaling.policies if it.tracking and it.tracking.queue
+                ):
                     self._consumers.setdefault(queue, set()).add(key)
                 async with limit:
                     self._observed[key] = await observer.observe(of)

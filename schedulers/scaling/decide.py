@@ -74,7 +74,9 @@ class Proposal(NamedTuple):
     not_scaled: NotScaled | None = None
 
 
-def decide(facts: Facts, memory: Memory, now: float, zones: timetable.Zones) -> tuple[Decision | None, Memory]:
+def decide(
+    facts: Facts, memory: Memory, now: float, zones: timetable.Zones
+) -> tuple[Decision | None, Memory]:
     """Return what to write, if anything, and what to pass as ``memory`` next time."""
     memory = _remember(facts, memory, now)
     if decision := _repair(facts, now) or _by_timetable(facts, now, zones) or _into_bounds(facts, now):
@@ -201,7 +203,9 @@ def _choose(facts: Facts, proposals: Sequence[Proposal]) -> Proposal:
     wanted, needs = scaling.bounded(largest.wanted), f"{largest.cause}; that needs {largest.wanted}, but"
     if facts.affordable is not None and facts.affordable < wanted and desired < wanted:
         cause = f"{needs} the team's quota allows {facts.affordable}"
-        return largest._replace(wanted=max(desired, facts.affordable), cause=cause, not_scaled=NotScaled.QUOTA)
+        return largest._replace(
+            wanted=max(desired, facts.affordable), cause=cause, not_scaled=NotScaled.QUOTA
+        )
     if wanted < largest.wanted:
         cause = f"{needs} the maximum is {scaling.maximum}"
         return largest._replace(wanted=max(desired, wanted), cause=cause, not_scaled=NotScaled.AT_MAXIMUM)

@@ -65,11 +65,15 @@ class Observer:
         desired = of.view.service.desired_count
         if tracking.measure in USAGE:
             usage = await self._reader.tasks(of.view.cluster, of.view.name, start, end, INTERVAL_S)
-            used = {task: it.cpu if tracking.measure is Measure.CPU else it.memory for task, it in usage.items()}
+            used = {
+                task: it.cpu if tracking.measure is Measure.CPU else it.memory for task, it in usage.items()
+            }
             return samples.of_usage(tracking, of.status, serving(self._state(), of), desired, used)
         if tracking.measure is Measure.REQUESTS:
             metrics = list(_request_counts(self._state(), of, tracking))
-            return samples.of_requests([await self._reader.read(it, start, end, INTERVAL_S) for it in metrics])
+            return samples.of_requests(
+                [await self._reader.read(it, start, end, INTERVAL_S) for it in metrics]
+            )
         if tracking.measure is Measure.QUEUE:
             backlog = await self._queues.backlog(tracking.queue)
             if backlog is None:
@@ -128,6 +132,8 @@ async def open_observer(around: Surroundings, on_message: Callable[[str], object
     journal, wall, state = around.journal, around.wall, lambda: around.feed.state
     async with (
         aclosing(Followed(journal, on_message)) as followed,
-        open_reader(journal, state, around.access, wall, queues=QueueMetrics(journal, followed, wall)) as reader,
+        open_reader(
+            journal, state, around.access, wall, queues=QueueMetrics(journal, followed, wall)
+        ) as reader,
     ):
         yield Observer(reader, followed, state, wall)

@@ -29,7 +29,10 @@ def shown(of: Scaled) -> dict[str, Any]:
         "activities": [
             {
                 "at": it.created_at,
-                **{name: getattr(it, name) for name in ("before", "after", "cause", "policy", "value", "target")},
+                **{
+                    name: getattr(it, name)
+                    for name in ("before", "after", "cause", "policy", "value", "target")
+                },
             }
             for it in of.status.activities
         ],
@@ -48,7 +51,10 @@ def _rule(policy: Policy) -> str:
 
 def _stepped(steps: Steps) -> str:
     form = {Adjustment.CHANGE: "{:+}", Adjustment.PERCENT: "{:+}%", Adjustment.EXACT: "to {}"}
-    each = (form[steps.adjustment_type].format(it.adjustment) for it in sorted(steps.steps, key=lambda it: it.span))
+    each = (
+        form[steps.adjustment_type].format(it.adjustment)
+        for it in sorted(steps.steps, key=lambda it: it.span)
+    )
     return f"steps by alarm: {', '.join(each)}"
 
 

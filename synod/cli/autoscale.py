@@ -54,7 +54,14 @@ def _target(name: str, metavar: str, text: str) -> Any:
 @_target("--requests", "N", "Target requests per second and task, at the load balancer.")
 @option("--queue", metavar="NAME", help="Follow the messages that wait in this SQS queue or are in flight.")
 @option("--metric", metavar="NAMESPACE/NAME", help="Follow a metric that counts work: see `synod metric`.")
-@option("--dimension", "dimensions", multiple=True, callback=_pairs, metavar="NAME=VALUE", help="Of --metric; repeatable.")
+@option(
+    "--dimension",
+    "dimensions",
+    multiple=True,
+    callback=_pairs,
+    metavar="NAME=VALUE",
+    help="Of --metric; repeatable.",
+)
 @_target("--per-task", "N", "How much of --queue or --metric one task takes.  [default: 1]")
 @option(
     "--scale-in-after",
@@ -63,7 +70,9 @@ def _target(name: str, metavar: str, text: str) -> Any:
     metavar="SECONDS",
     help="How long the load must stay low before tasks are removed.  [default: 300]",
 )
-@option("--policy-rm", "removed", multiple=True, metavar="NAME", help="Delete a policy, such as cpu; repeatable.")
+@option(
+    "--policy-rm", "removed", multiple=True, metavar="NAME", help="Delete a policy, such as cpu; repeatable."
+)
 @option("--off", is_flag=True, help="Delete the bounds, policies and scheduled actions; the count stays.")
 @workload_options
 def autoscale(target: AnyTarget, name: str, off: bool, cluster_name: str, **given: Any) -> None:
@@ -76,7 +85,9 @@ def autoscale(target: AnyTarget, name: str, off: bool, cluster_name: str, **give
     if off and changes:
         raise misuse("--off takes no other option")
     operation = "DeleteAutoscaling" if off else "PutAutoscaling" if changes else "DescribeService"
-    scaling = call(target, "synod", operation, {"cluster": cluster_name, "name": name, **changes}).get("scaling")
+    scaling = call(target, "synod", operation, {"cluster": cluster_name, "name": name, **changes}).get(
+        "scaling"
+    )
     document = {"cluster": cluster_name, "service": name, "scaling": scaling}
     emit(target.as_json, document, f"service {name} {summary(scaling) if scaling else 'does not scale'}")
     if scaling and not target.as_json:
