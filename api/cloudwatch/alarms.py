@@ -160,6 +160,7 @@ async def set_alarm_state(call: Call[Arns]) -> Mapping[str, Any]:
             value=value,
             reason=call.get("StateReason"),
             reason_data=data,
+            is_by_hand=True,
             since=old.state.since if old.state.value is value else now,
             evaluated_through=now + SETTLE_S,
         )

@@ -185,7 +185,7 @@ def _advice(state: ClusterState, of: Scaled) -> Iterator[str]:
     is_blind = len(policies) == len(scaling.policies) and all(it.measure in USAGE for it in policies.values())
     if policies and is_blind and not scaling.minimum:
         if service.desired_count:
-            yield "one task will stay, since nothing could start it again: that takes a load balancer, --queue or --metric"
+            yield "one task will stay: starting from 0 takes a load balancer, --queue or --metric"
         else:
             yield f"without a task there is nothing to measure, so {of.view.name} stays at 0: use --min 1"
     at = state.definition(service.task_definition)

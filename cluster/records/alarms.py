@@ -128,6 +128,8 @@ class AlarmState(Record):
     """Where the periods ended that decided. Only later ones may decide otherwise."""
     reason_data: str = ""
     """JSON that was given to SetAlarmState."""
+    is_by_hand: bool = False
+    """Whether SetAlarmState set it. Then a step policy acts whatever the metric says."""
     entries: int = 0
     """How many its history has ever had."""
 

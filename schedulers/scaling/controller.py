@@ -70,7 +70,8 @@ class ScalingController(Shelled):
         key = changed.cluster, changed.service
         if changed.kind is Kind.SCALING:
             self._read_now([key])
-        return [key] if changed.kind in _OWN or key in self._memories else []
+        is_scaled = changed.service in context.state.records(Kind.SCALING, changed.cluster)
+        return [key] if changed.kind in _OWN or is_scaled else []
 
     def reconcile(self, context: Context, key: Key) -> Result:
         state, now = context.state, context.now
@@ -99,7 +100,7 @@ class ScalingController(Shelled):
             await self._news.wait()
         from schedulers.scaling.observe import (
             open_observer,
-        )  # a cluster in which nothing scales loads none of it
+        )  # not loaded while nothing scales
 
         def on_message(queue: str) -> None:
             self._read_now(self._consumers.pop(queue, ()))
@@ -138,8 +139,8 @@ class ScalingController(Shelled):
 
     def _read_now(self, concerned: Iterable[Key]) -> None:
         for key in concerned:
-            if urgent := self._watched.get(key):
-                urgent.set()
+            if key in self._watched:
+                self._watched[key].set()
 
 
 def offer_of(state: ClusterState, of: Scaled, decision: Decision) -> Offer:
@@ -173,7 +174,7 @@ def offer_of(state: ClusterState, of: Scaled, decision: Decision) -> Offer:
 
 
 def _is_left_behind(state: ClusterState, cluster: str, name: str) -> bool:
-    """Say whether a service that does not scale has records of that. One that cannot be read may be mended."""
+    """Say whether a service that does not scale has records of that. An invalid one may be repaired."""
     if keys.service(cluster, name) in state.invalid or Kind.SCALING.key(cluster, name) in state.invalid:
         return False
     return any(name in state.records(kind, cluster) for kind in _OWN)

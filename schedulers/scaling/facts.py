@@ -111,7 +111,7 @@ def _breach(view: AlarmView, steps: Steps, read: AlarmValues) -> Breach:
     if read.values:
         extreme = {"Minimum": min, "Maximum": max}.get(steps.aggregation)
         value = extreme(read.values) if extreme else sum(read.values) / len(read.values)
-    is_by_hand = view.state.set_until is not None
+    is_by_hand = view.state.is_by_hand
     if is_by_hand and value is not None and alarm.breaches(value) == is_ok:
         value = None
     return Breach(

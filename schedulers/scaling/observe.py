@@ -13,7 +13,7 @@ from cluster.controller.runtime import Surroundings
 from cluster.measure import traffic
 from cluster.measure.history import INTERVAL_S
 from cluster.measure.queries import QueryInvalid, answer
-from cluster.measure.queues import Backlogs, Followed, QueueMetrics
+from cluster.measure.queues import Backlogs, Followed
 from cluster.measure.reader import Reader, open_reader
 from cluster.records.metrics import Metric, MetricQuery
 from cluster.records.scaling import Measure, Tracking
@@ -131,9 +131,7 @@ async def open_observer(around: Surroundings, on_message: Callable[[str], object
     """``on_message``: called with the name of a queue that was read, as soon as a message is sent to it."""
     journal, wall, state = around.journal, around.wall, lambda: around.feed.state
     async with (
-        aclosing(Followed(journal, on_message)) as followed,
-        open_reader(
-            journal, state, around.access, wall, queues=QueueMetrics(journal, followed, wall)
-        ) as reader,
+        aclosing(Followed(journal, wall, on_message)) as followed,
+        open_reader(journal, state, around.access, wall, queues=followed.metrics) as reader,
     ):
         yield Observer(reader, followed, state, wall)

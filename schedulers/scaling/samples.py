@@ -89,7 +89,7 @@ def of_average(
 ) -> Sample:
     """Return the sample of a mean over tasks, given when its period began and its value.
 
-    It is multiplied by the tasks that ran then, so an old value does not add to the tasks that it has started.
+    It is multiplied by the tasks that ran then, so an old value does not count the tasks that it started.
     """
     time, value = point[0], max(point[1], 0.0)
     counted = min(len(measured(tracking, status, tasks, time + WARM_UP_S)), desired)

@@ -82,7 +82,7 @@ def scale_in_cooldown_s(tracking: Tracking) -> int:
 
 
 def with_sample(tracking: Tracking, trend: Trend | None, sample: Sample) -> Trend:
-    """Return the trend after a sample. One that is not newer changes nothing, unless the clock was set back."""
+    """Return the trend after a sample. One that is not newer counts only if the clock was set back."""
     if trend is None or abs(sample.at - trend.newest.at) > GAP_S:
         trend = Trend((), inf, -inf, ())
     elif sample.at <= trend.newest.at:
@@ -101,7 +101,7 @@ def with_sample(tracking: Tracking, trend: Trend | None, sample: Sample) -> Tren
 
 
 def to_add(tracking: Tracking, trend: Trend, desired: int) -> tuple[int, Sample] | None:
-    """Return the higher count that the load calls for, with the sample that shows it; None if there is none."""
+    """Return the higher count that the load calls for, if any, with the sample that shows it."""
     sample, capacity = trend.newest, desired * tracking.target
     if tracking.measure in _SAMPLED and desired:
         last = trend.recent[-2:]

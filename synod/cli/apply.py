@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -156,6 +157,10 @@ def apply(
     apply_apps = partial(_apply_apps, target, described, cluster, team)
     with api_client("ecs", endpoint_url, folder, identity, profile, timeout_s) as api:
         there = _look(api, described)
+        connect = partial(
+            api_client, "application-autoscaling", endpoint_url, folder, identity, profile, timeout_s
+        )
+        described = _without_scaled_counts(connect, described, there)
         with validating(hint=UNCHANGED):
             steps = plan(described, there, team)
         of_apps = apply_apps(dry_run=True)
@@ -246,6 +251,28 @@ def _look(api: Any, described: Described) -> There:
             for each in answer["services"]:
                 services[cluster, each["serviceName"]] = each
     return There(definitions, services)
+
+
+def _without_scaled_counts(
+    connect: Callable[[], AbstractContextManager[Any]], described: Described, there: There
+) -> Described:
+    """A file's count is only the first one of a service that scales."""
+    services = list(described.services)
+    for number, one in enumerate(services):
+        now = there.services[one.cluster, one.name]
+        if now and one.params.get("desiredCount", now["desiredCount"]) != now["desiredCount"]:
+            named = {"ServiceNamespace": "ecs", "ResourceIds": [f"service/{one.cluster}/{one.name}"]}
+            with connect() as api, _faults("DescribeScalableTargets"):
+                try:
+                    targets = api.describe_scalable_targets(**named)["ScalableTargets"]
+                except ClientError as error:
+                    if error.response["ResponseMetadata"]["HTTPStatusCode"] >= 500:
+                        raise
+                    continue  # an earlier release, or a policy that was written for one
+            if targets:
+                params = {name: value for name, value in one.params.items() if name != "desiredCount"}
+                services[number] = replace(one, params=params)
+    return replace(described, services=tuple(services))
 
 
 def _definition(api: Any, name: str) -> Any:

@@ -1,0 +1,244 @@
+"""Scaling from the command to the tasks: a journal, the API, agents and two schedulers, on virtual time."""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from api.ecs.arns import EcsArns
+from api.stream.derive import fold
+from cluster import keys
+from cluster.controller import Context
+from cluster.kinds import Kind
+from cluster.scaling import scaled
+from journal.offers import Offer, Put, Rejected
+from schedulers.scaling.controller import ScalingController
+from tests.agent.world import CLUSTER
+from tests.support.api.marathon import app, serving
+from tests.support.api.projects import member, spec
+from tests.support.api.tenants import Refused, shared_cluster
+
+NAME = "data-web"
+TARGET = {
+    "ServiceNamespace": "ecs",
+    "ResourceId": f"service/{CLUSTER}/{NAME}",
+    "ScalableDimension": "ecs:service:DesiredCount",
+}
+
+
+class Site:
+    """The service of the team ``data``."""
+
+    def __init__(self, shared):
+        self.shared, self.aws = shared, shared.aws
+
+    async def autoscale(self, by="data", name=NAME, **params):
+        return await self.shared.command(by, "PutAutoscaling", name=name, **params)
+
+    async def after(self, seconds, name=NAME):
+        """Return the desired count."""
+        await trio.sleep(seconds)
+        return (await self.shared.here.now()).service(CLUSTER, name).service.desired_count
+
+    async def publish(self, value):
+        data = [{"MetricName": "Work", "Value": value}]
+        await self.aws("data", "cloudwatch:PutMetricData", Namespace="data", MetricData=data)
+
+    async def shown(self):
+        return await self.shared.command("data", "DescribeService", name=NAME)
+
+    async def scaled(self):
+        return [(it["before"], it["after"]) for it in reversed((await self.shown())["scaling"]["activities"])]
+
+
+@asynccontextmanager
+async def site(path, count=0, schedulers=2):
+    async with shared_cluster(path, schedulers=schedulers) as shared:
+        await shared.aws(
+            "data", "CreateService", serviceName=NAME, taskDefinition="data-f", desiredCount=count
+        )
+        yield Site(shared)
+
+
+async def test_one_message_wakes_a_service_which_stays_while_it_is_in_flight(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        queue = {"QueueUrl": (await it.aws("data", "sqs:CreateQueue", QueueName="data-q"))["QueueUrl"]}
+        await it.autoscale(minimum=0, maximum=5, queue="data-q", per_task=10, scale_in_after_s=10)
+        assert await it.after(12 - trio.current_time() % 5) == 0  # a second after a regular read
+        await it.aws("data", "sqs:SendMessage", **queue, MessageBody="x")
+        assert await it.after(1) == 1
+        [message] = (await it.aws("data", "sqs:ReceiveMessage", **queue, VisibilityTimeout=600))["Messages"]
+        assert await it.after(40) == 1
+        await it.aws("data", "sqs:DeleteMessage", **queue, ReceiptHandle=message["ReceiptHandle"])
+        assert await it.after(4) == 1
+        assert await it.after(17) == 0
+        assert await it.scaled() == [(0, 1), (1, 0)]
+        said = f"(service {NAME}) was scaled from 0 to 1 task: queue data-q at 1 message;"
+        said += " target 10 messages per task."
+        assert said in [event["message"] for event in (await it.shown())["events"]]
+
+
+async def test_a_total_is_followed_within_the_quota_and_not_without_data(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.shared.quota("data", maximum={"tasks": 4})
+        await it.autoscale(minimum=0, maximum=9, metric="data/Work", per_task=2, scale_in_after_s=200)
+        await it.publish(5)
+        assert await it.after(6) == 3
+        await it.publish(100)
+        assert await it.after(6) == 4
+        assert (await it.shown())["scaling"]["held_by"] == "TeamQuotaReached"
+        await it.publish(0)
+        assert await it.after(260) == 4, "a value stands for three minutes"
+        assert (await it.shown())["scaling"]["held_by"] == "InsufficientData"
+        await it.autoscale(scale_in_after_s=5)
+        await it.publish(0)
+        assert await it.after(16) == 0
+        assert await it.scaled() == [(0, 3), (3, 4), (4, 4), (4, 0)]
+
+
+async def test_an_alarm_applies_its_step_once_a_period_and_an_action_sets_the_bounds(
+    tmp_path, autojump_clock
+):
+    async with site(tmp_path, count=1) as it:
+        await it.autoscale(minimum=1, maximum=20)
+        steps = [
+            {"MetricIntervalLowerBound": 0, "MetricIntervalUpperBound": 10, "ScalingAdjustment": 1},
+            {"MetricIntervalLowerBound": 10, "ScalingAdjustment": 3},
+        ]
+        configuration = {"AdjustmentType": "ChangeInCapacity", "StepAdjustments": steps, "Cooldown": 0}
+        policy = await it.aws(
+            "data",
+            "application-autoscaling:PutScalingPolicy",
+            **TARGET,
+            PolicyName="up",
+            StepScalingPolicyConfiguration=configuration,
+        )
+        alarm = {
+            "Namespace": "data",
+            "MetricName": "Work",
+            "Statistic": "Average",
+            "Period": 30,
+            "Threshold": 50,
+        }
+        alarm |= {
+            "EvaluationPeriods": 1,
+            "ComparisonOperator": "GreaterThanThreshold",
+            "AlarmName": "data-high",
+        }
+        await it.aws("data", "cloudwatch:PutMetricAlarm", **alarm, AlarmActions=[policy["PolicyARN"]])
+        await it.publish(70)
+        assert await it.after(6) == 1
+        await it.aws(
+            "data", "cloudwatch:SetAlarmState", AlarmName="data-high", StateValue="ALARM", StateReason="-"
+        )
+        assert await it.after(20) == 4
+        assert await it.after(20) == 7
+        await it.aws(
+            "data", "cloudwatch:SetAlarmState", AlarmName="data-high", StateValue="OK", StateReason="-"
+        )
+        action = {"Schedule": "rate(1 minute)", "ScalableTargetAction": {"MaxCapacity": 2}}
+        await it.aws(
+            "data", "application-autoscaling:PutScheduledAction", **TARGET, ScheduledActionName="a", **action
+        )
+        assert await it.after(58) == 7
+        assert await it.after(3) == 2
+        assert (await it.shown())["scaling"]["maximum"] == 2
+
+
+async def test_a_decision_is_an_event_and_is_rejected_if_anything_has_changed(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=0) as it:
+        await it.autoscale(minimum=2, maximum=3)
+        here, controller = it.shared.here, ScalingController()
+
+        async def decided():
+            context = Context(await here.now(), trio.current_time(), random.Random(0))
+            return controller.reconcile(context, (CLUSTER, NAME)).offers[0]
+
+        for key in (keys.service(CLUSTER, NAME), Kind.SCALING.key(CLUSTER, NAME)):
+            offer = await decided()
+            await here.journal.offer(Offer((Put(key, (await here.journal.get(key)).value),)))
+            assert isinstance((await here.journal.offer_many([offer]))[0], Rejected)
+        offer, before = await decided(), (await here.now()).fork()
+        async with here.journal.tail(before.revision) as tail:
+            await here.journal.offer(offer)
+            [event] = fold(before, (await anext(tail)).commits[0], EcsArns("r", "1"))
+        detail = json.loads(event.json)["detail"]
+        assert detail["eventName"] == "SERVICE_DESIRED_COUNT_UPDATED"
+        assert detail["scaling"] == {"before": 0, "after": 2}
+
+
+async def test_records_go_with_their_service_but_not_while_that_is_unreadable(tmp_path, autojump_clock):
+    async with site(tmp_path) as it:
+        await it.autoscale(minimum=0, maximum=3, cpu=50)
+        assert any("stays at 0" in note for note in it.shared.notes)
+        await trio.sleep(40)
+        assert "nothing else starts one" in (await it.shown())["events"][0]["message"]
+        journal, key = it.shared.here.journal, keys.service(CLUSTER, NAME)
+        good = (await journal.get(key)).value
+        for value in (b"?", good):
+            await journal.offer(Offer((Put(key, value),)))
+            await trio.sleep(1)
+        of = scaled(await it.shared.here.now(), CLUSTER, NAME)
+        namesake = replace(of.view.service, created_at=of.view.service.created_at + 1)
+        await journal.offer(Offer((Put(key, namesake.pack()),)))
+        await trio.sleep(1)
+        assert [await journal.get(it.key(CLUSTER, NAME)) for it in (Kind.SCALING, Kind.SCALING_STATUS)] == [
+            None
+        ] * 2
+
+
+async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=0) as it:
+        for params, why in (
+            ({"cpu": 50}, "give --max"),
+            ({"minimum": 3, "maximum": 2}, "the minimum 3 is above the maximum 2"),
+            ({"maximum": 2, "cpu": -1}, "target value must be between"),
+            ({"maximum": 2, "requests": 5}, "no load balancer"),
+            ({"maximum": 2, "per_task": 5}, "--per-task needs"),
+            ({"maximum": 2, "metric": "Work"}, "expected NAMESPACE/NAME"),
+            ({"maximum": 2, "queue": "a b"}, "is not 1 to 80 letters"),
+            ({"maximum": 2, "removed": ["cpu"]}, "no policy cpu"),
+            ({"maximum": 2, "queue": "zebra-q"}, "GetMetricData"),
+            ({"maximum": 2, "metric": "zebra/Work"}, "GetMetricData"),
+            ({"maximum": 2, "by": "zebra"}, "UpdateService"),
+        ):
+            with pytest.raises(Refused, match=why):
+                await it.autoscale(**params)
+        await it.autoscale(maximum=4, cpu=50, memory=80, scale_in_after_s=30)
+        shown = (await it.autoscale(queue="data-q", per_task=7, removed=["memory"]))["scaling"]
+        assert any("no queue data-q" in note for note in it.shared.notes)
+        assert (shown["minimum"], shown["maximum"]) == (1, 4)
+        assert [each["rule"] for each in shown["policies"]] == [
+            "CPU: target 50% per task; scale-in after 30 s",
+            "queue data-q: target 7 messages per task; scale-in after 30 s",
+        ]
+        await it.shared.command("data", "DeleteAutoscaling", name=NAME)
+        assert (await it.shown())["scaling"] is None
+
+
+async def test_a_project_leaves_the_count_to_scaling(tmp_path, autojump_clock):
+    async with site(tmp_path, schedulers=1) as it:
+        project = spec("shop", member("web", count=1))
+        await it.shared.command("admin", "ApplyProject", spec=project)
+        await it.autoscale("admin", "shop-web", minimum=3, maximum=5)
+        assert await it.after(1, "shop-web") == 3
+        await it.shared.command("admin", "ApplyProject", spec=project)
+        assert await it.after(1, "shop-web") == 3
+
+
+async def test_a_new_version_of_a_marathon_app_leaves_the_count_to_scaling(tmp_path, autojump_clock):
+    async with serving(tmp_path) as marathon:
+        await marathon.deployed("POST", "apps", app("/web", instances=1))
+        register = replace(marathon.ecs, service="application-autoscaling")
+        target = TARGET | {"ResourceId": f"service/{CLUSTER}/web"}
+        await register("RegisterScalableTarget", **target, MinCapacity=3, MaxCapacity=5)
+        await trio.sleep(2)
+        await marathon.deployed("PUT", "apps/web", {"cmd": "other", "instances": 1})
+        assert (await marathon.service("web")).desired_count == 3
+        await marathon.deployed("PUT", "apps/web", {"instances": 4})
+        assert (await marathon.service("web")).desired_count == 4
