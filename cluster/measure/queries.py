@@ -10,16 +10,13 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from graphlib import CycleError, TopologicalSorter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from cluster.measure.buckets import series_of
 from cluster.measure.calculation import Calculation, Line, selected
 from cluster.measure.formula import Apply, Name, Node, QueryInvalid, parse, walk
 from cluster.measure.model import STATISTICS, Series
-from cluster.records.metrics import MetricQuery
-
-if TYPE_CHECKING:
-    from cluster.measure.reader import Reader
+from cluster.records.metrics import Metric, MetricQuery
 
 __all__ = ["Answers", "QueryInvalid", "answer", "period_problem", "problem", "statistic_problem"]
 
@@ -31,6 +28,12 @@ POINTS_MAX = 200_000
 SHORT_PERIODS_S = (1, 5, 10, 20, 30)
 
 _ID = re.compile(r"[a-z][A-Za-z0-9_]{0,254}")
+
+
+class Reader(Protocol):
+    """What is needed of ``cluster.measure.reader.Reader``. Pure modules import this one for ``problem``."""
+
+    async def read(self, metric: Metric, start: float, end: float, period_s: float) -> Series: ...
 
 
 class Answers(dict[str, list[tuple[float, float]]]):

@@ -156,7 +156,16 @@ async def test_a_bad_datum_is_named_and_nothing_of_its_call_is_stored(tmp_path, 
                 await watch.get(**asked)
 
 
-async def test_two_processes_add_to_one_metric_at_once_and_a_third_reads_it(tmp_path, autojump_clock) -> None:
+async def test_two_processes_add_to_one_metric_at_once_and_a_third_reads_it(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    async def late(*arguments: Any) -> Any:
+        offer = await addition(*arguments)
+        await trio.sleep(0.01)  # so the other process has read the same
+        return offer
+
+    addition = store._addition
+    monkeypatch.setattr(store, "_addition", late)
     async with world(tmp_path) as here:
         async with api_process(here) as one, api_process(here) as two, trio.open_nursery() as writers:
             before = await one.api.journal.revision()
