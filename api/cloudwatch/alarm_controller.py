@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 import trio
@@ -19,7 +20,10 @@ from cluster.alarms import AlarmView
 from cluster.controller import Context, Key, Result
 from cluster.controller.runtime import Shelled, Surroundings
 from cluster.keys import Kind, Parsed
+from cluster.measure import queues
+from cluster.measure.depths import SAMPLE_S
 from cluster.measure.queries import QueryInvalid, answer
+from cluster.records.alarms import Alarm
 from journal.errors import JournalError
 
 if TYPE_CHECKING:
@@ -46,6 +50,7 @@ class AlarmController(Shelled):
         self._due: dict[str, tuple[AlarmView, float]] = {}
         """By name, what the shell is to read, and up to when. The oldest first."""
         self._news = trio.Event()
+        self._started_at = inf
 
     def keys(self, context: Context) -> Iterable[Key]:
         return [(view.alarm.name,) for view in alarms.every(context.state)]
@@ -72,16 +77,20 @@ class AlarmController(Shelled):
 
     async def shell(self, surroundings: Surroundings) -> None:
         reading: set[str] = set()
+        self._started_at = surroundings.wall()
 
         async def read(view: AlarmView, end: float) -> None:
             name = view.alarm.name
-            self._read[name] = _Read(view.revision, await self._reading(view, end, surroundings.log))
+            self._read[name] = _Read(view.revision, await self._reading(reader, view, end, surroundings.log))
             reading.remove(name)
             self._due.pop(name, None)  # it asks again if it still needs to
             surroundings.wake((name,))
             self._news.set()
 
-        async with trio.open_nursery() as nursery:
+        if not self._due:  # a process without alarms opens no reader
+            self._news = trio.Event()
+            await self._news.wait()
+        async with self._reader() as reader, trio.open_nursery() as nursery:
             while True:
                 self._news = trio.Event()
                 while len(reading) < READS_AT_ONCE:
@@ -92,13 +101,14 @@ class AlarmController(Shelled):
                     nursery.start_soon(read, *self._due.pop(name))
                 await self._news.wait()
 
-    async def _reading(self, view: AlarmView, end: float, log: FilteringBoundLogger) -> Reading:
+    async def _reading(
+        self, reader: Reader, view: AlarmView, end: float, log: FilteringBoundLogger
+    ) -> Reading:
         alarm, failure = view.alarm, f"the metric was not read within {READ_TIMEOUT_S:g} s"
         last = self._read.get(alarm.name)
         with trio.move_on_after(READ_TIMEOUT_S):
             try:
-                async with self._reader() as reader:
-                    found = await answer(reader, alarm.queries, start_of(alarm, end), end, alarm.period_s)
+                found = await answer(reader, alarm.queries, start_of(alarm, end), end, alarm.period_s)
             except (QueryInvalid, JournalError) as error:
                 failure = str(error)[:500]
             except Exception as error:  # it must not end the other alarms' reads
@@ -107,7 +117,13 @@ class AlarmController(Shelled):
                     log.error("api.bug", alarm=alarm.name, exc_info=error)
             else:
                 if not found.incomplete:
-                    return Reading(end, found[alarm.result.id][-alarm.evaluation_periods :])
+                    points = found[alarm.result.id][-alarm.evaluation_periods :]
+                    return Reading(end, points, known_since=self._known_since(alarm))
                 failure = INCOMPLETE
         since = min(last.reading.failing_since, end) if last and last.reading.failure else end
         return Reading(end, failure=failure, failing_since=since)
+
+    def _known_since(self, alarm: Alarm) -> float:
+        """The history of queues is in this process's memory, from its first sample on."""
+        is_of_queue = any(it.metric and it.metric.namespace == queues.NAMESPACE for it in alarm.queries)
+        return self._started_at + SAMPLE_S if is_of_queue else -inf

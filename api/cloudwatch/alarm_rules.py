@@ -10,6 +10,7 @@ whatever ``TreatMissingData`` says: the state stays, and in the end becomes INSU
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import NamedTuple
 
 from cluster.records.alarms import Alarm, AlarmState, Comparison, Datapoint, MissingData, StateValue
@@ -39,6 +40,8 @@ class Reading(NamedTuple):
     """Why they cannot be relied on."""
     failing_since: float = 0.0
     """The ``end`` of the first in a row of readings with a ``failure``."""
+    known_since: float = -inf
+    """This process knows nothing of the metric before then, though others may: that is not missing data."""
 
 
 def end_at(alarm: Alarm, now: float) -> float:
@@ -57,6 +60,8 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
         return None
     points = () if reading.failure else reading.points[-alarm.evaluation_periods :]
     if not reading.failure:
+        if _is_too_short(alarm, reading):
+            return None
         value, reason = _judge(alarm, points, reading.end)
     elif reading.end - max(reading.failing_since, state.since) >= PATIENCE_S:
         value, reason = StateValue.INSUFFICIENT_DATA, f"Insufficient Data: {reading.failure}."
@@ -66,6 +71,15 @@ def decide(alarm: Alarm, state: AlarmState, reading: Reading, now: float) -> Ala
         return None
     kept = tuple(Datapoint(start_time=time, value=it) for time, it in points[-DATAPOINTS_KEPT_MAX:])
     return AlarmState(value=value, reason=reason, since=now, datapoints=kept, evaluated_through=reading.end)
+
+
+def _is_too_short(alarm: Alarm, reading: Reading) -> bool:
+    """Say whether the periods that this process has not seen could change the outcome."""
+    periods = alarm.evaluation_periods
+    if reading.known_since < reading.end - (periods - 1) * alarm.period_s:
+        return False
+    seen = [value for time, value in reading.points if time + alarm.period_s > reading.known_since]
+    return sum(map(alarm.breaches, seen)) < (alarm.datapoints_to_alarm or periods)
 
 
 def _judge(alarm: Alarm, points: Sequence[tuple[float, float]], end: float) -> tuple[StateValue | None, str]:

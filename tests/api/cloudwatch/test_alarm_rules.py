@@ -69,6 +69,15 @@ def test_an_incomplete_reading_keeps_the_state_and_in_the_end_admits_it(before, 
         )
 
 
+@pytest.mark.parametrize("treatment", MissingData)
+def test_periods_from_before_the_process_started_are_not_missing_data(treatment):
+    rule = alarm(evaluation_periods=3, datapoints_to_alarm=2, treat_missing_data=treatment)
+    for before in StateValue:
+        for pattern, expected in (("--", before), ("0X", before), ("X0X", before), ("XX", ALARM)):
+            assert after(rule, before, reading_of(pattern)._replace(known_since=END - 100)) is expected
+        assert after(rule, before, reading_of("00X")._replace(known_since=END - 130)) is OK
+
+
 def test_only_later_periods_change_a_state_unless_a_clock_was_ahead():
     for through, changes in ((END - 60, True), (END, False), (END + 60, False), (END + 9_000, True)):
         state = AlarmState(value=OK, evaluated_through=through)

@@ -117,6 +117,17 @@ async def test_two_copies_follow_the_data_and_write_each_change_once_as_an_event
         assert json.loads(sent[0]["detail"]["state"]["reasonData"])["recentDatapoints"] == [6]
 
 
+async def test_a_new_process_does_not_take_its_short_history_of_a_queue_for_missing_data(
+    tmp_path, autojump_clock
+):
+    async with watched(tmp_path, Gauges()) as (_, call):
+        rule = {**SIMPLE, "EvaluationPeriods": 3, "TreatMissingData": "breaching"}
+        await call("PutMetricAlarm", AlarmName="own", **rule)
+        await call("PutMetricAlarm", AlarmName="queue", **rule | {"Namespace": "AWS/SQS"})
+        assert await states(call, 20) == {"own": "ALARM", "queue": "INSUFFICIENT_DATA"}
+        assert await states(call, 20) == {"own": "ALARM", "queue": "ALARM"}
+
+
 async def test_a_decision_does_not_outlive_what_it_was_made_from(tmp_path, autojump_clock):
     gauges = Gauges()
     gauges.values = {"errors": 1, "calls": 9}
