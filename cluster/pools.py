@@ -12,6 +12,10 @@ from cluster.records.pools import POOL_ATTRIBUTE, CapacityProvider, Machine, Mac
 from cluster.state import At, ClusterState, InstanceView
 from cluster.strategies import FARGATE
 
+POOLS_MAX = 1_000
+RESERVED_PREFIXES = ("aws", "ecs", "fargate")
+"""Of names, as in ECS."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolView:

@@ -51,6 +51,7 @@ OPERATIONS = {
             "DeleteSchedule",
         ),
         "quotas": ("ListQuotas", "PutQuota", "DeleteQuota"),
+        "pools": ("ListPools", "DescribePool", "CreatePool", "ScalePool", "DeletePool"),
         "frameworks": ("ListFrameworks", "TearDownFramework"),
         "alarms": ("ListAlarms",),
         "events": ("ListEvents",),

@@ -15,16 +15,14 @@ from api.ecs.find import cluster_of, found_and_missing, tags_of
 from cluster.codec import RecordInvalid
 from cluster.keys import Kind, NameInvalid, check_name
 from cluster.offers.common import delete_if, put_if
-from cluster.pools import listed_pools
+from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools
 from cluster.records.pools import AutoScalingGroupProvider, CapacityProvider
 from cluster.state import At, ClusterState
 from cluster.strategies import ANY_MACHINE
 from journal.offers import Offer
 
-PROVIDERS_MAX = 1_000
 DESCRIBED_MAX = 100
 GROUP_CHARACTERS_MAX = 1_600
-_RESERVED = ("aws", "ecs", "fargate")
 _GROUP = "autoScalingGroupProvider"
 _SETTINGS = f"""name {_GROUP}(managedTerminationProtection managedDraining managedScaling(
     status targetCapacity minimumScalingStepSize maximumScalingStepSize instanceWarmupPeriod))"""
@@ -39,8 +37,8 @@ async def create_capacity_provider(call: Call) -> Mapping[str, Any]:
     name, tags = call.get("name"), tags_of(call)
     with translate(NameInvalid, invalid):
         check_name(name, "capacity provider")
-    if name.lower().startswith(_RESERVED):
-        raise invalid(f"The name of a capacity provider cannot begin with {', '.join(_RESERVED)}.")
+    if name.lower().startswith(RESERVED_PREFIXES):
+        raise invalid(f"The name of a capacity provider cannot begin with {', '.join(RESERVED_PREFIXES)}.")
     _refuse_managed_instances(call)
     if not 0 < len(call.get(_GROUP, {}).get("autoScalingGroupArn", "")) <= GROUP_CHARACTERS_MAX:
         raise invalid(f"{_GROUP}.autoScalingGroupArn must have 1 to {GROUP_CHARACTERS_MAX} characters.")
@@ -49,8 +47,8 @@ async def create_capacity_provider(call: Call) -> Mapping[str, Any]:
     def decide(state: ClusterState) -> Offer | None:
         pools = state.records(Kind.POOL)
         if name not in pools:
-            if len(pools) >= PROVIDERS_MAX:
-                raise ApiError("LimitExceededException", f"There are {PROVIDERS_MAX} capacity providers.")
+            if len(pools) >= POOLS_MAX:
+                raise ApiError("LimitExceededException", f"There are {POOLS_MAX} capacity providers.")
             return put_if(Kind.POOL.key(name), 0, wanted, f"create pool {name}")
         if replace(pools[name].record, created_at=wanted.created_at) != wanted:
             raise client("The specified capacity provider already exists. Update it to change its settings.")

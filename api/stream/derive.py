@@ -19,7 +19,7 @@ from api.batch.arns import BatchArns
 from api.batch.find import job_in
 from api.ecs import present
 from api.ecs.arns import EcsArns
-from api.stream import alarms, batch, jobs
+from api.stream import alarms, batch, jobs, pools
 from api.stream.actions import action
 from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
@@ -42,6 +42,7 @@ DETAIL_TYPES = {
     Type.STEP: "Job Step State Change",
     Type.BATCH: "Batch Job State Change",
     Type.ALARM: "CloudWatch Alarm State Change",
+    Type.POOL: "Pool Scaling Decision",
 }
 
 
@@ -77,6 +78,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     jobs_before = jobs.before(state, changed)
     batch_before = batch.before(state, changed)
     alarms_before = alarms.before(state, changed)
+    pools_before = pools.before(state, changed)
     state.apply(commit)
     call = Describing(state, arns)
     updated_at = iso(commit.time_ms / 1000)
@@ -88,6 +90,7 @@ def fold(state: ClusterState, commit: Commit, arns: EcsArns) -> list[Event]:
     drafts += _jobs(call, jobs_before)  # last, so that API processes of 0.2.0 number the others alike
     drafts += _batch_jobs(call, batch_before)
     drafts += _alarms(call, alarms_before)
+    drafts += _pools(call, pools_before)
     return [
         _event(draft, Position(commit.revision, LAST if number == len(drafts) else number), commit, arns)
         for number, draft in enumerate(drafts, 1)
@@ -224,6 +227,12 @@ def _alarms(call: Describing, before: Sequence[AlarmView]) -> Iterator[_Draft]:
         if view and view.state.value is not was.state.value:
             arn, detail = alarms.alarm_arn(call.arns, view.alarm.name), _json(alarms.detail(view, was.state))
             yield _Draft(Type.ALARM, [arn], detail, view.alarm.team, own={"source": alarms.SOURCE})
+
+
+def _pools(call: Describing, before: pools.Before) -> Iterator[_Draft]:
+    for cluster, pool, detail in pools.details(call.state, before):
+        whole = _json({**detail, "clusterArn": call.arns.cluster(cluster)})
+        yield _Draft(Type.POOL, [call.arns.provider(pool)], whole, cluster, own={"source": jobs.SOURCE})
 
 
 def _published(commit: Commit) -> Iterator[_Draft]:

@@ -23,6 +23,7 @@ class Type(StrEnum):
     STEP = "step"
     BATCH = "batch"
     ALARM = "alarm"
+    POOL = "pool"
     SCHEDULED = "scheduled"
     CUSTOM = "custom"
 

@@ -12,6 +12,7 @@ from cluster.measure.queues import Followed, QueueMetrics
 from cluster.measure.stored import Stored
 from cluster.measure.traffic import TrafficSource
 from cluster.measure.usage import TaskUsage, UsageSource
+from cluster.measure.pools import PoolSource
 from cluster.records.metrics import Metric
 
 if TYPE_CHECKING:
@@ -67,4 +68,5 @@ async def open_reader(
         sources: list[Source] = [Stored(journal, wall), queues]
         gatherer = await stack.enter_async_context(aclosing(Gatherer(access, wall)))
         sources += UsageSource(state, gatherer), TrafficSource(state, gatherer)
+        sources.append(PoolSource(state, wall))
         yield Reader(sources)

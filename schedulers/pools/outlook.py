@@ -10,7 +10,7 @@ from cluster.query import QueryInvalid
 from cluster.state import TaskView
 from cluster.volumes import as_service_runs
 from schedulers.job.demand import Unplaceable, definition_of, need_of_run
-from schedulers.pools.members import Census, Member, Pool
+from schedulers.pools.members import Census, Member, Pool, counted
 from schedulers.pools.packing import Packing, Tally
 from schedulers.pools.waiting import waiting
 
@@ -79,7 +79,7 @@ class Forecast:
         if member.instance.id in self._receivers:
             return "has room for tasks that wait"
         if tasks and not pool.moves_tasks:
-            return f"runs {_tasks(tasks)}, and this pool gives up only empty machines"
+            return f"runs {counted(tasks, 'task')}, and this pool gives up only empty machines"
         return ""
 
     def _consolidate(self, outlook: Outlook, occupied: list[Member]) -> None:
@@ -87,13 +87,13 @@ class Forecast:
             assert member.instance is not None
             tasks = self.census.work_on(member)
             if member.instance.id in self._receivers:
-                outlook.stays[member.name] = f"runs {_tasks(len(tasks))}, and has room for those of another"
+                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')}, and has room for those of another"
             elif number >= EMPTIED_MAX:
-                outlook.stays[member.name] = f"runs {_tasks(len(tasks))}, and emptier machines go first"
+                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')}, and emptier machines go first"
             elif self._move(member.instance.id, tasks):
                 outlook.removable.append(member)
             else:
-                outlook.stays[member.name] = f"runs {_tasks(len(tasks))} that the others have no room for"
+                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')} that the others have no room for"
 
     def _load(self, member: Member) -> tuple[float, int, str]:
         assert member.instance is not None
@@ -161,7 +161,3 @@ def _kind(view: TaskView) -> tuple[str, str, str]:
     """Return what tasks have in common whose successors need the same."""
     job = view.task.job
     return (view.task.group, job.job, job.step) if job else (view.task.group, "", "")
-
-
-def _tasks(count: int) -> str:
-    return f"{count} task{'s' * (count != 1)}"

@@ -17,7 +17,7 @@ from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
 from cluster.strategies import ANY_MACHINE, FARGATE, Origin, strategy_in
 from schedulers.job.demand import Demand
-from schedulers.pools.members import Census, Pool
+from schedulers.pools.members import Census, Pool, counted
 from schedulers.pools.sketch import Sketch
 
 NOT_COUNTED_MAX = 10
@@ -209,7 +209,7 @@ class Packing:
     def _say(self, pools: Iterable[Pool], demand: Demand, tasks: int, why: str) -> None:
         for tally in (self.tallies[pool.name] for pool in pools):
             if len(tally.not_counted) < NOT_COUNTED_MAX:
-                tally.not_counted.append(f"{tasks} task{'s' * (tasks != 1)} of {demand.claimant}: {why}")
+                tally.not_counted.append(f"{counted(tasks, 'task')} of {demand.claimant}: {why}")
 
 
 def _free(view: InstanceView) -> tuple[int, int, str]:

@@ -116,6 +116,7 @@ class Resize:
     def _note_reservation(self) -> None:
         status = self._changes.status
         latest = Reservation(since=self._now, needed=self._outlook.needed, running=len(self._pool.running))
-        if not status.reservations or replace(status.reservations[-1], since=self._now) != latest:
+        before = status.reservations[-1] if status.reservations else Reservation(since=self._now)
+        if replace(before, since=self._now) != latest:
             reservations = (*status.reservations, latest)[-RESERVATIONS_MAX:]
             self._changes.status = replace(status, reservations=reservations)

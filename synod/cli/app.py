@@ -39,6 +39,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "expose": ("expose", "Put a service behind the load balancers."),
         "lb": ("expose", "List routes and load balancers."),
         "instance": ("instance", "List, drain and remove container instances."),
+        "pool": ("pool", "Grow and shrink pools of machines with the work."),
         "volume": ("volume", "List, move and remove pinned volumes."),
         "secret": ("secret", "Manage secrets for tasks."),
         "metric": ("metric", "List, read and publish metrics."),

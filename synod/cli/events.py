@@ -106,6 +106,8 @@ def _summary(kind: Type, envelope: dict[str, Any]) -> str:
             return "; ".join(filter(None, (state, tasks, detail["reason"])))
         case Type.ALARM:
             return f"{detail['state']['value']}; {detail['state']['reason']}"
+        case Type.POOL:
+            return f"{detail['decision']} {' '.join(detail['machines'])}; {detail['message']}"
         case Type.BATCH:
             return "; ".join(filter(None, (detail["status"], detail.get("statusReason"))))
     return f"{envelope['source']}: {envelope['detail-type']}"

@@ -49,6 +49,7 @@ OTHERWISE = {
     ".*/synod/GetSecret": WRITERS,
     ".*/synod/Wait(Apps|Project|Tasks|Job|Run)": READERS,
     ".*/synod/(Put|Delete)Quota": {"admin"},
+    ".*/synod/[A-Za-z]+Pools?": {"admin"},
     "/_synod/image": WRITERS,
     RESET: {"admin"},
 }

@@ -32,7 +32,7 @@ ECS_FOR_TENANTS = r"""
     | (Create|Update|Delete)Service | .*Service(Deployments|Revisions) | (Tag|Untag|ListTagsFor)Resource
     | ListAttributes | ListAccountSettings | DescribeCapacityProviders | .*TaskDefinition.*
 """
-ROUTES_NOT_FOR_TENANTS = r".*/(nodes|commits|(Put|Delete)Quota)"
+ROUTES_NOT_FOR_TENANTS = r".*/(nodes|commits|(Put|Delete)Quota|[A-Za-z]+Pools?)"
 
 
 @dataclass
