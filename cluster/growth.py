@@ -10,12 +10,13 @@ from dataclasses import replace
 
 from cluster.fargate import other_machines
 from cluster.feasible import Judge, Need
+from cluster.new_machines import new_machine
 from cluster.pools import PoolView, pool_view
 from cluster.providers import provider_of
-from cluster.records import Alive, ContainerInstance, InstanceStatus, resources
-from cluster.records.pools import MAXIMUM_DEFAULT, POOL_ATTRIBUTE, CapacityProvider, MachineState
+from cluster.records import InstanceStatus
+from cluster.records.pools import MAXIMUM_DEFAULT, CapacityProvider, MachineState
 from cluster.records.providers import Provider
-from cluster.state import At, ClusterState, InstanceView
+from cluster.state import ClusterState
 from cluster.strategies import ANY_MACHINE, FARGATE
 from cluster.volumes import locate
 
@@ -49,27 +50,17 @@ def _why_no_machine(view: PoolView, provider: Provider, pool: CapacityProvider |
         return "has managed scaling disabled"
     most = MAXIMUM_DEFAULT if pool is None else pool.maximum if pool.size is None else pool.size
     most = most if provider.machines_max is None else min(most, provider.machines_max)
-    if sum(it.status is InstanceStatus.ACTIVE for it in view.instances) >= most:
+    own = {at.record.instance for at in view.machines.values()}
+    by_hand = sum(it.status is InstanceStatus.ACTIVE and it.id not in own for it in view.instances)
+    if by_hand + len(view.in_state(MachineState.JOINED, MachineState.STOPPING)) >= most:
         return f"is at its maximum of {most} machine{'s' * (most != 1)}"
     return ""
 
 
 def _why_unfit(state: ClusterState, view: PoolView, provider: Provider, need: Need) -> str:
-    """What a definition demands of an agent is left out: a provider does not describe that."""
     for volume in need.volumes:
         if locate(state, view.cluster, volume).instance:
             return f"cannot grow for it: a new machine does not have volume {volume.name}"
-    record = ContainerInstance(
-        registered_resources=resources(provider.cpu, provider.memory, named=provider.resources)
-    )
-    like = view.instances[0].attributes if view.instances else {}
-    machine = InstanceView(
-        cluster=view.cluster,
-        id="",
-        registration=At(record, state.revision),
-        capacity=At(record.capacity(), state.revision),
-        alive=At(Alive(incarnation=""), state.revision),
-        attributes={**like, **provider.attributes, POOL_ATTRIBUTE: view.name},
-    )
-    refusal = Judge(state, replace(need, demands=(), volumes=(), networks=frozenset())).refusal(machine)
+    machine = new_machine(state, view, provider)
+    refusal = Judge(state, replace(machine.asked(need), volumes=())).refusal(machine.view)
     return f"cannot grow for it: a new machine {refusal.reason}" if refusal else ""

@@ -7,25 +7,30 @@ task definition demands of it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from cluster.feasible import Need
+from cluster.feasible import Judge, Need, need_of_service
 from cluster.kinds import digest
 from cluster.pools import PoolView
-from cluster.records import Alive, ContainerInstance, attributes, resources
+from cluster.query import QueryInvalid
+from cluster.records import Alive, ContainerInstance, ServiceStatus, attributes, resources
 from cluster.records.instances import ADDRESS_ATTRIBUTE, HOST_ATTRIBUTE
 from cluster.records.pools import MACHINE_ATTRIBUTE, POOL_ATTRIBUTE, MachineSample
 from cluster.records.providers import Provider
-from cluster.state import At, InstanceView
+from cluster.state import At, ClusterState, InstanceView
+from cluster.state.planned import less
 from journal.types import Revision
 
+NEW = "(new)"
+"""In place of an instance's id."""
 _OF_ONE_MACHINE = (HOST_ATTRIBUTE, ADDRESS_ATTRIBUTE, MACHINE_ATTRIBUTE)
 
 
 class NewMachine(NamedTuple):
     view: InstanceView
-    """Connected and empty. It is in no state, and has no id."""
+    """Connected, and empty but for its daemons. It is in no state."""
     is_sampled: bool
 
     def asked(self, need: Need) -> Need:
@@ -36,7 +41,7 @@ class NewMachine(NamedTuple):
         return replace(need, demands=known, networks=frozenset())
 
 
-def new_machine(pool: PoolView, provider: Provider) -> NewMachine:
+def new_machine(state: ClusterState, pool: PoolView, provider: Provider) -> NewMachine:
     sample = pool.status.sample
     if sample is not None and sample.description != _digest_of(provider):
         sample = None
@@ -45,13 +50,21 @@ def new_machine(pool: PoolView, provider: Provider) -> NewMachine:
     registered = {attribute.name: attribute.value or "" for attribute in record.attributes}
     view = InstanceView(
         cluster=pool.cluster,
-        id="",
+        id=NEW,
         registration=At(record, Revision(0)),
         capacity=At(record.capacity(), Revision(0)),
         alive=At(Alive(incarnation=""), Revision(0)),
         attributes={**(registered if sample else provider.attributes), POOL_ATTRIBUTE: pool.name},
     )
-    return NewMachine(view, sample is not None)
+    machine, left = NewMachine(view, sample is not None), record.capacity()
+    for service in (it.service for it in state.services(pool.cluster) if not it.service.is_replica):
+        if service.status is ServiceStatus.ACTIVE and (at := state.definition(service.task_definition)):
+            need = machine.asked(need_of_service(service, at.record))
+            with suppress(QueryInvalid):
+                if Judge(state, need).room(machine.view):
+                    left = less(left, need.claim)
+                    machine = machine._replace(view=replace(view, capacity=At(left, Revision(0))))
+    return machine
 
 
 def sample_of(instance: InstanceView, provider: Provider, now: float) -> MachineSample:

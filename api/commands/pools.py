@@ -58,7 +58,12 @@ async def describe_pool(session: Session, *, cluster: str, name: str) -> Json:
 
 
 async def create_pool(
-    session: Session, *, cluster: str, name: str, settings: Settings | None = None, default: bool | None = None
+    session: Session,
+    *,
+    cluster: str,
+    name: str,
+    settings: Settings | None = None,
+    default: bool | None = None,
 ) -> Json:
     """Create a pool, or take one of another cluster, and add it to the cluster's capacity providers.
 
@@ -76,7 +81,9 @@ async def create_pool(
     def decide(state: ClusterState) -> tuple[Offer | None, None]:
         pools, at = state.records(Kind.POOL), _cluster(state, cluster)
         if name in pools and _changed(pools[name].record, settings or {}) != pools[name].record:
-            raise Rejected(f"pool {name} exists with other settings", f"Change them with `synod pool scale {name}`.")
+            raise Rejected(
+                f"pool {name} exists with other settings", f"Change them with `synod pool scale {name}`."
+            )
         if name not in pools and len(pools) >= POOLS_MAX:
             raise Rejected(f"there are {POOLS_MAX} pools already")
         old = at.record
@@ -88,7 +95,9 @@ async def create_pool(
             return None, None
         key = Kind.POOL.key(name)
         pool = Offer((), expect=((key, pools[name].revision),)) if name in pools else put_if(key, 0, wanted)
-        return offers.together(pool, offers.change_cluster(old, new, at.revision), label=f"create pool {name}"), None
+        return offers.together(
+            pool, offers.change_cluster(old, new, at.revision), label=f"create pool {name}"
+        ), None
 
     feed = await session.feed()
     await change(session.journal, feed, decide)
@@ -120,7 +129,9 @@ async def scale_pool(
             group = replace(new.auto_scaling_group_provider, managed_scaling=scaling)
             new = replace(new, size=None, auto_scaling_group_provider=group)
         new = _changed(new, settings or {})
-        return None if new == at.record else put_if(Kind.POOL.key(name), at.revision, new, f"scale pool {name}"), None
+        return None if new == at.record else put_if(
+            Kind.POOL.key(name), at.revision, new, f"scale pool {name}"
+        ), None
 
     feed = await session.feed()
     await change(session.journal, feed, decide)
@@ -200,7 +211,9 @@ def _work(state: ClusterState, cluster: str, name: str) -> Iterator[str]:
         if view.service.status is ServiceStatus.ACTIVE and names_it(view.service.capacity_provider_strategy):
             yield f"service {view.name}"
     for job in filter(None, (state.job(cluster, it) for it in state.jobs(cluster))):
-        if not job.state.has_ended and any(names_it(it.run.capacity_provider_strategy) for it in job.job.steps):
+        if not job.state.has_ended and any(
+            names_it(it.run.capacity_provider_strategy) for it in job.job.steps
+        ):
             yield f"job {job.id}"
     for run, at in state.queue(cluster).items():
         if names_it(at.record.capacity_provider_strategy):
@@ -261,7 +274,11 @@ def _described(state: ClusterState, cluster: str, name: str, now: float) -> Json
         {
             "name": member.name,
             "state": str(member.machine.state) if member.machine else "BY_HAND",
-            "since": member.machine.since if member.machine else instance.record.registered_at if instance else 0.0,
+            "since": member.machine.since
+            if member.machine
+            else instance.record.registered_at
+            if instance
+            else 0.0,
             "instance": instance.id if instance else "",
             "tasks": len(state.live_tasks(cluster, instance.id)) if instance else 0,
             "why": why_there(census, outlook, member),

@@ -16,6 +16,7 @@ from api.events.arns import bus_arn, webhook_arn
 from api.events.patterns import Fields
 from api.events.rules import pattern_of
 from api.stream.jobs import SOURCE as JOBS_SOURCE
+from api.stream.pools import SOURCE as POOLS_SOURCE
 from cluster.keys import uuid_of
 from cluster.records.events import PUBLISHED, Entry, Published, Webhook
 
@@ -50,7 +51,7 @@ def _entry(call: Call, given: Mapping[str, Any]) -> Entry:
             raise ApiError(
                 "InvalidArgument", f"Parameter {name} is not valid. Reason: {name} is a required argument."
             )
-    if given["Source"].startswith("aws.") or given["Source"] == JOBS_SOURCE:
+    if given["Source"].startswith("aws.") or given["Source"] in (JOBS_SOURCE, POOLS_SOURCE):
         raise ApiError("NotAuthorizedForSourceException", "Not authorized for the source.")
     resources = tuple(given.get("Resources") or ())
     if len(resources) > DETAIL_VALUES_MAX:

@@ -232,7 +232,7 @@ def _alarms(call: Describing, before: Sequence[AlarmView]) -> Iterator[_Draft]:
 def _pools(call: Describing, before: pools.Before) -> Iterator[_Draft]:
     for cluster, pool, detail in pools.details(call.state, before):
         whole = _json({**detail, "clusterArn": call.arns.cluster(cluster)})
-        yield _Draft(Type.POOL, [call.arns.provider(pool)], whole, cluster, own={"source": jobs.SOURCE})
+        yield _Draft(Type.POOL, [call.arns.provider(pool)], whole, cluster, own={"source": pools.SOURCE})
 
 
 def _published(commit: Commit) -> Iterator[_Draft]:

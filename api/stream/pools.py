@@ -10,6 +10,8 @@ from cluster.keys import Kind, Parsed
 from cluster.records.pools import Act, PoolDecision
 from cluster.state import ClusterState
 
+SOURCE = "synod.pools"
+
 Before = dict[tuple[str, str], int]
 """By cluster and pool, the number of its latest decision."""
 

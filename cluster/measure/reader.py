@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from cluster.measure.gather import Gatherer
 from cluster.measure.model import Series, Source
+from cluster.measure.pools import PoolSource
 from cluster.measure.queues import Followed, QueueMetrics
 from cluster.measure.stored import Stored
 from cluster.measure.traffic import TrafficSource
 from cluster.measure.usage import TaskUsage, UsageSource
-from cluster.measure.pools import PoolSource
 from cluster.records.metrics import Metric
 
 if TYPE_CHECKING:

@@ -133,6 +133,8 @@ class Machine(Record):
     """The container instance as which it joined."""
     reason: str = ""
     """Why it is in its state."""
+    undrained: int = 0
+    """How often a drain of it was undone. Each time doubles the wait before its tasks are moved again."""
     has_failed: bool = False
     """Once it is stopped it is GIVEN_UP, not GONE."""
     started_at: float | None = None

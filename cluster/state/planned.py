@@ -6,7 +6,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import replace
 
-from cluster.records import Claim
+from cluster.records import Capacity, Claim
 from cluster.records.shares import Quota, charge_of
 from cluster.state.state import ClusterState
 from cluster.state.views import At, InstanceView
@@ -34,16 +34,7 @@ class PlannedState(ClusterState):
         view = self.instance(self._cluster, instance)
         if view is None or view.capacity is None:
             return
-        left = view.capacity.record
-        named = {name: left.resources.get(name, 0) - n * tasks for name, n in claim.resources.items()}
-        left = replace(
-            left,
-            cpu=left.cpu - claim.cpu * tasks,
-            memory=left.memory - claim.memory * tasks,
-            ports=left.ports + claim.ports,
-            ports_udp=left.ports_udp + claim.ports_udp,
-            resources={**left.resources, **named},
-        )
+        left = less(view.capacity.record, claim, tasks)
         self._instances[instance] = replace(view, capacity=At(left, view.capacity.revision))
         if group:
             self._groups[instance] = _more(self.groups_on(self._cluster, instance), group, tasks)
@@ -73,6 +64,19 @@ class PlannedState(ClusterState):
 
     def wanted(self, cluster: str) -> Mapping[str, Mapping[str, int]]:
         return ChainMap(self._wanted, dict(super().wanted(cluster)))
+
+
+def less(left: Capacity, claim: Claim, tasks: int = 1) -> Capacity:
+    """Return what is left after so many tasks."""
+    named = {name: left.resources.get(name, 0) - n * tasks for name, n in claim.resources.items()}
+    return replace(
+        left,
+        cpu=left.cpu - claim.cpu * tasks,
+        memory=left.memory - claim.memory * tasks,
+        ports=left.ports + claim.ports,
+        ports_udp=left.ports_udp + claim.ports_udp,
+        resources={**left.resources, **named},
+    )
 
 
 def _more(counts: Mapping[str, int], name: str, by: int) -> dict[str, int]:

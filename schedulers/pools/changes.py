@@ -67,6 +67,8 @@ class Changes:
         """Give a machine another state, and its instance the status that goes with it."""
         at, instance = self.pool.view.machines[member.name], member.instance
         fields |= {"instance": instance.id} if instance else {}
+        if member.is_in(MachineState.DRAINING) and state is MachineState.JOINED:
+            fields["undrained"] = at.record.undrained + 1
         changed = replace(at.record, state=state, since=self._census.now, reason=reason, **fields)
         self.parts.append(change_machine(self._cluster, self.pool.name, at, changed))
         if state is MachineState.STOPPING:

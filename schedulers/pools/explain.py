@@ -25,7 +25,11 @@ def obstacles(census: Census, outlook: Outlook) -> Iterator[str]:
     if not providers:
         yield f"no scheduler has a provider for it: `synod scheduler --provider {pool.name}=PROGRAM`"
     if status.failures:
-        wait = f"; the next attempt is in {max(0.0, status.retry_at - census.now):.0f} s" if status.retry_at else ""
+        wait = (
+            f"; the next attempt is in {max(0.0, status.retry_at - census.now):.0f} s"
+            if status.retry_at
+            else ""
+        )
         yield f"machines failed to start or join {counted(status.failures, 'time')} in a row{wait}"
     most = pool.provider.machines_max if pool.provider else None
     if max(outlook.needed, outlook.desired) > pool.size:

@@ -56,7 +56,9 @@ class Pool:
         self.is_deleted = view.desired is None
         self.record = view.desired.record if view.desired else CapacityProvider(name=view.name, size=0)
         self.provider = provider_of(census.state, view.name)
-        self.new: NewMachine | None = new_machine(view, self.provider) if self.provider else None
+        self.new: NewMachine | None = (
+            new_machine(census.state, view, self.provider) if self.provider else None
+        )
         timeout_s = self.record.join_timeout_s
         self.members = [
             Member(name, at.record, instance, census.lost_at(instance, timeout_s))
@@ -87,13 +89,14 @@ class Pool:
         return self.record.moves_tasks and not self.is_deleted
 
     @property
+    def may_add(self) -> int:
+        """Return how many more machines waiting tasks can count on."""
+        return max(0, self.vacancies) if self.provider and self.status.retry_at is None else 0
+
+    @property
     def may_request(self) -> int:
-        """Return how many machines it may request now. After a failure that is one, until one has joined."""
-        if self.provider is None or self.status.retry_at is not None:
-            return 0
-        return max(
-            0, min(self.vacancies, 1 - len(self.requested)) if self.status.failures else self.vacancies
-        )
+        """Return how many it may request now. After a failure that is one, until one has joined."""
+        return min(self.may_add, int(not self.requested)) if self.status.failures else self.may_add
 
 
 class Census:

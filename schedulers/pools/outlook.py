@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Set
 from dataclasses import dataclass, field, replace
 
 from cluster.feasible import Judge, Need, need_of_service
@@ -16,6 +17,7 @@ from schedulers.pools.waiting import waiting
 
 EMPTIED_MAX = 50
 """Machines with tasks that one look at a pool tries to empty. The next look goes on."""
+UNDRAINED_S_MAX = 86_400.0
 
 
 @dataclass(slots=True)
@@ -80,6 +82,11 @@ class Forecast:
             return "has room for tasks that wait"
         if tasks and not pool.moves_tasks:
             return f"runs {counted(tasks, 'task')}, and this pool gives up only empty machines"
+        if tasks and (undone := member.machine.undrained) > 0:
+            pause_s = min(UNDRAINED_S_MAX, max(pool.record.idle_s, 1.0) * 2 ** min(undone, 20))
+            if (until := member.machine.since + pause_s) > self.census.now:
+                self.changes_at = min(self.changes_at, until)
+                return f"runs {counted(tasks, 'task')}, and its last drain was undone"
         return ""
 
     def _consolidate(self, outlook: Outlook, occupied: list[Member]) -> None:
@@ -87,13 +94,19 @@ class Forecast:
             assert member.instance is not None
             tasks = self.census.work_on(member)
             if member.instance.id in self._receivers:
-                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')}, and has room for those of another"
+                outlook.stays[member.name] = (
+                    f"runs {counted(len(tasks), 'task')}, and has room for those of another"
+                )
             elif number >= EMPTIED_MAX:
-                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')}, and emptier machines go first"
-            elif self._move(member.instance.id, tasks):
+                outlook.stays[member.name] = (
+                    f"runs {counted(len(tasks), 'task')}, and emptier machines go first"
+                )
+            elif self._move(member.instance.id, tasks, set(outlook.tally.ids)):
                 outlook.removable.append(member)
             else:
-                outlook.stays[member.name] = f"runs {counted(len(tasks), 'task')} that the others have no room for"
+                outlook.stays[member.name] = (
+                    f"runs {counted(len(tasks), 'task')} that the others have no room for"
+                )
 
     def _load(self, member: Member) -> tuple[float, int, str]:
         assert member.instance is not None
@@ -101,14 +114,15 @@ class Forecast:
         cpu, memory = sum(it.cpu for it in tasks), sum(it.memory for it in tasks)
         return max(cpu / max(whole.cpu, 1), memory / max(whole.memory, 1)), len(tasks), member.name
 
-    def _move(self, instance: str, tasks: list[TaskView]) -> bool:
-        """Give all of a machine's tasks to machines that stay, in the sketch, or none."""
+    def _move(self, instance: str, tasks: list[TaskView], own: Set[str]) -> bool:
+        """Give all of a machine's tasks to machines that stay, or none. ``own``: those of its pool."""
         sketch, moved = self.packing.sketch, list[tuple[str, Need, int]]()
         others = [it for it in self.packing.present if it != instance and it not in self._leaving]
         alike = {_kind(view): view for view in tasks}
         for kind, left in Counter(map(_kind, tasks)).items():
             judge = self._judge(alike[kind])
-            for other in others if judge else ():
+            # A task that names its pools would go by their weights, and so come back to this one.
+            for other in (it for it in others if it in own or not judge.pools) if judge else ():
                 assert judge is not None
                 if left and (taken := min(left, judge.room(sketch.view(other)))):
                     sketch.take(other, judge.need.claim, taken, judge.need.group)

@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from cluster.feasible import Judge, Need, allowance, need_of_service
+from cluster.feasible import Judge, Need, allowance
 from cluster.query import QueryInvalid
-from cluster.records import ServiceStatus
+from cluster.records import InstanceStatus
 from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import InstanceView
 from cluster.strategies import ANY_MACHINE, FARGATE, Origin, strategy_in
@@ -63,10 +63,13 @@ class Packing:
         """The sources of tasks that get no machine."""
         self._coming: dict[str, Pool] = {}
         """The machines that are not there yet."""
-        self._blanks = {name: self._blank(pool) for name, pool in census.pools.items()}
         members = (member for pool in census.pools.values() for member in pool.members)
         unready = {it.instance.id for it in members if it.instance and not it.is_active}
-        views = (it for it in self.sketch.instances(self._cluster) if it.id not in unready and it.capacity)
+        views = (
+            it
+            for it in self.sketch.instances(self._cluster)
+            if it.status is InstanceStatus.ACTIVE and it.capacity and it.id not in unready
+        )
         self.present = [view.id for view in sorted(views, key=_free)]
         """Instances, the fullest first."""
         self.tallies = {name: Tally([]) for name in census.pools}
@@ -74,7 +77,7 @@ class Packing:
             if tally := self.tallies.get(self.sketch.view(instance).attributes.get(POOL_ATTRIBUTE, "")):
                 tally.ids.append(instance)
         for pool in census.pools.values():
-            for member in pool.requested if self._blanks[pool.name] else ():
+            for member in pool.requested if pool.new else ():
                 self._add(pool, member.name)
         for demand in demands:
             try:
@@ -82,27 +85,9 @@ class Packing:
             except QueryInvalid:  # whoever places it says so
                 continue
 
-    def _blank(self, pool: Pool) -> InstanceView | None:
-        """Return a new machine of the pool, less its daemons."""
-        if pool.new is None:
-            return None
-        state, name = self._census.state, f"{pool.name}/blank"
-        self.sketch.imagine(replace(pool.new.view, id=name))
-        for service in (view.service for view in state.services(self._cluster)):
-            is_daemon = not service.is_replica and service.status is ServiceStatus.ACTIVE
-            if is_daemon and (at := state.definition(service.task_definition)):
-                need = pool.new.asked(need_of_service(service, at.record))
-                try:
-                    if Judge(self.sketch, need).room(self.sketch.view(name)):
-                        self.sketch.take(name, need.claim)
-                except QueryInvalid:
-                    continue
-        return self.sketch.view(name)
-
     def _add(self, pool: Pool, name: str) -> str:
-        blank = self._blanks[pool.name]
-        assert blank is not None
-        self.sketch.imagine(replace(blank, id=name))
+        assert pool.new is not None
+        self.sketch.imagine(replace(pool.new.view, id=name))
         self._coming[name] = pool
         self.tallies[pool.name].ids.append(name)
         return name
@@ -145,7 +130,7 @@ class Packing:
         tally = self.tallies[pool.name]
         yield from list(tally.ids)
         if pool.record.follows_demand and self._room_on_new(pool, deal.demand.need):
-            while tally.new < pool.may_request + len(pool.draining):
+            while tally.new < pool.may_add + len(pool.draining):
                 tally.new += 1
                 yield self._add(pool, f"{pool.name}/{tally.new}")
 
@@ -172,8 +157,7 @@ class Packing:
         return most - left
 
     def _room_on_new(self, pool: Pool, need: Need) -> int:
-        blank = self._blanks[pool.name]
-        return Judge(self.sketch, pool.new.asked(need)).room(blank) if blank and pool.new else 0
+        return Judge(self.sketch, pool.new.asked(need)).room(pool.new.view) if pool.new else 0
 
     def _commit(self, deal: _Deal) -> None:
         need = deal.demand.need
@@ -189,11 +173,11 @@ class Packing:
         demand = deal.demand
         self.stranded.add(demand.source)
         for pool in pools:
-            blank, tally = self._blanks[pool.name], self.tallies[pool.name]
-            if blank is None or pool.new is None:
+            tally = self.tallies[pool.name]
+            if pool.new is None:
                 self._say([pool], demand, deal.left, "no provider has described its machines")
             elif not (room := self._room_on_new(pool, demand.need)):
-                refusal = Judge(self.sketch, pool.new.asked(demand.need)).refusal(blank)
+                refusal = Judge(self.sketch, pool.new.asked(demand.need)).refusal(pool.new.view)
                 self._say(
                     [pool], demand, deal.left, f"a new machine {refusal.reason if refusal else 'is unfit'}"
                 )

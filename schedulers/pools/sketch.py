@@ -6,6 +6,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import replace
 
+from cluster.new_machines import NEW
 from cluster.records import Claim, VolumeInventory
 from cluster.state import At, ClusterState, InstanceView
 from cluster.state.planned import PlannedState
@@ -16,7 +17,7 @@ class Sketch(PlannedState):
 
     def __init__(self, state: ClusterState, cluster: str) -> None:
         super().__init__(state, cluster)
-        self._inventories: dict[str, At[VolumeInventory]] = {}
+        self._inventories = {NEW: At(VolumeInventory(), self.revision)}
         for instance, holds in state.room_held(cluster).items():
             for at in holds.values():
                 self.take(instance, at.record.each, -at.record.tasks)

@@ -43,7 +43,9 @@ def _count(*names: str, least: int, most: int = SIZE_MAX, help: str) -> Any:
 settings_options = options(
     _count("--min", "minimum", least=0, help="Fewest machines.  [default: 0]"),
     _count("--max", "maximum", least=0, help="Most machines.  [default: 10]"),
-    _count("--target", least=1, most=100, help="Percent of machines in use; the rest is spare.  [default: 100]"),
+    _count(
+        "--target", least=1, most=100, help="Percent of machines in use; the rest is spare.  [default: 100]"
+    ),
     _time("--idle", "idle_s", help="How long a machine is not needed before it goes.  [default: 5m]"),
     _time("--join-timeout", "join_timeout_s", help="How long an agent may be missing.  [default: 10m]"),
     _count("--min-step", "step_min", least=1, help="Fewest machines to add at once.  [default: 1]"),
@@ -150,7 +152,8 @@ def show(target: AnyTarget, cluster_name: str, name: str) -> None:
     """Show a pool's machines, why each one stays, and its latest decisions."""
     row = call(target, "synod", "DescribePool", {"cluster": cluster_name, "name": name})
     if target.as_json:
-        return emit_json(row)
+        emit_json(row)
+        return
     counts = ", ".join(f"{row[it]} {it}" for it in ("running", "requested", "draining", "needed", "desired"))
     shape = ", ".join(f"{name}={value}" for name, value in (row["shape"] or {}).items())
     emit(
@@ -207,6 +210,8 @@ def delete(target: AnyTarget, cluster_name: str, name: str, force: bool) -> None
     emit(
         target.as_json,
         result,
-        f"pool {name} was taken out of cluster {cluster_name}; it stays in {others}" if others else f"pool {name} was deleted",
+        f"pool {name} was taken out of cluster {cluster_name}; it stays in {others}"
+        if others
+        else f"pool {name} was deleted",
         left and f"machines that go once they are empty: {left} (`synod pool show {name}`)",
     )

@@ -253,6 +253,16 @@ def test_machines_that_never_join_are_given_up_with_backoff_and_one_at_a_time():
     assert len(w.running()) == 12 and len(w.machines()) == 3 and w.status().failures == 0
 
 
+def test_a_gang_gets_its_machines_after_a_failure():
+    w = PoolWorld()
+    w.boot = lambda _name: "no capacity"
+    w.submit("j", w.step(count=12, gang=True))
+    w.run(1)
+    w.boot = lambda _name: BOOT_S
+    w.run(BACKOFF_FIRST_S + 2 * BOOT_S)
+    assert len(w.running()) == 12
+
+
 def test_a_machine_that_joins_too_late_gets_no_task():
     w = PoolWorld()
     w.boot = lambda _name: inf

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from cluster import keys, offers
+from cluster.controller import Result
 from cluster.demands import JOB_DIRECTORIES, SHARED_DIRECTORIES
 from cluster.kinds import Kind
 from cluster.records import (
@@ -20,7 +23,7 @@ from cluster.records.pools import MachineState, Switch
 from journal.offers import Delete, Offer, Put
 from schedulers.pools.decide import decide
 from tests.support.schedulers.jobs import C
-from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld
+from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
 
 
 def with_machines(count, **pool):
@@ -148,6 +151,28 @@ def test_an_operator_can_undo_a_drain():
     w.set_status(w.machines(MachineState.DRAINING)[0], InstanceStatus.ACTIVE)
     w.run(IDLE_S - 10)
     assert len(w.machines(MachineState.JOINED)) == 2
+
+
+def test_a_machine_whose_drains_are_undone_is_tried_ever_more_rarely():
+    w = with_machines(2)
+    w.service("web", 2)
+    w.run(10)
+    w.put(keys.volume(C, "v"), VolumeHome(name="v", instance=w.requests[0]))
+    w.copies[0].controllers[-2].reconcile = lambda _context, _key: Result()  # so no task moves
+    for _ in range(3):
+        w.run(100 * IDLE_S, until=lambda: w.machines(MachineState.DRAINING))
+        w.set_status(w.requests[1], InstanceStatus.ACTIVE)
+        w.run(0)
+    times = [it.decided_at for it in w.decisions if it.act == "DRAIN"]
+    assert [round((later - at) / IDLE_S) for at, later in pairwise(times)] == [3, 5]
+
+
+def test_tasks_that_name_their_pools_are_not_moved_out_of_one_whose_turn_it_would_be():
+    w = PoolWorld()
+    w.add_pool("q")
+    w.service("web", 2, capacity_provider_strategy=items("p", "q"))
+    w.run(10 * IDLE_S)
+    assert set(w.acts()) == {"REQUEST", "JOIN"}
 
 
 def protect(w, name):

@@ -1,0 +1,180 @@
+"""``synod pool``'s operations, the events of decisions, and the metric, on virtual time."""
+
+from __future__ import annotations
+
+import json
+from math import inf
+
+import pytest
+
+from api.commands.session import Failed, Misused, Rejected, Session
+from api.ecs.arns import EcsArns
+from api.stream.derive import fold
+from api.stream.event import Type
+from cluster import keys
+from cluster.kinds import Kind
+from cluster.measure.pools import PoolSource
+from cluster.records import Cluster, VolumeHome
+from cluster.state import ClusterState
+from journal.offers import Delete, Offer
+from synod.cli.events import line
+from tests.support.schedulers.jobs import C
+from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, items
+
+
+@pytest.fixture
+def w(monkeypatch):
+    """A world with ``command``, which runs an operation on its journal."""
+    world = PoolWorld(maximum=3)
+
+    async def change(_journal, _feed, decide):
+        offer, result = decide(world.state)
+        if offer is not None:
+            world.must(offer)
+        return result
+
+    class Here(Session):
+        journal = None
+
+        def wall(self):
+            return world.now
+
+        async def feed(self):
+            return world
+
+        async def warn_no_scheduler(self):
+            pass
+
+        def note(self, text):
+            world.notes.append(text)
+
+    async def command(operation, cluster=C, **params):
+        return await Here().call("synod", operation, {"cluster": cluster, **params})
+
+    Here.__abstractmethods__ = frozenset()
+    monkeypatch.setattr("api.commands.pools.change", change)
+    world.command, world.notes = command, []
+    return world
+
+
+async def whys(w):
+    return [it["why"] for it in (await w.command("DescribePool", name="p"))["machines"]]
+
+
+async def test_a_size_by_hand_and_the_way_back_with_the_reason_for_each_machine(w):
+    await w.command("ScalePool", name="p", size=4)
+    w.run(1)
+    assert await whys(w) == ["its agent has not joined yet"] * 4
+    w.run(BOOT_S)
+    assert await whys(w) == ["the size was set to 4 by hand"] * 4
+    w.put(keys.volume(C, "v"), VolumeHome(name="v", instance=w.requests[0]))
+    shown = await w.command("ScalePool", name="p", automatic=True, settings={"minimum": 2, "idle_s": 100})
+    assert (shown["mode"], shown["size"], shown["settings"]["maximum"]) == ("automatic", None, 3)
+    w.run(40)
+    assert sorted(await whys(w)) == [
+        "it holds volume v",
+        *["it is not needed, and is drained in 60 s"] * 2,
+        "the pool's minimum is 2",
+    ]
+    w.run(61)
+    w.disconnect(next(it for it in w.machines() if it != w.requests[0]))
+    w.run(100)
+    assert "its agent is disconnected; it is given up in 500 s" in await whys(w)
+
+
+async def test_it_says_what_keeps_a_pool_from_growing(w):
+    async def obstacles():
+        return (await w.command("ListPools"))["pools"][0]["obstacles"]
+
+    w.service("web", 20)
+    w.run(1)
+    assert await obstacles() == ["it needs 5 machines, and its maximum is 3"]
+    w.boot = lambda _name: inf
+    await w.command("ScalePool", name="p", settings={"maximum": 5})
+    w.run(JOIN_S + 1)
+    assert await obstacles() == [
+        "machines failed to start or join 1 time in a row; the next attempt is in 9 s"
+    ]
+    assert "did not join within 600 s" in await whys(w)
+    w.must(Offer((Delete(Kind.PROVIDER.key("p", "s")),)))
+    assert "no scheduler has a provider" in (await obstacles())[0]
+
+
+async def test_creating_and_deleting_keep_the_clusters_strategy_right(w):
+    def listed(cluster):
+        record = w.state.cluster(cluster).record
+        return record.capacity_providers, [
+            it.capacity_provider for it in record.default_capacity_provider_strategy
+        ]
+
+    for _ in range(2):
+        await w.command("CreatePool", name="q", settings={"maximum": 7})
+    assert listed(C) == (("p", "q"), ["p"])
+    with pytest.raises(Rejected, match="exists with other settings"):
+        await w.command("CreatePool", name="q", settings={"maximum": 8})
+    await w.command("CreatePool", cluster="default", name="q")
+    assert listed("default") == (("q",), ["q"])
+    await w.command("ScalePool", name="q", size=0)
+    assert w.notes == ["synod: this also applies to the pool's machines in default"]
+    w.service("web", 0, capacity_provider_strategy=items("q"))
+    with pytest.raises(Rejected, match="in the strategy of service web"):
+        await w.command("DeletePool", name="q")
+    assert (await w.command("DeletePool", name="q", force=True))["other_clusters"] == ["default"]
+    for operation in ("DeletePool", "ScalePool"):
+        with pytest.raises(Failed, match="has no pool q"):
+            await w.command(operation, name="q")
+    await w.command("DeletePool", cluster="default", name="q")
+    assert w.state.cluster("default").record == Cluster(cluster_name="default")
+    assert list(w.state.records(Kind.POOL)) == ["p"]
+
+
+@pytest.mark.parametrize(
+    ("params", "error"),
+    [
+        ({"name": "a/b"}, "is not 1 to 255 letters"),
+        ({"name": "Fargate2"}, "cannot begin with"),
+        ({"settings": {"minimum": 11}}, "maximum: expected 11 to 10000, got 10"),
+        ({"settings": {"target": 0}}, "^targetCapacity: expected 1 to 100, got 0"),
+        ({"settings": {"idle_s": "soon"}}, "idleS: expected"),
+        ({"settings": {"maximun": 1}}, "did you mean maximum"),
+    ],
+)
+async def test_bad_settings_are_refused(w, params, error):
+    with pytest.raises(Misused, match=error):
+        await w.command("CreatePool", **{"name": "q", **params})
+    assert "q" not in w.state.records(Kind.POOL)
+
+
+async def test_decisions_are_events_and_the_reservation_has_a_history(w):
+    start = w.now
+    w.service("web", 8)
+    w.run(200)
+    w.service("web", 4)
+    w.run(IDLE_S + 100)
+    state, arns = ClusterState(), EcsArns("r", "1")
+    events = [it for commit in w.commits for it in fold(state, commit, arns) if it.type is Type.POOL]
+    details = [json.loads(it.json)["detail"] for it in events]
+    assert [(it["decision"], it["size"], it["needed"], it["desired"]) for it in details] == [
+        ("REQUEST", 0, 2, 2),
+        *[("JOIN", 2, 2, 2)] * 2,
+        ("DRAIN", 2, 1, 1),
+        ("RELEASE", 1, 1, 1),
+    ]
+    row = {
+        "type": Type.POOL,
+        "time_ms": 0,
+        "cluster": C,
+        "resource": events[0].resource,
+        "json": events[0].json,
+    }
+    assert f"prod/p            REQUEST {' '.join(details[0]['machines'])}; 8 tasks wait" in line(row)
+
+    source = PoolSource(lambda: w.state, lambda: w.now)
+    [metric] = await source.listed()
+    points = (await source.read(metric, start - 100, start + 1_000, 100)).points
+    assert [(it.time - start, it.minimum, it.maximum) for it in points] == [
+        (0, 100, 200),
+        (100, 100, 100),
+        *[(time, 50, 50) for time in (200, 300, 400)],
+        *[(time, 100, 100) for time in (500, 600)],
+    ]
