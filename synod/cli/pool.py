@@ -25,7 +25,7 @@ def _seconds(_context: click.Context, parameter: click.Parameter, given: str | N
     try:
         return None if given is None else duration(given, parameter.opts[0])
     except Unfit as unfit:
-        raise click.BadParameter(str(unfit)) from None
+        raise click.BadParameter(str(unfit).partition(": ")[2]) from None
 
 
 def _switch(_context: click.Context, _parameter: click.Parameter, given: bool | None) -> str | None:
