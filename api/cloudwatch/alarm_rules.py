@@ -92,7 +92,9 @@ def _judge(alarm: Alarm, points: Sequence[tuple[float, float]], end: float) -> t
         f"{breaching} of the last {len(points)} datapoints [{shown}] were {_WORDS[alarm.comparison]}"
         f" the threshold ({alarm.threshold:g}); ALARM needs {needed} of {periods}."
     )
-    reason += f" Missing datapoints ({missing}) were treated as {treatment}." if missing else ""
+    if missing:
+        known = reason if points else "There were no datapoints."
+        reason = f"{known} Missing datapoints ({missing}) were treated as {treatment}."
     if breaching + (missing if treatment is MissingData.BREACHING else 0) >= needed:
         return StateValue.ALARM, f"Threshold Crossed: {reason}"
     if breaching < len(points) or treatment is MissingData.NOT_BREACHING:

@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from api.autoscaling import tracking
 from cluster.records.scaling import Measure, Tracking
 from tests.api.world import KEYS, define
+from tests.support.waiting import until
 
 CLUSTER = "scaled"
 STEPS, TRACKING = "StepScalingPolicyConfiguration", "TargetTrackingScalingPolicyConfiguration"
@@ -186,3 +187,40 @@ def test_an_update_of_a_scheduled_action_erases_only_its_start_and_end(scaling, 
         assert why in refusal(scaling.put_scheduled_action, **named | params)
     scaling.delete_scheduled_action(**named)
     assert refusal(scaling.delete_scheduled_action, **named).startswith("ObjectNotFound")
+
+
+def test_a_metric_drives_an_alarm_that_drives_a_step_policy(served, ecs, scaling, target):
+    def activities():
+        return scaling.describe_scaling_activities(**target)["ScalingActivities"]
+
+    exact = {
+        "AdjustmentType": "ExactCapacity",
+        "StepAdjustments": [{"MetricIntervalLowerBound": 0, "ScalingAdjustment": 3}],
+    }
+    policy = scaling.put_scaling_policy(**target, PolicyName="up", **{STEPS: exact})["PolicyARN"]
+    with client(served, "cloudwatch") as cloudwatch:
+        now = datetime.now(UTC).timestamp()
+        data = [{"MetricName": "load", "Value": 9, "Timestamp": now - age} for age in range(0, 140, 10)]
+        cloudwatch.put_metric_data(Namespace="stepped", MetricData=data)
+        cloudwatch.put_metric_alarm(
+            AlarmName="stepped",
+            Namespace="stepped",
+            MetricName="load",
+            Statistic="Average",
+            Period=60,
+            EvaluationPeriods=1,
+            Threshold=5,
+            ComparisonOperator="GreaterThanThreshold",
+            AlarmActions=[policy],
+        )
+        until(activities)
+        [shown] = scaling.describe_scaling_policies(**target)["ScalingPolicies"]
+        cloudwatch.delete_alarms(AlarmNames=["stepped"])
+    assert [alarm["AlarmName"] for alarm in shown["Alarms"]] == ["stepped"]
+    [activity] = activities()
+    assert (activity["Description"], activity["StatusCode"]) == ("Setting desired count to 3.", "InProgress")
+    assert "stepped" in activity["Cause"]
+    [service] = ecs.describe_services(cluster=CLUSTER, services=[target["ResourceId"].split("/")[2]])[
+        "services"
+    ]
+    assert service["desiredCount"] == 3
