@@ -22,6 +22,7 @@ from cluster.codec import RecordInvalid
 from cluster.health import Health, balancer_health, balancer_names, process_health
 from cluster.keys import attempt_task
 from cluster.records import Action, ClusterStatus, Listener, TaskDefinition
+from cluster.scaling import scaled
 from cluster.state import ClusterState
 from journal.endpoints import endpoint_of
 from journal.offers import prefix_range
@@ -110,7 +111,17 @@ def _service(state: ClusterState, viewer: Viewer, name: str) -> Json | None:
         "addresses": addresses.of_service(state, viewer, view),
         "events": rows.events(view),
         "why": why.of_service(state, view),
+        "scaling": _scaling(state, viewer.cluster, name),
     }
+
+
+def _scaling(state: ClusterState, cluster: str, name: str) -> Json | None:
+    """Its decisions are among the service's events."""
+    if (of := scaled(state, cluster, name)) is None:
+        return None
+    from schedulers.scaling.shown import shown
+
+    return {key: value for key, value in shown(of).items() if key != "activities"}
 
 
 def _task(state: ClusterState, viewer: Viewer, name: str) -> Json | None:

@@ -15,6 +15,7 @@ from cluster.health import Health, service_health, tasks_health
 from cluster.keys import Kind
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.records.frameworks import FRAMEWORK
+from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.state import ClusterState, InstanceView, ServiceView, TaskView
 from cluster.targets import entries_of
 from schedulers.job.runs import owner_of
@@ -147,6 +148,7 @@ def _machine(view: InstanceView | None, offered: Json) -> Json | None:
         "id": view.id,
         "host": record.host or record.ec2_instance_id,
         "zone": view.attributes.get(ZONE_ATTRIBUTE, ""),
+        **({"pool": pool} if (pool := view.attributes.get(POOL_ATTRIBUTE)) else {}),
         "state": record.status.lower() if view.connected else "away",
         "draining": record.status is InstanceStatus.DRAINING,
         "since": view.alive.record.connected_at if view.alive else view.away_since,

@@ -9,7 +9,16 @@ type Why = { reasons: string[]; help: string[]; task?: string };
 type Health = { health: string; reason?: string; since?: number };
 type Point = [time: number, value: number];
 
+interface Scaling {
+  minimum: number;
+  maximum: number;
+  suspended: string[];
+  policies: { name: string; rule: string }[];
+  actions: { name: string; rule: string }[];
+}
+
 interface Machine {
+  pool?: string;
   id: string;
   host: string;
   zone: string;
@@ -212,6 +221,7 @@ interface Answers {
     containers: { name: string; image: string }[];
     deployments: Deployment[];
     addresses: Address[];
+    scaling: Scaling | null;
   };
   deployments: { deployments: Deployment[]; compacted: boolean };
   definitions: { families: Definition[]; more: boolean };

@@ -188,6 +188,10 @@ def test_logs_follow_and_stay_text_and_usage_is_plotted(me, stage, tmp_path):
     with me.page.expect_response(re.compile(r"/usage\?.*span=86400")) as answered:
         me.page.get_by_label("Span of usage").select_option("1 day")
     assert answered.value.ok
+    stage.synod("service", "autoscale", "talker", "--max", "1", "--cpu", "60")
+    me.open("services/talker")
+    expect(me.the("region", "Scaling")).to_contain_text(re.compile(r"between 1 and 1 task.*60"))
+    expect(me.the("figure", "Memory per task")).to_contain_text("of 64 MiB")
     with pytest.raises(Error, match="TrustedHTML"):
         me.page.evaluate("document.body.innerHTML = '<b>markup</b>'")
 

@@ -24,7 +24,7 @@ import {
 import { liveFirst, taskList } from "./tasks.js";
 
 /** @param {Machine} machine */
-export const machineTexts = ({ id, host, zone, state }) => [id, host, zone, state];
+export const machineTexts = ({ id, host, zone, state, pool }) => [id, host, zone, state, pool ?? ""];
 
 /** @type {Column<Machine>[]} */
 const COLUMNS = [
@@ -46,12 +46,15 @@ const COLUMNS = [
   ["Tasks", (machine) => number(tasksOn(machine).length), "number", (machine) => tasksOn(machine).length],
 ];
 
+/** @type {Column<Machine>[]} */
+const WITH_POOL = [...COLUMNS.slice(0, 2), ["Pool", ({ pool }) => pool ?? "", "minor"], ...COLUMNS.slice(2)];
+
 export const machinesPage = () =>
   h(
     "div.page",
     null,
     title("Machines", count(machines().length, "container instance")),
-    list("machines", machines(), machineTexts, COLUMNS),
+    list("machines", machines(), machineTexts, machines().some(({ pool }) => pool) ? WITH_POOL : COLUMNS),
   );
 
 /** @param {string} id */
@@ -82,6 +85,7 @@ export function machinePage(id) {
         facts([
           ["ID", h("code", null, id)],
           ["Host", machine.host],
+          ["Pool", machine.pool],
           ["Offered to frameworks", offeredOn(machine)],
           ["Address", more?.address],
           [machine.state === "away" ? "Went away" : "Connected", machine.since ? ago(machine.since) : null],

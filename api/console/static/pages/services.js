@@ -20,6 +20,7 @@ import {
   command,
   definitionLink,
   empty,
+  facts,
   feed,
   healthOf,
   isBad,
@@ -108,6 +109,16 @@ function deployments(id, current) {
   );
 }
 
+/** @param {string} id @param {Scaling} scaling */
+const scalingOf = (id, { minimum, maximum, suspended, policies, actions }) =>
+  section(
+    "Scaling",
+    `between ${number(minimum)} and ${count(maximum, "task")}` +
+      (suspended.length ? `; suspended: ${suspended.join(", ")}` : ""),
+    facts([...policies, ...actions].map(({ name, rule }) => [name, rule])),
+    command(synod(`service autoscale ${id}`)),
+  );
+
 export const servicesPage = () =>
   h(
     "div.page",
@@ -165,6 +176,7 @@ export function servicePage(id) {
     spanChoice(),
     columns(
       [
+        more?.scaling && scalingOf(id, more.scaling),
         more && deployments(id, more.deployments),
         own.length > 0 &&
           section(
