@@ -33,7 +33,7 @@ _PLACES = {
     "maximum": ("maximum",),
     "idle_s": ("idleS",),
     "join_timeout_s": ("joinTimeoutS",),
-    "target": (_GROUP, _SCALING, "targetCapacity"),
+    "target_percent": (_GROUP, _SCALING, "targetCapacity"),
     "step_min": (_GROUP, _SCALING, "minimumScalingStepSize"),
     "step_max": (_GROUP, _SCALING, "maximumScalingStepSize"),
     "warmup_s": (_GROUP, _SCALING, "instanceWarmupPeriod"),

@@ -44,7 +44,11 @@ settings_options = options(
     _count("--min", "minimum", least=0, help="Fewest machines.  [default: 0]"),
     _count("--max", "maximum", least=0, help="Most machines.  [default: 10]"),
     _count(
-        "--target", least=1, most=100, help="Percent of machines in use; the rest is spare.  [default: 100]"
+        "--target",
+        "target_percent",
+        least=1,
+        most=100,
+        help="Percent of machines in use; the rest is spare.  [default: 100]",
     ),
     _time("--idle", "idle_s", help="How long a machine is not needed before it goes.  [default: 5m]"),
     _time("--join-timeout", "join_timeout_s", help="How long an agent may be missing.  [default: 10m]"),
@@ -187,7 +191,7 @@ def _heading(row: Json) -> str:
     settings, name = row["settings"], row["name"]
     bounds = f"{settings['minimum']} to {settings['maximum']} machines"
     how = {
-        "automatic": f"follows demand: {bounds}, target {settings['target']}%, idle {settings['idle_s']:g} s",
+        "automatic": f"follows demand: {bounds}, target {settings['target_percent']}%, idle {settings['idle_s']:g} s",
         "fixed": f"has its size set to {row['size']}; `synod pool scale {name} {AUTOMATIC}` undoes that",
         "bounded": f"keeps {bounds}, and does not follow demand",
         "deleted": "was deleted",

@@ -134,7 +134,7 @@ async def test_creating_and_deleting_keep_the_clusters_strategy_right(w):
         ({"name": "a/b"}, "is not 1 to 255 letters"),
         ({"name": "Fargate2"}, "cannot begin with"),
         ({"settings": {"minimum": 11}}, "maximum: expected 11 to 10000, got 10"),
-        ({"settings": {"target": 0}}, "^targetCapacity: expected 1 to 100, got 0"),
+        ({"settings": {"target_percent": 0}}, "^targetCapacity: expected 1 to 100, got 0"),
         ({"settings": {"idle_s": "soon"}}, "idleS: expected"),
         ({"settings": {"maximun": 1}}, "did you mean maximum"),
     ],
