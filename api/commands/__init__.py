@@ -29,6 +29,7 @@ OPERATIONS = {
     operation: module
     for module, operations in {
         "tasks": ("ListTasks", "RunCommand", "StopTasks", "WaitTasks"),
+        "top": ("GetUsage",),
         "runs": ("WaitRun",),
         "queue": ("ListQueue", "DequeueRuns"),
         "jobs": ("SubmitJob", "WaitJob", "ListJobs", "DescribeJob", "ListAttempts", "CancelJob", "RetryJob"),

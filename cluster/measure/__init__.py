@@ -6,6 +6,6 @@
 * ``queries``: statistics and metric math, which ``formula`` PURE parses and ``calculation`` PURE evaluates.
 * ``history`` PURE: a day of samples. ``shapes`` PURE: what agents and balancers keep in one. ``recorder``
   takes the samples, saves them as ``frames`` and answers queries; ``gather`` asks many recorders.
-* ``usage``, ``traffic``: the sources of tasks' and of load balancers' metrics.
+* ``usage``, ``traffic``: the sources of tasks' and of load balancers' metrics; ``top`` PURE: who used what.
 * ``reader``: asks the source of a metric's namespace. The API and the schedulers both read through it.
 """

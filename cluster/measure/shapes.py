@@ -73,6 +73,11 @@ class Traffic(NamedTuple):
     latency_max: float
 
 
+def reservation_of(label: str) -> int:
+    """Return the number in a task's label ``cpu`` or ``memory``."""
+    return int(label) if label.isdecimal() and len(label) < 20 else 0
+
+
 UNTIMED: Final = 1e9
 USE: Final = Shape(Use._fields, "f")
 TRAFFIC: Final = Shape(Traffic._fields, "d")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cluster.measure.history import Query, Row
 from cluster.measure.model import Point, Series, in_periods
-from cluster.measure.shapes import MACHINE, OFFERED, RESERVED, TASK, USE, USED, Use
+from cluster.measure.shapes import MACHINE, OFFERED, RESERVED, TASK, USE, USED, Use, reservation_of
 from cluster.peers import Peer
 from cluster.records import InstanceStatus, ServiceStatus
 from cluster.records.metrics import Metric
@@ -125,11 +125,6 @@ def _listed(state: ClusterState) -> Iterator[Metric]:
             for service in services if kind == USED else ():
                 dimensions = {"ClusterName": cluster, "ServiceName": service}
                 yield Metric(namespace=NAMESPACE, name=name, dimensions=dimensions)
-
-
-def reservation_of(label: str) -> int:
-    """Return the number in a task's label ``cpu`` or ``memory``."""
-    return int(label) if label.isdecimal() and len(label) < 20 else 0
 
 
 def _percents(rows: Iterable[Row], resource: str, reserved: str) -> list[Point]:

@@ -26,6 +26,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "job": ("job", "Run and inspect jobs: graphs of tasks, from files."),
         "plan": ("plan", "Preview where tasks would be placed."),
         "ps": ("tasks", "List tasks."),
+        "top": ("top", "Show the CPU and memory that tasks, services, teams or machines use."),
         "logs": ("logs_exec", "Print the logs of a task or a service."),
         "exec": ("logs_exec", "Run a command in a running task."),
         "stop": ("tasks", "Stop tasks."),

@@ -102,6 +102,9 @@ def test_usage_outlives_its_task_and_the_agent(world):
     assert series("CPUUtilization").points[0].maximum > 0
     assert read(world, "AWS/ECS", "CPUReservation", ClusterName="default").points[0].maximum > 0
     assert 'synod_task_reserved_cpu_cores{family="hog",service="hog"' in world.metrics("agent-1")
+    (row,) = world.synod("top")["tasks"]
+    assert (row["service"], row["cpu_reserved"]) == ("hog", 128) and 32 < row["memory_max"] < 64
+    assert world.synod("top", "machines", "--since", "1h")["machines"][0]["memory_max"] >= row["memory_max"]
 
     async def other_paths(_reader, state, access):
         (machine,) = state.instances("default")
@@ -118,6 +121,7 @@ def test_usage_outlives_its_task_and_the_agent(world):
     ((task, before),) = by_task().items()
     world.cluster.kill_agent(1)
     assert not by_task()[task].cpu.complete
+    assert not world.synod("top", "services")["complete"]
     world.ecs.update_service(service="hog", desiredCount=0)
     world.cluster.start_agent(1)
     until(lambda: world.ecs.describe_tasks(tasks=[task])["tasks"][0]["lastStatus"] == "STOPPED")

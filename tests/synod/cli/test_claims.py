@@ -145,6 +145,7 @@ READS = (
     "verify .",
     "plan --cpu 1",
     "ps",
+    "top",
     "logs 3f2a",
     "queue",
     "job list",
