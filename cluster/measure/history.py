@@ -134,8 +134,8 @@ class History:
         for track in self.tracks.values():
             if track.last >= time:
                 track.last = time - 1
-                for tier in track.tiers:
-                    del tier[self.shape.offset(tier, time) :]
+                for tier, (step_s, _) in zip(track.tiers, TIERS, strict=True):
+                    del tier[self.shape.offset(tier, time // step_s * step_s) :]
 
     def _age(self, now: float) -> None:
         for key, track in list(self.tracks.items()):

@@ -10,7 +10,7 @@ SERVER, WORKER, EDGE = "server", "worker", "edge"
 ROLES: Final = {SERVER: ("node", "scheduler", "api"), WORKER: ("agent",), EDGE: ("balancer",)}
 """With their programs, in the order in which they are started."""
 
-NODE_PORT, API_PORT, LOGS_PORT, DNS_PORT = 7401, 8400, 7702, 8600
+NODE_PORT, API_PORT, LOGS_PORT, USAGE_PORT, DNS_PORT = 7401, 8400, 7702, 8002, 8600
 PROBE_PORTS: Final = {"node": 7501, "scheduler": 7801, "api": 7900, "agent": 7701, "balancer": 8001}
 MACHINE_ATTRIBUTE = "machine"
 """Of a container instance: the name of its machine."""
@@ -68,7 +68,7 @@ class Machine(NamedTuple):
 
 def ports_of(program: str) -> list[int]:
     """Return the TCP ports on which a program listens, at its machine's address."""
-    own = {"node": [NODE_PORT], "api": [API_PORT], "agent": [LOGS_PORT]}
+    own = {"node": [NODE_PORT], "api": [API_PORT], "agent": [LOGS_PORT], "balancer": [USAGE_PORT]}
     return [*own.get(program, ()), PROBE_PORTS[program]]
 
 
