@@ -81,6 +81,8 @@ class Sampler:
                 uses.append(use := Use.of(at, seconds, sum(rates), memory / MIB))
                 samples.append(Sample(f"{task}/{labels['cpu']}/{labels['memory']}", labels, use))
         self.latest = latest
+        if len(uses) < len(latest) or not all(self._agent.presence.room):  # it has only just started
+            return samples
         claims = [it.task for task, it in self._agent.local.items() if not self._agent.has_stopped(task)]
         totals = {
             USED: (sum(use.cpu for use in uses), sum(use.memory for use in uses)),

@@ -63,14 +63,16 @@ class Recorder:
         self._loaded.set()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._save)
-            await begin()
+            with suppress(OSError):
+                await begin()
             taken = -1
             while True:
                 await trio.sleep(self.interval_s - self._wall() % self.interval_s)
                 time = int(self._wall() // self.interval_s) * self.interval_s
                 if time != taken and 0 < time < 1 << 32:
                     taken = time
-                    self._add(time, await sample(time))
+                    with suppress(OSError):  # such as no free descriptor: readers notice the gap
+                        self._add(time, await sample(time))
 
     async def respond(self, request: Request) -> Reply:
         """Answer ``?start=&end=&period=&by=LABEL,…&LABEL=VALUE``. The port checks who asks."""

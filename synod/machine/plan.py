@@ -87,6 +87,8 @@ def options_of(machine: Machine, program: str, folder: str) -> list[str]:
             own += ["--confine", "--runtime", machine.runtime, "--logs", machine.at(LOGS_PORT)]
             own += ["--task-subnet", "auto", "--dns", str(DNS_PORT)]
             own += ["--attributes", f"{MACHINE_ATTRIBUTE}={machine.name}", *machine.placement]
+        case "balancer":
+            own += ["--usage", machine.at(USAGE_PORT)]
     if machine.mark and program not in ("node", "agent"):  # those have it in their directories
         own += ["--cluster", machine.history]
     identity = f"{folder}/identity/{program}"

@@ -103,6 +103,7 @@ def test_logs_exec_and_usage_go_by_the_task_also_while_its_agent_is_down(site: S
         assert site.must("logs", task, "--since", "1h").out.count(f"{what} http://") == 1
         assert site.must("exec", task, "--", "sh", "-c", f"{WHAT}; echo $what").out.strip() == what
         assert json.loads(site.must("exec", task, "--", "sh", "-c", stats).out)["memory_stats"]["usage"] > 0
+    until(lambda: {*tasks.values()} <= {it["name"] for it in site.must("top", "--json").json["tasks"]})
     site.cluster.stop(only={"agent-2"}, tasks=False)
     try:
         for what, task in tasks.items():

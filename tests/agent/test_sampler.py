@@ -66,7 +66,7 @@ async def test_rates_across_an_adoption_a_restart_and_an_engine_that_hangs(autoj
     agent = Stub(machine=Stub(containers=containers), local=local, presence=Stub(room=(1, 1)))
     agent.has_stopped = lambda _task: False
     sampler = Sampler(agent, None, Stub(inspect=inspect, stats=stats), 5)
-    assert await cpu() == [], "nobody knows when it used all that"
+    assert await sampler.sample(5) == [], "nobody knows when it used all that"
     used_s = 1_002.5
     assert await cpu() == [512]
     containers["t", "main"] = ContainerState(phase=Phase.RUNNING, runtime_id=ID, started_at=time.time() + 1)

@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 
+import psutil
 import pytest
 
 from cluster.feed import follow
@@ -64,6 +65,8 @@ def test_every_request_is_counted_once_across_reloads_and_a_killed_balancer(worl
         server.gate.set()
         assert slow.result() == ask(port, at="127.0.0.2") == "a"
     until(lambda: total("HTTPCode_Target_2XX_Count") >= sent + 2)
+    master = psutil.Process(int((world.cluster.folder / "balancer-1" / "haproxy.pid").read_text()))
+    until(lambda: len(master.children()) == 1, "the old worker is let go")
     world.cluster.kill("balancer-1")
     assert not series("RequestCount").complete
     assert ask(port, "/crash") == 502

@@ -108,6 +108,8 @@ def recording(tmp_path, monkeypatch):
         return function(*arguments)
 
     async def take(time):
+        if time == T0 + 3_005:
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return [sample("a", time)]
 
     async def record(seconds):
@@ -129,7 +131,7 @@ async def test_the_file_stays_small_and_a_restart_loses_nothing(recording, autoj
     monkeypatch.setattr(recorder, "APPENDED_BYTES_MIN", 100)
     await recording(3_001)
     assert (tmp_path / FILE).stat().st_size < 20_000
-    assert await samples_of(await recording(10)) == 602
+    assert await samples_of(await recording(10)) == 601, "but for the one sample that failed"
 
 
 async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(recording, autojump_clock, monkeypatch, tmp_path):
