@@ -49,9 +49,8 @@ def counts_in(stats: str) -> dict[str, Counts]:
         if row and row[0].startswith(BACKEND):
             own = [int(cell or 0) for cell in row[first : first + 4]]
             if row[1] == "BACKEND":
-                found[row[0].removeprefix(BACKEND)] = Counts(
-                    int(row[total]), *codes, max(own[3] - codes[3], 0)
-                )
+                counts = (int(row[total]), *codes, max(own[3] - codes[3], 0))
+                found[row[0].removeprefix(BACKEND)] = Counts._make(counts)
                 codes = [0, 0, 0, 0]
             else:
                 codes = list(map(operator.add, codes, own))

@@ -32,6 +32,7 @@ def metrics_of(balancing: Balancing) -> Iterator[Metric]:
     yield counter_by("synod_balancer_requests", "Requests or TCP connections.", "group", requests)
     errors = {group: counts.target_5xx + counts.own_5xx for group, counts in totals}
     yield counter_by("synod_balancer_errors", "5xx responses, of targets and its own.", "group", errors)
+    codes: dict[tuple[str, ...], float]
     codes = {(group, f"{code}xx"): counts[code - 1] for group, counts in totals for code in range(2, 6)}
     yield counter_table("synod_balancer_responses", "Responses of targets.", ("group", "code"), codes)
     timed = {group: responses for group, (responses, _) in latencies}

@@ -52,7 +52,7 @@ class Sampler:
     def __init__(
         self, agent: Agent, cgroups: Cgroups | None, engine: DockerApi | None, interval_s: int
     ) -> None:
-        self.latest: dict[str, tuple[Labels, float, float]] = {}
+        self.latest: Mapping[str, tuple[Labels, float, float]] = {}
         """By running task: its labels, its CPU seconds since its containers started, and its bytes."""
         self._agent = agent
         self._cgroups = cgroups

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import trio
 
-from cluster.measure.history import DAY_S, INTERVAL_S, Query, Row, Shape
+from cluster.measure.history import DAY_S, INTERVAL_S, Found, Query, Shape
 from cluster.measure.shapes import PATH
 from cluster.peers import AgentAway, Peer, Peers
 from journal.security.access import Access
@@ -27,13 +27,6 @@ STALE_S = 3 * INTERVAL_S
 """A history that ends so long before the time asked for has stalled, or its clock is behind."""
 RECONNECT_S = 300.0
 """Connections are made anew this often, with the newest certificate."""
-
-
-class Found(NamedTuple):
-    peer: str
-    labels: tuple[str, ...]
-    """Those that the query names in ``by``."""
-    rows: list[Row]
 
 
 class Gathered(NamedTuple):

@@ -82,6 +82,15 @@ class Query(NamedTuple):
     """Tracks that agree in these labels are merged."""
 
 
+class Found(NamedTuple):
+    """A track in the answer to a query."""
+
+    peer: str
+    labels: tuple[str, ...]
+    """Those that the query names in ``by``."""
+    rows: list[Row]
+
+
 @dataclass(slots=True)
 class Track:
     labels: Labels

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from cluster.measure.history import DAY_S, INTERVAL_S, Query, step_at
+from cluster.measure.history import DAY_S, INTERVAL_S, Found, Query, step_at
 from cluster.measure.shapes import OFFERED, RESERVED, TASK, USE, USED, Use, reservation_of
-
-if TYPE_CHECKING:
-    from cluster.measure.gather import Found
 
 VIEWS: Final = ("tasks", "services", "teams", "machines")
 MOMENT_S: Final = 2 * INTERVAL_S
@@ -55,7 +52,7 @@ def query_of(view: str, now: float, since: float | None, at: float | None) -> Qu
 
 
 def consumers(view: str, tracks: Sequence[Found], may_see: Callable[[str, str], bool]) -> list[Consumer]:
-    """Return them from the answers to ``query_of``, the most CPU first. ``may_see``: a team's task, or ``*``."""
+    """Read the answers to ``query_of``: the most CPU first. ``may_see``: a team's task, or ``*``."""
     machines: dict[str, dict[str, Use]] = defaultdict(dict)
     of_tasks: list[tuple[str, dict[str, str], Use]] = []
     for peer, values, rows in tracks:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from cluster.measure.history import Query
+from cluster.measure.history import Found, Query
 from cluster.measure.model import Point, Series
 from cluster.measure.shapes import TRAFFIC, Traffic
 from cluster.peers import Peer
@@ -14,7 +14,7 @@ from cluster.records.metrics import Metric
 from journal.security.identity import Role
 
 if TYPE_CHECKING:
-    from cluster.measure.gather import Found, Gathered, Gatherer
+    from cluster.measure.gather import Gathered, Gatherer
     from cluster.state import ClusterState
 
 APPLICATION, NETWORK = "AWS/ApplicationELB", "AWS/NetworkELB"

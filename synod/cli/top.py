@@ -38,7 +38,7 @@ def top(target: AnyTarget, cluster_name: str, view: str, **given: int | None) ->
     """Show the CPU and memory that tasks, services, teams or machines use.
 
     CPU is in units (1024 is one core) and memory in MiB. Percentages are of what is reserved; for a machine,
-    of what it offers. Agents keep a day. If one does not answer, a warning says that the result is incomplete.
+    of what it offers. Agents keep a day. If one does not answer, a warning says so.
     """
     params = {name: value for name, value in given.items() if value is not None}
     result = call(target, "synod", "GetUsage", {"cluster": cluster_name, "view": view, **params})
@@ -64,7 +64,10 @@ def _cells(row: Json) -> dict[str, str]:
     }
     for name in ("cpu", "memory"):
         whole = row[f"{name}_offered"] or row[f"{name}_reserved"]
-        cells[name], cells[f"{name} %"] = f"{row[name]:.0f}", f"{100 * row[name] / whole:.0f}" if whole else ""
+        cells[name], cells[f"{name} %"] = (
+            f"{row[name]:.0f}",
+            f"{100 * row[name] / whole:.0f}" if whole else "",
+        )
         cells[f"{name} peak"] = f"{row[f'{name}_max'] or 0:.0f}"
         cells[f"{name} reserved"] = f"{row[f'{name}_reserved']:.0f}"
     return cells

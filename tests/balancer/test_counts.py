@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from balancer.counts import Counts, latencies_in, rows_of
-from cluster.measure.gather import Found
+from cluster.measure.history import Found
 from cluster.measure.traffic import points_of
 
 

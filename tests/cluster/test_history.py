@@ -127,14 +127,18 @@ async def samples_of(it):
     return Use._make(json.loads(reply.body)["tracks"][0][1][0]).samples
 
 
-async def test_the_file_stays_small_and_a_restart_loses_nothing(recording, autojump_clock, tmp_path, monkeypatch):
+async def test_the_file_stays_small_and_a_restart_loses_nothing(
+    recording, autojump_clock, tmp_path, monkeypatch
+):
     monkeypatch.setattr(recorder, "APPENDED_BYTES_MIN", 100)
     await recording(3_001)
     assert (tmp_path / FILE).stat().st_size < 20_000
     assert await samples_of(await recording(10)) == 601, "but for the one sample that failed"
 
 
-async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(recording, autojump_clock, monkeypatch, tmp_path):
+async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(
+    recording, autojump_clock, monkeypatch, tmp_path
+):
     opening = Path.open
 
     def full_for_a_while(path, mode="r", *more, **options):
@@ -151,7 +155,11 @@ async def test_a_full_disk_costs_no_sample_and_the_file_catches_up(recording, au
 
 @pytest.mark.parametrize(
     ("query", "why"),
-    [("end=1&period=1", b"start"), ("start=0&end=nan&period=1", b"end"), ("start=0&end=1&period=0", b"period")],
+    [
+        ("end=1&period=1", b"start"),
+        ("start=0&end=nan&period=1", b"end"),
+        ("start=0&end=1&period=0", b"period"),
+    ],
 )
 async def test_a_bad_query_is_refused(recording, autojump_clock, query, why):
     reply = await (await recording(1)).respond(Request(query_string=query))

@@ -51,7 +51,13 @@ class Machines:
         totals = {"used": 0, "reserved": 0, "offered": 1_000}
         for task, (host, service, team, reserved, used, age_s) in TASKS.items():
             if host == name and time > NOW - age_s:
-                labels = {"kind": "task", "task": task, "service": service, "team": team, "cpu": str(reserved)}
+                labels = {
+                    "kind": "task",
+                    "task": task,
+                    "service": service,
+                    "team": team,
+                    "cpu": str(reserved),
+                }
                 yield Sample(task, {**labels, "memory": "50"}, Use.of(time, 5, used, 10))
                 totals.update(used=totals["used"] + used, reserved=totals["reserved"] + reserved)
         for kind, total in totals.items():
@@ -155,7 +161,10 @@ def test_a_malformed_answer_is_an_agent_that_did_not_answer():
     body = json.dumps({"until": NOW, "columns": USE.fields, "tracks": [[["x"], [row]]]})
     assert parse("a", body.encode(), USE, 1) == ([("a", ("x",), [tuple(row)])], NOW)
     for _ in range(2_000):
-        at, word = rng.randrange(len(body)), rng.choice(["", "0", "-", "NaN", "1e999", "null", "[]", "{}", '"'])
+        at, word = (
+            rng.randrange(len(body)),
+            rng.choice(["", "0", "-", "NaN", "1e999", "null", "[]", "{}", '"']),
+        )
         with suppress(AgentAway):
             for track in parse("a", (body[:at] + word + body[at + rng.randrange(4) :]).encode(), USE, 1)[0]:
                 assert all(0 <= Use._make(it).integral("cpu") < 1e90 for it in track.rows)
