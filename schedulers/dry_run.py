@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from cluster.feasible import VOLUME, Judge, Need, Refusal, over_quota
 from cluster.state import ClusterState, InstanceView
+from cluster.strategies import allowed_pools
 from schedulers.placement import ZONE_ATTRIBUTE, Plan, Request, place, registered
 
 CHANGES_MAX = 5
@@ -60,7 +61,8 @@ def dry_run(state: ClusterState, request: Request, rng: random.Random) -> DryRun
     judge = Judge(state, request.need, first=plan.placements[0] if plan.placements else "")
     views = {view.id: view for view in registered(state, request.cluster)}
     refusals = {
-        view.id: tuple(judge.refusals(view, plan.placements.count(view.id))) for view in views.values()
+        view.id: tuple(judge.refusals(view, plan.placements.count(view.id))) or (plan.refused[view.id],)
+        for view in views.values()
     }
     return DryRun(plan=plan, refusals=refusals, changes=_changes(request.need, views, refusals))
 
@@ -108,4 +110,5 @@ def _one_more(need: Need) -> Change:
     wanted += [constraint.expression for constraint in need.constraints if constraint.expression]
     of = f", {' and '.join(wanted)}" if wanted else ""
     free = f" with {', '.join(needs)} free" if needs else ""
-    return Change(needs=(f"one more instance{free}{of}",), instances=())
+    pools = f" in pool {' or '.join(sorted(names))}" if (names := allowed_pools(need.pools)) else ""
+    return Change(needs=(f"one more instance{pools}{free}{of}",), instances=())

@@ -9,8 +9,9 @@ from cluster.feasible import Need, Refusal, need_of_service
 from cluster.health import State, last_failed, service_health
 from cluster.lifecycle import awaited, left_to_run, progress_of
 from cluster.query import QueryInvalid
-from cluster.records import QueuedRun
+from cluster.records import DesiredStatus, QueuedRun
 from cluster.state import ClusterState, Phase, ServiceView, TaskView
+from cluster.strategies import Placed, placed_of
 from cluster.volumes import as_service_runs
 from schedulers.dry_run import dry_run
 from schedulers.job.demand import need_of_run
@@ -41,7 +42,11 @@ def of_service(state: ClusterState, view: ServiceView) -> Json | None:
     if at is None:
         return _no_definition(service.task_definition)
     need = need_of_service(service, as_service_runs(state, cluster, service, at.record))
-    if no_room := _no_room(state, cluster, need):
+    placed = placed_of(
+        view.task
+        for view in state.tasks(cluster, started_by=service.primary.id, desired=DesiredStatus.RUNNING)
+    )
+    if no_room := _no_room(state, cluster, need, placed):
         return no_room
     if health.state is not State.WAITING or len(service.deployments) > 1:
         return None  # a rolling update takes its steps; its events say where it is stuck
@@ -84,9 +89,9 @@ def _ends(view: TaskView) -> list[str]:
     return [line for line in said if line]
 
 
-def _no_room(state: ClusterState, cluster: str, need: Need) -> Json | None:
+def _no_room(state: ClusterState, cluster: str, need: Need, placed: Placed | None = None) -> Json | None:
     try:
-        tried = dry_run(state, Request(cluster=cluster, need=need), random.Random(0))
+        tried = dry_run(state, Request(cluster=cluster, need=need, placed=placed or {}), random.Random(0))
     except QueryInvalid as error:
         return {"reasons": [str(error)], "help": ["a corrected placement constraint"]}
     if not tried.plan.unplaced:
@@ -95,6 +100,8 @@ def _no_room(state: ClusterState, cluster: str, need: Need) -> Json | None:
     for refusal in tried.plan.refused.values():
         alike.setdefault(refusal.code if refusal.short else refusal.reason, []).append(refusal)
     reasons = [_told(some) for some in sorted(alike.values(), key=len, reverse=True)[:REASONS_MAX]]
+    if pools := tried.plan.why_pools:
+        reasons.insert(0, f"{pools[0].upper()}{pools[1:]}.")
     return {"reasons": reasons or ["The cluster has no machines."], "help": list(map(str, tried.changes))}
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -14,6 +14,7 @@ from cluster.records import PlacementStrategy, QueuedRun, Task, TaskDefinition, 
 from cluster.records.frameworks import FRAMEWORK
 from cluster.records.shares import SERVICE, Amounts, Hold, charge_of
 from cluster.state import ClusterState
+from cluster.strategies import Placed, placed_of, strategy_in
 from journal.offers import Offer, Put
 from schedulers.placement import Plan, Request
 
@@ -183,6 +184,13 @@ def need_of_run(run: QueuedRun, definition: TaskDefinition, team: str) -> Need:
         pools=run.capacity_provider_strategy,
         launch_type=run.launch_type,
     )
+
+
+def placed_by_pool(state: ClusterState, cluster: str, need: Need, tasks: Iterable[str]) -> Placed:
+    """Return ``Demand.placed`` of these tasks. It looks at none unless they are divided among pools."""
+    if len(strategy_in(state, cluster, need.pools, need.launch_type).items) < 2:
+        return {}
+    return placed_of(view.task for task in tasks if (view := state.task(cluster, task)))
 
 
 def task_of_run(run: QueuedRun, definition: TaskDefinition, cluster: str, team: str, now: float) -> Task:

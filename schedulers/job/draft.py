@@ -17,7 +17,6 @@ from cluster.records import ContainerOverride, KeyValue, Task, TaskDefinition, T
 from cluster.records.jobs import Attempt, Job, JobState, Step
 from cluster.records.tasks import TAKEN_IN, JobTask
 from cluster.state import ClusterState, JobView
-from cluster.strategies import Placed, placed_of, strategy_in
 from journal.offers import Offer
 from schedulers.job import avoid, room
 from schedulers.job.demand import (
@@ -26,6 +25,7 @@ from schedulers.job.demand import (
     Unplaceable,
     definition_of,
     need_of_run,
+    placed_by_pool,
     placing,
     task_of_run,
 )
@@ -117,7 +117,9 @@ class JobDraft(Source):
         if fresh:
             counts[avoiding(()).avoid] = counts.get(avoiding(()).avoid, 0) + fresh
         left = max(0, step.parallel - len(draft.running)) if step.parallel else step.count
-        placed = self._placed(draft, need)
+        placed = placed_by_pool(
+            self._state, self._view.cluster, need, (it.task for it in draft.running.values())
+        )
         since = max(draft.ready_since, draft.record.placed_at or 0.0)
         if not fresh:
             since = max(since, min(attempt.ready_at for attempt in waiting))
@@ -140,13 +142,6 @@ class JobDraft(Source):
                     gang=step.gang,
                     may_borrow=step.preemptible and not step.gang,
                 )
-
-    def _placed(self, draft: StepDraft, need: Need) -> Placed:
-        state, cluster = self._state, self._view.cluster
-        if len(strategy_in(state, cluster, need.pools, need.launch_type).items) < 2:
-            return {}
-        tasks = (state.task(cluster, attempt.task) for attempt in draft.running.values())
-        return placed_of(view.task for view in tasks if view)
 
     def _need(self, step: Step) -> Need:
         need = need_of_run(step.run, definition_of(self._state, step.run), self._view.job.team)

@@ -15,7 +15,6 @@ from cluster import keys, offers
 from cluster.records import QueuedRun
 from cluster.records.jobs import Job, Step
 from cluster.state import At, ClusterState
-from cluster.strategies import placed_of
 from journal.offers import Offer
 from schedulers.job.demand import (
     Demand,
@@ -23,6 +22,7 @@ from schedulers.job.demand import (
     Unplaceable,
     definition_of,
     need_of_run,
+    placed_by_pool,
     placing,
     task_of_run,
 )
@@ -78,6 +78,7 @@ class RunDraft(Source):
         except Unplaceable as error:
             self.problems[""] = str(error)
             return
+        need = need_of_run(run, self._definition, run.team)
         demand = Demand(
             source=RUN + name,
             team=run.team,
@@ -85,9 +86,9 @@ class RunDraft(Source):
             priority=run.priority,
             submitted_at=run.submitted_at,
             waiting_since=run.submitted_at,
-            need=need_of_run(run, self._definition, run.team),
+            need=need,
             strategy=run.placement_strategy,
-            placed=placed_of(view.task for task in run.placed if (view := state.task(cluster, task))),
+            placed=placed_by_pool(state, cluster, need, run.placed),
             count=run.count,
         )
         self.demands.append(demand)

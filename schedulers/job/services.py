@@ -12,9 +12,8 @@ from cluster.lifecycle import progress_of, wanted_count
 from cluster.records import RolloutState, ServiceStatus
 from cluster.records.shares import SERVICE
 from cluster.state import ClusterState, ServiceView
-from cluster.strategies import placed_of
 from cluster.volumes import as_service_runs
-from schedulers.job.demand import Demand, Source
+from schedulers.job.demand import Demand, Source, placed_by_pool
 
 PATIENCE_S = 3.0
 """A missing task is usually placed within this time, and then nobody need be preempted."""
@@ -47,6 +46,7 @@ class ServiceDraft(Source):
             return
         assert view.desired is not None
         self.condition = ((keys.service(view.cluster, view.name), view.desired.revision),)
+        need = need_of_service(service, as_service_runs(state, view.cluster, service, definition.record))
         demand = Demand(
             source=SERVICE + view.name,
             team=service.team,
@@ -54,8 +54,8 @@ class ServiceDraft(Source):
             priority=keys.PRIORITY_MAX,
             submitted_at=service.created_at,
             waiting_since=lacking_since,
-            need=need_of_service(service, as_service_runs(state, view.cluster, service, definition.record)),
-            placed=placed_of(it.task for it in state.service_tasks(view.cluster, view.name)),
+            need=need,
+            placed=placed_by_pool(state, view.cluster, need, state.service_index(view.cluster, view.name)),
             count=missing,
             patience_s=PATIENCE_S,
         )

@@ -26,7 +26,7 @@ from cluster.records import (
     task_of,
 )
 from cluster.state import At, ClusterState, ServiceView, TaskView
-from cluster.strategies import placed_of
+from cluster.strategies import ANY_MACHINE, placed_of
 from cluster.volumes import Whereabouts, as_service_runs, replaced_volumes, volumes_of_service
 from journal.offers import Offer
 from journal.types import Revision
@@ -449,19 +449,26 @@ def _begin_moves(making: _Making, goal: Goal) -> None:
     making.wake(making.now + zones.LOOK_AGAIN_S)
     if not making.rebalances:
         return
-    zoned = zones.within_zones(making.service)
+    pools = sorted({member.pool for member in members})
+    making.stays_uneven = not any(_move_within(making, definition, pool, count) for pool in pools)
+
+
+def _move_within(making: _Making, definition: TaskDefinition, pool: str, count: int) -> bool:
+    """Move up to ``count`` tasks of one capacity provider, in which they stay. False: none is moved."""
+    state, cluster, members, progress = making.state, making.cluster, making.tasks.members, making.progress
+    zoned = zones.within_zones(making.service, pool)
     chosen = placing.choose(state, cluster, zoned, definition, count, making.rng, {}, making.now)
     targets = [zones.settled_zone(state.instance(cluster, it), making.now) for it in chosen.instances]
-    movers = zones.movers(members, targets)
-    making.stays_uneven = not movers
+    movers = zones.movers(members, targets, pool)
     for instance, mover in zip(chosen.instances, movers, strict=False):
-        making.starts.append(_new(making, progress.primary, definition, instance, chosen.alone))
+        making.starts.append(_new(making, progress.primary, definition, instance, chosen.alone, pool))
         making.volumes = list(chosen.volumes)
         making.rescinds += [it for it in chosen.rescinds.get(instance, ()) if it not in making.rescinds]
         progress.moves[making.starts[-1].task_id] = mover.id
     if movers:
         tasks = dict.fromkeys(targets[: len(movers)], 0) | zones.by_zone(members)
         progress.tell(events.rebalancing(making.name, tasks))
+    return bool(movers)
 
 
 def _stop(making: _Making, chosen: Sequence[Member]) -> None:
@@ -523,7 +530,8 @@ def _placed(making: _Making, deployment: Deployment) -> Counter[str]:
 def _pool_of(making: _Making, deployment: Deployment, instance: str) -> str:
     strategy = placing.pools_of(making.state, making.cluster, _as_deployed(making, deployment))
     view = making.state.instance(making.cluster, instance)
-    return strategy.pool_of(view.attributes, _placed(making, deployment)) if strategy.items and view else ""
+    is_open = len(ANY_MACHINE.intersection(strategy.pools)) > 1  # otherwise the instance decides
+    return strategy.pool_of(view.attributes, _placed(making, deployment) if is_open else {}) if view else ""
 
 
 def _way_out(making: _Making, definition: TaskDefinition) -> str:
@@ -559,7 +567,12 @@ def _leaving(making: _Making) -> Counter[str]:
 
 
 def _new(
-    making: _Making, deployment: Deployment, definition: TaskDefinition, instance: str, alone: bool
+    making: _Making,
+    deployment: Deployment,
+    definition: TaskDefinition,
+    instance: str,
+    alone: bool,
+    pool: str = "",
 ) -> Placing:
     service = making.service
     tags = {"SERVICE": service.tags, "TASK_DEFINITION": definition.tags}.get(service.propagate_tags, ())
@@ -584,7 +597,7 @@ def _new(
     task = replace(
         task, image_digests=deployment.image_digests, replaced_volumes=replaced, image_volumes_of=project
     )
-    if pool := _pool_of(making, deployment, instance):
+    if pool := pool or _pool_of(making, deployment, instance):
         task = replace(task, capacity_provider_name=pool)
     return Placing(instance, f"{making.rng.getrandbits(TASK_ID_BITS):032x}", task, alone)
 

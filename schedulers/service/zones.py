@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from cluster.records import ConstraintType, PlacementConstraint, Service
 from cluster.state import ClusterState, InstanceView
+from cluster.strategies import Item
 from schedulers.placement import ZONE_ATTRIBUTE, ZONE_SPREAD
 from schedulers.service.rolling import Member, Phase
 
@@ -38,9 +39,11 @@ def may_move(service: Service) -> bool:
     return service.availability_zone_rebalancing == "ENABLED" and is_spread and service.restart is None
 
 
-def within_zones(service: Service) -> Service:
-    """Return it as moved tasks are placed: an instance without a zone evens nothing out."""
-    return replace(service, placement_constraints=(*service.placement_constraints, _HAS_ZONE))
+def within_zones(service: Service, pool: str = "") -> Service:
+    """Return it as the moved tasks of a pool are placed: an instance without a zone evens nothing out."""
+    pools = (Item(capacity_provider=pool),) if pool else service.capacity_provider_strategy
+    constraints = (*service.placement_constraints, _HAS_ZONE)
+    return replace(service, placement_constraints=constraints, capacity_provider_strategy=pools)
 
 
 def by_zone(members: Iterable[Member]) -> Counter[str]:
@@ -62,10 +65,10 @@ def settled_zone(view: InstanceView | None, now: float) -> str:
     return view.attributes.get(ZONE_ATTRIBUTE, "")
 
 
-def movers(members: Sequence[Member], zones: Iterable[str]) -> list[Member]:
+def movers(members: Sequence[Member], zones: Iterable[str], pool: str = "") -> list[Member]:
     """Return who would go to each of these zones in turn, for as long as that makes the service more even."""
     tasks, instances = by_zone(members), Counter(member.instance for member in members)
-    able = [member for member in members if member.zone and not member.protected]
+    able = [member for member in members if member.zone and member.pool == pool and not member.protected]
     chosen: list[Member] = []
     for zone in zones:
         best = max(

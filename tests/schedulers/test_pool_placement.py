@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from api.console.why import of_service
 from cluster import keys
 from cluster.kinds import Kind
 from cluster.records import Cluster, ContainerInstance, attributes, resources
@@ -22,7 +23,7 @@ from cluster.records.pools import (
 from cluster.records.providers import Provider
 from cluster.strategies import Item
 from journal.offers import Offer, Put
-from tests.schedulers.service_world import ServiceWorld
+from tests.schedulers.service_world import ServiceWorld, within_bounds
 from tests.support.schedulers.jobs import SLOT, C, World
 from tests.support.schedulers.placement import plan, request, state_of
 
@@ -163,6 +164,40 @@ def test_a_service_keeps_its_proportions_as_it_grows_and_shrinks():
         tasks = world.truth.service_tasks(world.cluster, "web")
         assert "".join(sorted(it.task.capacity_provider_name for it in tasks)) == wanted
         assert all(it.instance[0] == it.task.capacity_provider_name for it in tasks)
+
+
+def test_tasks_move_to_another_zone_within_their_pools():
+    world = ServiceWorld()
+    world.checks.remove(within_bounds)  # which allows no more tasks than are desired
+
+    def add(*names):
+        for name in names:
+            world.attributes = {POOL_ATTRIBUTE: name[0]}
+            world.add_instance(name, zone=name[1])
+
+    add("a1", "b1")
+    world.create(
+        desired=8, capacity_provider_strategy=items("a:3 b:1"), availability_zone_rebalancing="ENABLED"
+    )
+    world.run_until(world.steady, 60)
+    add("b2")
+    world.run(200)
+    assert Counter(view.instance for view in world.tasks()) == {"a1": 6, "b2": 2}
+
+
+def test_a_service_waits_for_its_pool_and_says_so():
+    world = ServiceWorld()
+    world.must(putting(growing("c", "a")))
+    world.attributes = {POOL_ATTRIBUTE: "b"}
+    world.add_instance("b1")
+    world.create(desired=4, capacity_provider_strategy=items("b:1 a:1"))
+    world.run(10)
+    assert len(world.tasks()) == 2 and any("pool a has no room and can grow" in it for it in world.events())
+    why = of_service(world.truth, world.truth.service("c", "web"))
+    assert why["reasons"][0] == "Pool a has no room and can grow."
+    assert (
+        why["help"][0].startswith("room in pool a") and "one more instance in pool a or b" in why["help"][1]
+    )
 
 
 # -- jobs -------------------------------------------------------------------------------
