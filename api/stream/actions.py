@@ -48,7 +48,7 @@ _REASONS = (
     (r"cannot reach network ", NETWORK),
     (r"\bvolume \S+ (?:is|has|may|exists|that)\b|\bvolume \S+[:,] ", VOLUME),
     (r"has no agent connected|cannot start (tasks|containers):|cannot look for volume ", "AGENT"),
-    (r"has no container instances|, not ACTIVE", "RESOURCE:INSTANCE"),
+    (r"has no container instances|, not ACTIVE|pool \S+ has no room", "RESOURCE:INSTANCE"),
 )
 """Where instances refuse for different reasons, the one that came closest to fitting counts."""
 

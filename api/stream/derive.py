@@ -25,6 +25,7 @@ from api.stream.event import LAST, Event, Position, Type, iso
 from cluster import keys
 from cluster.alarms import AlarmView, find
 from cluster.keys import Kind, NameInvalid, Parsed
+from cluster.provisioning import any_task
 from cluster.records import DeploymentRollout, Rollout, RolloutState
 from cluster.records.events import PUBLISHED, Published, readable
 from cluster.state import ClusterState, ServiceView
@@ -125,11 +126,12 @@ def _event(draft: _Draft, position: Position, commit: Commit, arns: EcsArns) -> 
 def _tasks(call: Describing, changed: Sequence[Parsed], updated_at: str) -> Iterator[_Draft]:
     state = call.state
     names = {(one.cluster, one.task) for one in changed if one.kind in (Kind.TASK, Kind.STATUS)}
+    names.update((one.cluster, one.name) for one in changed if one.kind is Kind.QUEUE)
     for one in changed:
         if one.kind in (Kind.ALIVE, Kind.AWAY):
             names.update((one.cluster, view.id) for view in state.tasks(one.cluster, instance=one.instance))
     for cluster, task in sorted(names):
-        view = state.task(cluster, task)
+        view = any_task(state, cluster, task)
         if view and present.task_version(view, state.instance(cluster, view.instance)) == state.revision:
             try:
                 shown = present.task(call, view, with_tags=True)

@@ -19,15 +19,22 @@ from cluster.records.pools import POOL_ATTRIBUTE
 from cluster.records.providers import Provider
 from cluster.strategies import Item
 from journal.offers import Offer, Put
+from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
 
 GROUP = {"autoScalingGroupArn": "arn:group", "managedScaling": {"status": "ENABLED", "targetCapacity": 50}}
 CLUSTER_ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
+QUEUE_ARN, QUEUE_URL = "arn:aws:sqs:us-east-1:123456789012:q", "http://api.example/123456789012/q"
 
 
 def strategy(**weights):
     return [{"capacityProvider": name, "weight": weight, "base": 0} for name, weight in weights.items()]
+
+
+def job(pool):
+    text = f"tasks: {{a: {{command: x, count: 4, cpu: 1, memory: 10, pool: {pool}}}}}"
+    return read_job(text.encode(), "j.yaml", "/j.yaml").to_params()
 
 
 async def put(it, key, record):
@@ -168,8 +175,13 @@ async def test_strategies_are_checked_and_every_kind_of_work_follows_its_own(tmp
             await it.command("admin", "RunCommand", **given, pools=["small:3", "large"])
         with pytest.raises(Refused, match="--pool: expected a pool as NAME"):
             await it.command("admin", "RunCommand", **given, pools=["small:x"])
+        await it.command("admin", "SubmitJob", submission=job("[small:3, large]"))
+        with pytest.raises(Refused, match=r"tasks.a: other is not a capacity provider"):
+            await it.command("admin", "SubmitJob", submission=job("other"))
+        with pytest.raises(ValueError, match=r"tasks.a.pool: small is named twice"):
+            job("[small, small]")
         await trio.sleep(10)
-        assert by_pool(it) == {"small": 15, "large": 5}
+        assert by_pool(it) == {"small": 18, "large": 6}
 
         await it.command("data", "EditService", name="data-web", pools=["large"])
         await trio.sleep(20)
@@ -206,6 +218,10 @@ async def test_a_task_waits_as_provisioning_for_a_pool_that_can_grow(tmp_path, a
         await put(it, Kind.PROVIDER.key("large", "s"), Provider(cpu=1000, memory=1000))
         await join(it, "small")
         params = {"taskDefinition": "data-f", "capacityProviderStrategy": strategy(large=4, small=1)}
+        await it.aws("admin", "sqs:CreateQueue", QueueName="q")
+        pattern = json.dumps({"detail": {"lastStatus": ["PROVISIONING", "STOPPED"]}})
+        await it.aws("admin", "events:PutRule", Name="r", EventPattern=pattern)
+        await it.aws("admin", "events:PutTargets", Rule="r", Targets=[{"Id": "t", "Arn": QUEUE_ARN}])
         answer = await it.aws("data", "RunTask", **params, count=5, clientToken="t")
         small, *tasks = answer["tasks"]
         assert not answer["failures"] and (small["capacityProviderName"], len(tasks)) == ("small", 4)
@@ -262,6 +278,13 @@ async def test_a_task_waits_as_provisioning_for_a_pool_that_can_grow(tmp_path, a
         assert found[0]["stoppedReason"] == "no more" and "within 30 minutes" in found[2]["stoppedReason"]
         assert found[3]["containerInstanceArn"].endswith("/i-large") and found[3]["tags"]
         assert all(new["version"] > before["version"] for new, before in zip(found, tasks, strict=True))
+        await trio.sleep(5)
+        events = await it.aws("admin", "sqs:ReceiveMessage", QueueUrl=QUEUE_URL, MaxNumberOfMessages=10)
+        details = (json.loads(message["Body"])["detail"] for message in events["Messages"])
+        assert [each["lastStatus"] for each in details if each["taskArn"] == stopped] == [
+            "PROVISIONING",
+            "STOPPED",
+        ]
         assert not it.state.queue(CLUSTER) and not it.state.invalid
         assert len((await it.command("data", "ListTasks", include_stopped=True))["tasks"]) == 5
         assert len([*outlived(it.state, CLUSTER, now + 99, token_keep_s=1e6, stopped_keep_s=1)]) == 3
