@@ -43,6 +43,11 @@ status: $(STAMP) ## Show the nodes of DIR's cluster
 demo: $(STAMP) ## Services, traffic and two teams' jobs, with processes killed on the way: does every promise hold?
 	@$(BIN)/python scripts/demo.py $(ARGS)
 
+.PHONY: demo-shared
+demo-shared: needs-root $(STAMP) ## A web service, a job, a Mesos framework and Spark share three agents; leaves a picture
+	@sh scripts/setup-conformance $(abspath $(VENV))/conformance pyspark
+	@sh tests/worker $(BIN)/python -m scripts.demo_shared $(ARGS)
+
 setup-tests: ## Install what only the tests need: Docker, FUSE, a C compiler (Debian, as root; runs by itself)
 	@sh scripts/setup-tests $(STAMP)
 
@@ -153,6 +158,8 @@ lock: ## Pin the newest versions that pyproject.toml allows (needs uv)
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/toil.lock
 	printf 'dpark\npymesos==0.3.6\n' | uv pip compile - --upgrade --python-version 3.8 --generate-hashes --quiet \
 	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/dpark.lock
+	printf 'pyspark\nboto3\n' | uv pip compile - --upgrade --python-version 3.11 --generate-hashes --quiet \
+	  --no-header --no-annotate --no-emit-index-url --no-emit-find-links --output-file tests/conformance/pyspark.lock
 
 clean: ## Remove the virtual environment and the tools' caches (not the clusters' data)
 	rm -rf $(VENV) journal/space/*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache build *.egg-info
