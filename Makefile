@@ -95,6 +95,13 @@ replay: $(STAMP) ## Replay a cluster's trace through the job scheduler, beside t
 omega: $(STAMP) ## Compare resource offers with shared state, as the Omega paper does (simulated; minutes)
 	@$(BIN)/python -m scripts.omega $(if $(SEED),--seed $(SEED)) $(ARGS)
 
+.PHONY: scaling scaling-real
+scaling: $(STAMP) ## Compare how services scale with a model of ECS (simulated; half a minute)
+	@$(BIN)/python -m scripts.scaling --plot docs/pictures/autoscaling.svg $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+scaling-real: $(STAMP) ## Scale a real service behind HAProxy from 1 task to 6 and back (three minutes)
+	@$(BIN)/python -m scripts.scaling.real
+
 check: $(STAMP) ## Format, lint, strict types, import contracts, purity, circles, what is generated
 	$(BIN)/ruff format --check
 	$(BIN)/ruff check

@@ -60,7 +60,7 @@ class Trend(NamedTuple):
     """The newest last."""
     known_since: float
     known_until: float
-    """Complete samples cover this time without a gap."""
+    """Complete samples cover this time, without a gap or saturation."""
     peaks: tuple[tuple[float, float], ...]
     """(time, load) of the highest load of the waiting time, then of the highest after that, and so on."""
 
@@ -92,6 +92,8 @@ def with_sample(tracking: Tracking, trend: Trend | None, sample: Sample) -> Tren
         since, until = sample.at if sample.at - until > GAP_S else since, sample.at
     older = [each for each in trend.recent[:-1] if each.at > sample.at - min(MEAN_S, wait_s)]
     recent = (*older, *trend.recent[-1:], sample)
+    if all(is_saturated(tracking, each) for each in recent[-2:]):
+        since = max(since, sample.at)  # the load may be any amount higher
     peak = sample.load
     if tracking.measure in _SAMPLED:
         peak = max(min(each.load for each in recent[-2:]), _mean(recent))
@@ -124,6 +126,8 @@ def to_keep(tracking: Tracking, trend: Trend, now: float, can_wake: bool) -> tup
     ``can_wake``: whether another policy would start a task again, so that this one may give up the last.
     """
     if not trend.is_known(now) or trend.known_until - trend.known_since < scale_in_after_s(tracking):
+        return None
+    if is_saturated(tracking, trend.newest):
         return None
     load = max(trend.peaks[0][1], trend.newest.load)
     if tracking.measure in _COUNTED:

@@ -11,6 +11,8 @@ import threading
 import time
 
 REQUEST_S = 0.02
+WORK_S = float(os.environ.get("WORK_S", "0"))
+"""CPU time that a request takes besides."""
 
 
 def answer(connection: socket.socket, body: bytes) -> None:
@@ -19,6 +21,9 @@ def answer(connection: socket.socket, body: bytes) -> None:
             for line in lines:
                 if line == b"\r\n":
                     time.sleep(REQUEST_S)
+                    busy_until = time.thread_time() + WORK_S
+                    while time.thread_time() < busy_until:
+                        pass
                     connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
     except ConnectionError:
         pass  # as health checks end
