@@ -18,6 +18,7 @@ from typing import Any
 
 from synod.chaos.traffic import Load, Route, expose, wait_served, web_command
 from synod.local import LocalCluster
+from synod.local.api import wait_api
 from synod.local.balancers import balancer_plan
 from synod.local.state import LocalClusterError, free_ports
 
@@ -37,7 +38,10 @@ class Trial:
         self.cluster, self.route = cluster, Route("127.0.0.1", free_ports(1)[0], SERVICE)
 
     def synod(self, verb: str, *words: str) -> Any:
-        command = ["service", verb, SERVICE, "--json", "--dir", str(self.cluster.folder), *words]
+        return json.loads(self.run("service", verb, SERVICE, "--json", *words))
+
+    def run(self, *words: str) -> str:
+        command = [*words, "--dir", str(self.cluster.folder)]
         done = subprocess.run(
             [sys.executable, "-m", "synod", *command],
             capture_output=True,
@@ -47,7 +51,7 @@ class Trial:
         )
         if done.returncode:
             raise RuntimeError(done.stderr)
-        return json.loads(done.stdout)
+        return done.stdout
 
     def until(self, what: str, condition: Callable[[Any], object]) -> Any:
         deadline = time.monotonic() + STEP_S
@@ -63,8 +67,22 @@ class Trial:
         )
 
     def create(self) -> None:
-        size = ("--cpu", str(RESERVED), "--memory", "32", "--env", f"WORK_S={WORK_S}")
-        self.synod("create", "--image", "none", "--port", "80", *size, "--", *web_command(SERVICE))
+        container = {
+            "name": "main",
+            "image": "none",
+            "cpu": RESERVED,
+            "memory": 32,
+            "command": web_command(SERVICE),
+            "environment": [{"name": "WORK_S", "value": str(WORK_S)}],
+            "portMappings": [{"containerPort": 80}],
+        }
+        described = [
+            {"family": SERVICE, "containerDefinitions": [container]},
+            {"serviceName": SERVICE, "taskDefinition": SERVICE, "desiredCount": 1},
+        ]
+        file = self.cluster.folder / "web.json"
+        file.write_text(json.dumps(described), encoding="utf-8")
+        self.run("apply", str(file))
         expose(self.cluster, SERVICE, self.route.port)
         wait_served([self.route])
 
@@ -136,9 +154,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         try:
             cluster.set_extra(*balancer_plan(cluster.folder))
             cluster.start()
+            cluster.start_api(free_ports(1)[0])
             cluster.wait_ready()
             cluster.wait_agents()
-            cluster.start_extras()
+            wait_api(cluster, STEP_S)
             trial = Trial(cluster)
             trial.create()
             passed = [*map(trial.burst, TARGETS), trial.wake()]
