@@ -123,6 +123,7 @@ class ScalingController(Shelled):
     async def _watch(
         self, key: Key, observer: Observer, around: Surroundings, limit: trio.CapacityLimiter
     ) -> None:
+        has_failed = False
         while key in self._watched:
             urgent = self._watched[key] = trio.Event()
             if of := scaled(around.feed.state, *key):
@@ -130,8 +131,14 @@ class ScalingController(Shelled):
                     it.tracking.queue for it in of.scaling.policies if it.tracking and it.tracking.queue
                 ):
                     self._consumers.setdefault(queue, set()).add(key)
-                async with limit:
-                    self._observed[key] = await observer.observe(of)
+                try:
+                    async with limit:
+                        self._observed[key] = await observer.observe(of)
+                    has_failed = False
+                except Exception as error:  # its data goes stale; other services must not suffer
+                    if not has_failed:
+                        around.log.error("scaling.unreadable", key="/".join(key), exc_info=error)
+                    has_failed = True
                 around.wake(key)
             with trio.move_on_after(INTERVAL_S - (around.wall() - LATE_S) % INTERVAL_S):
                 await trio.sleep(READ_AGAIN_S)

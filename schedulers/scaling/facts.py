@@ -47,11 +47,12 @@ class Observed:
 def tracked(of: Scaled) -> dict[str, Tracking]:
     """Return the tracking policies by name.
 
-    If they measure only tasks, the minimum is 0 and the service has a load balancer, one is added that wants
-    a task whenever there are requests.
+    If they measure tasks and not requests, the minimum is 0 and the service has a load balancer, one is added
+    that wants a task whenever there are requests.
     """
     own = {policy.name: policy.tracking for policy in of.scaling.policies if policy.tracking}
-    is_blind = own and all(each.measure in USAGE for each in own.values())
+    measures = {each.measure for each in own.values()}
+    is_blind = not measures.isdisjoint(USAGE) and Measure.REQUESTS not in measures
     if is_blind and of.scaling.minimum == 0 and of.view.service.load_balancers:
         wait_s = max(map(scale_in_after_s, own.values()))
         own[WAKE] = Tracking(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, tzinfo
+from functools import lru_cache
 from math import inf
 
 from cluster.records.scaling import Scaling, ScheduledAction
@@ -14,6 +15,7 @@ from schedulers.schedule.fields import ExpressionInvalid
 Zones = Callable[[str], tzinfo]
 
 
+@lru_cache(maxsize=10_000)
 def next_at(action: ScheduledAction, after: float, zones: Zones) -> float:
     """Return when an action is first due after a time; inf: never, as for an invalid expression."""
     start = -inf if action.start_time is None else action.start_time

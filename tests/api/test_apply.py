@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import click
 import pytest
 
 from synod.cli.apply import apply
 from synod.cli.failures import CommandFailed
-from tests.api.world import Ecs, Served
+from synod.cli.service import service
+from tests.api.world import Ecs, Served, define
 
 COMPOSE = """
 services:
@@ -55,8 +57,8 @@ def test_files_are_applied_once(
     said = run(str(file))
     assert 'containerDefinitions[web].command: ["sleep", "900"] -> ["sleep", "901"]' in said
     assert "service shop-web: updated\n  taskDefinition: shop-web:1 -> shop-web:2" in said
-    [service] = ecs.describe_services(cluster="applied", services=["shop-web"])["services"]
-    assert service["taskDefinition"].endswith("shop-web:2")
+    [web] = ecs.describe_services(cluster="applied", services=["shop-web"])["services"]
+    assert web["taskDefinition"].endswith("shop-web:2")
 
     # Of two files of which one is wrong, none is applied.
     wrong = tmp_path / "wrong.yaml"
@@ -67,6 +69,30 @@ def test_files_are_applied_once(
     assert ecs.describe_task_definition(taskDefinition="shop-web")["taskDefinition"]["revision"] == 2
     for name in ("shop-web", "shop-db"):
         ecs.delete_service(cluster="applied", service=name, force=True)
+
+
+def test_a_file_leaves_the_count_to_autoscaling(
+    served: Served, ecs: Ecs, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ecs.create_cluster(clusterName="elastic")
+    define(ecs, "elastic")
+    ecs.create_service(cluster="elastic", serviceName="web", taskDefinition="elastic", desiredCount=2)
+    file = tmp_path / "web.yaml"
+    file.write_text("serviceName: web\ntaskDefinition: elastic\ndesiredCount: 1\n")
+
+    def run(command: click.Command, *arguments: str) -> str:
+        options = ["--endpoint-url", f"http://{served.endpoints[0]}", "--cluster-name", "elastic"]
+        command.main([*arguments, *options], standalone_mode=False)
+        return capsys.readouterr().out
+
+    policy = ("--metric", "a/b/Work", "--dimension", "k=v", "--per-task", "5")
+    assert "scales between 1 and 4 tasks" in run(service, "autoscale", "web", "--max", "4", *policy)
+    for verb in ("autoscale", "show"):
+        assert "a/b/Work k=v: target 5 per task; scale-in after 300 s" in run(service, verb, "web")
+    assert run(apply, str(file)).endswith("nothing to change\n")
+    assert run(service, "autoscale", "web", "--off") == "service web does not scale\n"
+    assert "desiredCount: 2 -> 1" in run(apply, str(file))
+    ecs.delete_service(cluster="elastic", service="web", force=True)
 
 
 def test_a_protection_that_is_not_enforced_is_a_warning(

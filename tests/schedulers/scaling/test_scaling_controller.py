@@ -15,9 +15,12 @@ from api.stream.derive import fold
 from cluster import keys
 from cluster.controller import Context
 from cluster.kinds import Kind
+from cluster.records import LoadBalancer
 from cluster.scaling import scaled
+from cluster.state import At
 from journal.offers import Offer, Put, Rejected
 from schedulers.scaling.controller import ScalingController
+from schedulers.scaling.facts import WAKE, tracked
 from tests.agent.world import CLUSTER
 from tests.support.api.marathon import app, serving
 from tests.support.api.projects import member, spec
@@ -219,6 +222,24 @@ async def test_the_command_changes_what_is_named_and_refuses_what_cannot_work(tm
         ]
         await it.shared.command("data", "DeleteAutoscaling", name=NAME)
         assert (await it.shown())["scaling"] is None
+
+
+async def test_what_the_state_says_of_a_deployment_a_full_cluster_and_a_balancer(tmp_path, autojump_clock):
+    async with site(tmp_path, count=2, schedulers=1) as it:
+        await it.autoscale(minimum=0, maximum=9, metric="data/Work", scale_in_after_s=0)
+        await it.shared.define("data-big", "data", {"cpu": 5_000})
+        await it.aws("data", "UpdateService", service=NAME, taskDefinition="data-big")
+        await it.publish(1)
+        assert await it.after(10) == 2, "not in a deployment"
+        await it.publish(3)
+        assert await it.after(6) == 3
+        assert "unable to place" in (await it.shown())["health_reason"]
+        await it.autoscale(cpu=50)
+        of = scaled(await it.shared.here.now(), CLUSTER, NAME)
+        balanced = At(replace(of.view.service, load_balancers=(LoadBalancer(),)), 1)
+        assert WAKE not in tracked(of) and WAKE in tracked(
+            of._replace(view=replace(of.view, desired=balanced))
+        )
 
 
 async def test_a_project_leaves_the_count_to_scaling(tmp_path, autojump_clock):
