@@ -140,7 +140,8 @@ class ScalingController(Shelled):
                         around.log.error("scaling.unreadable", key="/".join(key), exc_info=error)
                     has_failed = True
                 around.wake(key)
-            with trio.move_on_after(INTERVAL_S - (around.wall() - LATE_S) % INTERVAL_S):
+            due_s = INTERVAL_S - (around.wall() - LATE_S) % INTERVAL_S
+            with trio.move_on_after(due_s + 0.01):  # rounding must not end the wait just before it is due
                 await trio.sleep(READ_AGAIN_S)
                 await urgent.wait()
 
