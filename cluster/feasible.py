@@ -188,7 +188,7 @@ class Judge:
         self.distinct = bool(of_type[ConstraintType.DISTINCT_INSTANCE])
         self._exclusive = any(volume.exclusive for volume in need.volumes)
         self.looks_at_tasks = any(query.looks_at_tasks for query in self.queries)
-        self.pools = allowed_pools(need.pools)
+        self.pools = allowed_pools(need.pools) if need.pools else ()
         self._wishes: tuple[Filter, ...] = (
             *((_in_pool,) if self.pools else ()),
             *((_not_avoided,) if need.avoid else ()),

@@ -148,7 +148,8 @@ def place(state: ClusterState, request: Request, rng: random.Random) -> Plan:
             break
     unplaced = request.count - len(placements)
     refused: dict[str, Refusal] = {}
-    awaited, why_pools = Counter[str](), ""
+    awaited: Mapping[str, int] = {}
+    why_pools = ""
     if not unplaced or not request.explains:
         pass
     elif why := over_quota(state, request.cluster, request.need, len(placements)):
@@ -184,6 +185,10 @@ def _taking(
     judge: Judge,
     rng: random.Random,
 ) -> tuple[Take, Dealer | None]:
+    if not levels and not strategy.items:  # the commonest plan, which takes microseconds
+        return Draw(
+            state.instance_ids(request.cluster), partial(_room, judge, request.cluster), rng
+        ).take, None
     pools = [pool for pool in strategy.pools if pool not in ANY_MACHINE]
     if levels:
         take_in = _ordered(state, request, levels, pools, judge, rng)
@@ -197,12 +202,15 @@ def _taking(
     return partial(dealer.take, take_in), dealer
 
 
+def _room(judge: Judge, cluster: str, instance: str) -> int:
+    view = judge.state.instance(cluster, instance)
+    return judge.room(view) if view is not None else 0
+
+
 def _at_random(
     state: ClusterState, request: Request, pools: Sequence[str], judge: Judge, rng: random.Random
 ) -> TakeIn:
-    def room(instance: str) -> int:
-        view = state.instance(request.cluster, instance)
-        return judge.room(view) if view is not None else 0
+    room = partial(_room, judge, request.cluster)
 
     def room_elsewhere(instance: str) -> int:
         view = state.instance(request.cluster, instance)
@@ -211,7 +219,7 @@ def _at_random(
     draws = {
         it: Draw(state.instance_ids_with(request.cluster, POOL_ATTRIBUTE, it), room, rng) for it in pools
     }
-    draws[OTHERS] = Draw(state.instance_ids(request.cluster), room_elsewhere if pools else room, rng)
+    draws[OTHERS] = Draw(state.instance_ids(request.cluster), room_elsewhere, rng)
     return lambda pool: draws[pool].take()
 
 
