@@ -11,7 +11,7 @@ from synod.cli import completing
 from synod.cli.api_client import workload_options
 from synod.cli.client import AnyTarget, Json, call
 from synod.cli.failures import misuse
-from synod.cli.options import examples, option
+from synod.cli.options import Decorator, examples, option
 from synod.cli.output import clock, emit, table
 
 ACTIVITIES_SHOWN = 10
@@ -32,7 +32,7 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, 
     return pairs or None
 
 
-def _target(name: str, metavar: str, text: str) -> Any:
+def _target(name: str, metavar: str, text: str) -> Decorator:
     return option(name, type=float, callback=_positive, metavar=metavar, help=text)
 
 
