@@ -43,14 +43,15 @@ def hint_for(error: click.UsageError) -> str:
         return ""
     hints = _HINTS.get(error.ctx.command_path.partition(" ")[2], {})
     names = {each.name for each in error.ctx.command.params}
+    reserves = "cpu" in names and error.ctx.command.name != "autoscale"  # whose --cpu is a percentage
     match error:
-        case click.NoSuchOption(option_name="--cpus" | "--limit-cpu" | "--reserve-cpu") if "cpu" in names:
+        case click.NoSuchOption(option_name="--cpus" | "--limit-cpu" | "--reserve-cpu") if reserves:
             return _CPU
         case click.NoSuchOption():
             own = "If it is an option of COMMAND, put -- before COMMAND." if "command" in names else ""
             return hints.get(error.option_name, own)
         case click.MissingParameter(param=click.Parameter(opts=[name, *_])):
             return hints.get(name, "")
-        case click.BadParameter(param=click.Parameter(name="cpu")):
+        case click.BadParameter(param=click.Parameter(name="cpu")) if reserves:
             return _CPU
     return next((hint for name, hint in hints.items() if f"No such command {name!r}" in error.message), "")

@@ -14,8 +14,10 @@ from api.ecs.arns import EcsArns
 from api.stream.derive import fold
 from cluster import keys
 from cluster.controller import Context
+from cluster.health import service_health
 from cluster.kinds import Kind
 from cluster.records import LoadBalancer
+from cluster.records.services import SCALED
 from cluster.scaling import scaled
 from cluster.state import At
 from journal.offers import Offer, Put, Rejected
@@ -233,7 +235,10 @@ async def test_what_the_state_says_of_a_deployment_a_full_cluster_and_a_balancer
         assert await it.after(10) == 2, "not in a deployment"
         await it.publish(3)
         assert await it.after(6) == 3
-        assert "unable to place" in (await it.shown())["health_reason"]
+        view = (state := await it.shared.here.now()).service(CLUSTER, NAME)
+        events = sorted(view.rollout.events, key=lambda event: SCALED not in event.message)
+        just_scaled = replace(view, progress=At(replace(view.rollout, events=tuple(events)), 1))
+        assert "unable to place" in service_health(state, just_scaled, 3).reason
         await it.autoscale(cpu=50)
         of = scaled(await it.shared.here.now(), CLUSTER, NAME)
         balanced = At(replace(of.view.service, load_balancers=(LoadBalancer(),)), 1)
