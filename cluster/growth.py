@@ -12,7 +12,7 @@ from cluster.fargate import other_machines
 from cluster.feasible import Judge, Need
 from cluster.new_machines import new_machine
 from cluster.pools import PoolView, pool_view
-from cluster.providers import provider_of
+from cluster.providers import provider_of, providers_of
 from cluster.records import InstanceStatus
 from cluster.records.pools import MAXIMUM_DEFAULT, CapacityProvider, MachineState
 from cluster.records.providers import Provider
@@ -29,7 +29,8 @@ def why_full(state: ClusterState, cluster: str, pool: str, need: Need) -> str:
     view = pool_view(state, cluster, FARGATE if pool in ANY_MACHINE else pool)
     provider = provider_of(state, view.name)
     if provider is None:
-        return "has no provider that starts machines"
+        is_pending = any(each.is_pending for each in providers_of(state, view.name))
+        return "" if is_pending and view.desired else "has no provider that starts machines"
     if pool in ANY_MACHINE:
         if other_machines(state, cluster):
             return "does not grow in a cluster that has other machines"

@@ -17,6 +17,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+import trio
+
 from api.auth.policy.charging import Payer, payer_of, team_in
 from api.aws.errors import translate
 from api.aws.parameters import Exemption, acts_on
@@ -36,6 +38,7 @@ from api.ecs.strategies import check_strategy, items_of
 from cluster import offers, provisioning
 from cluster.codec import RecordInvalid
 from cluster.feasible import POOL, QUOTA, Judge, Need, allowance, need_of, over_quota
+from cluster.providers import providers_of
 from cluster.records import (
     PlacementConstraint,
     PlacementStrategy,
@@ -48,7 +51,7 @@ from cluster.records import (
 )
 from cluster.runtimes import ignored_image
 from cluster.state import ClusterState
-from cluster.strategies import Item, allowed_pools
+from cluster.strategies import ANY_MACHINE, Item, allowed_pools, strategy_in
 from journal.offers import Offer
 from schedulers.placement import Plan, Request, StrategyInvalid
 from schedulers.placement.offered import place_over_offers, rescinds, with_rescinds
@@ -59,6 +62,7 @@ FAILURES_MAX = 100
 """In one response: of more instances that refuse, the first by id."""
 TOKEN_CHARACTERS_MAX = 64
 TEXT_CHARACTERS_MAX = 255
+PROVIDER_S = 1.0
 LAUNCH_TYPES = ("EC2", "EXTERNAL", FARGATE)
 
 PLACEMENT = """
@@ -148,7 +152,18 @@ async def run_task(call: Call) -> Mapping[str, Any]:
         placing = offers.together(*parts, *plan.volumes, label=f"RunTask: place {len(outcome.tasks)}")
         return with_rescinds([it for each in plan.rescinds.values() for it in each], placing), outcome
 
+    await _await_provider(call, cluster)
     return _answer(call, cluster, await _place(call, decide))
+
+
+async def _await_provider(call: Call, cluster: str) -> None:
+    """A provider for all pools announces FARGATE once there is an empty cluster: perhaps right now."""
+    strategy = strategy_in(call.state, cluster, items_of(call.params), call.get("launchType", ""))
+    if ANY_MACHINE.isdisjoint(strategy.pools):
+        return
+    with trio.move_on_after(PROVIDER_S):
+        while not call.state.instance_count(cluster) and not providers_of(call.state, FARGATE):
+            await call.api.live.reached(call.state.revision + 1)
 
 
 def _awaited(call: Call, state: ClusterState, request: Request, plan: Plan) -> list[str]:

@@ -31,6 +31,11 @@ class Provider(Record):
     def is_described(self) -> bool:
         return self.cpu > 0 and self.memory > 0
 
+    @property
+    def is_pending(self) -> bool:
+        """Say whether the first ``describe`` is still under way."""
+        return not self.is_described and not self.error
+
     def problem(self) -> str | None:
         amounts = self.cpu, self.memory, self.machines_max or 0, *self.resources.values()
         return "an amount is negative" if min(amounts) < 0 else None

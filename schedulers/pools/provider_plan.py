@@ -46,8 +46,9 @@ def has_turn(state: ClusterState, pool: str, scheduler: str) -> bool:
     That is the newest one whose program works, so one that restarts does not wait for its own old lease. It
     only saves calls: programs must tolerate duplicates anyway.
     """
-    copies = state.records(Kind.PROVIDER, pool)
-    return scheduler == max(copies, key=lambda name: (not copies[name].record.error, name), default=None)
+    copies = {name: at.record for name, at in state.records(Kind.PROVIDER, pool).items()}
+    ranks = ((it.is_described, not it.error, name) for name, it in copies.items() if not it.is_pending)
+    return any(name == scheduler for *_, name in sorted(ranks)[-1:])
 
 
 def hosts_of(state: ClusterState, pool: str) -> Iterator[tuple[Host, Machine]]:

@@ -48,8 +48,7 @@ from schedulers.pools.provider_program import ProviderFailed, call, read_descrip
 class _Pool:
     """What this process knows of a pool."""
 
-    record: Provider | None = None
-    """None until the program has been asked."""
+    record: Provider = field(default_factory=lambda: Provider(host=socket.gethostname()))
     listed: set[Host] = field(default_factory=set)
     calls: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(PROVIDER_CALLS_MAX))
     look_again: trio.Event = field(default_factory=trio.Event)
@@ -75,6 +74,8 @@ class ProviderShell:
         self._name = ""
         """Of its records. The names of older copies sort first."""
         self._to_publish = trio.Event()
+        self._of_tokens = trio.Lock()
+        """A revocation is conditional on all tokens, so those of one process take turns."""
 
     async def run(self, news: Callable[[], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
@@ -88,6 +89,7 @@ class ProviderShell:
         served = served_pools(state, self._commands)
         for name in sorted(served - self._pools.keys()):
             self._pools[name] = _Pool()
+            self._to_publish.set()
             nursery.start_soon(self._watch, name)
         for name, pool in self._pools.items():
             if pool.is_served and name not in served:
@@ -121,7 +123,7 @@ class ProviderShell:
         published: dict[str, Provider] = {}
         while True:
             self._to_publish = trio.Event()
-            records = {name: pool.record for name, pool in self._pools.items() if pool.record}
+            records = {name: pool.record for name, pool in self._pools.items()}
             for name in sorted(records.keys() | published.keys()):
                 if (record := records.get(name)) != published.get(name):
                     key = Kind.PROVIDER.key(name, self._name)
@@ -137,7 +139,7 @@ class ProviderShell:
         pool, backoff = self._pools[name], self._backoff()
         while True:
             pool.look_again = trio.Event()
-            record, pause_s = pool.record or Provider(), self._timing.list_every_s
+            record, pause_s = pool.record, self._timing.list_every_s
             try:
                 described = read_description(await self._call("describe", name))
                 await tokens.require_grant(self._journal)
@@ -146,11 +148,11 @@ class ProviderShell:
                 backoff.reset()
             except (ProviderFailed, PermissionDenied) as error:
                 record, pause_s = replace(record, error=str(error)), backoff.next_s()
-                if pool.record is None or pool.record.error != record.error:
+                if pool.record.error != record.error:
                     self._log.error("provider.failed", pool=name, reason=record.error)
             except JournalError:
                 pause_s = backoff.next_s()
-            pool.record = replace(record, host=socket.gethostname())
+            pool.record = replace(record, host=pool.record.host)
             self._to_publish.set()
             if not (pool.is_served or pool.listed or any(host.pool == name for host in self._busy)):
                 del self._pools[name]
@@ -189,15 +191,16 @@ class ProviderShell:
         backoff, failed_starts, token = self._backoff(), 0, ""
         while True:
             try:
-                state = await self._newest()
-                at = host.record(state)
-                verb = due(at.record) if at and has_turn(state, host.pool, self._name) else ""
-                if not verb:
+                await self._newest()
+                if not (verb := self._due(host)):
                     break
                 try:
                     if verb == START:
-                        token = token or await self._admit(host)
-                        await self._start(host, token)
+                        async with self._pools[host.pool].calls:
+                            if self._due(host) != START:  # it may have waited for long
+                                continue
+                            token = token or await self._admit(host)
+                            await self._start(host, token)
                         await self._report(host, partial(machine_started, now=self._wall()), _is_unstarted)
                     else:
                         await self._stop(host)
@@ -216,30 +219,33 @@ class ProviderShell:
         self._busy.discard(host)
         self._notify()
 
+    def _due(self, host: Host) -> str:
+        at = host.record(self._feed.state)
+        return due(at.record) if at and has_turn(self._feed.state, host.pool, self._name) else ""
+
     async def _admit(self, host: Host) -> str:
         if self._journal.credentials is None:
             return ""
         await tokens.require_grant(self._journal)
         pool = pool_view(self._feed.state, host.cluster, host.pool).desired
         life_s = pool.record.join_timeout_s if pool else JOIN_TIMEOUT_S_DEFAULT
-        return str(await tokens.admit(self._journal, *host, life_s) or "")
+        async with self._of_tokens:
+            return str(await tokens.admit(self._journal, *host, life_s) or "")
 
     async def _start(self, host: Host, token: str) -> None:
         if not token and self._journal.credentials is not None:
             return  # it has joined already
         endpoints = ",".join(member.endpoint for member in await self._journal.members())
-        async with self._pools[host.pool].calls:
-            at = host.record(self._feed.state)
-            if at and at.record.is_wanted:  # it may have waited for long
-                await self._call(START, host.pool, host, SYNOD_ENDPOINTS=endpoints, SYNOD_JOIN_TOKEN=token)
-                self._log.info("provider.started", pool=host.pool, machine=host.name)
+        await self._call(START, host.pool, host, SYNOD_ENDPOINTS=endpoints, SYNOD_JOIN_TOKEN=token)
+        self._log.info("provider.started", pool=host.pool, machine=host.name)
 
     async def _stop(self, host: Host) -> None:
         """Revoke first, so that a machine that cannot be stopped is locked out; but stop it in any case."""
         refusal = None
         if self._journal.credentials is not None:
             try:
-                await tokens.revoke(self._journal, *host)
+                async with self._of_tokens:
+                    await tokens.revoke(self._journal, *host)
             except PermissionDenied as error:
                 refusal = error
         async with self._pools[host.pool].calls:

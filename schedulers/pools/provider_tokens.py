@@ -13,11 +13,14 @@ from cluster.offers.common import label_of
 from journal.client import Journal, OfferRejected
 from journal.client.join_tokens import new_token, signing_fingerprint
 from journal.errors import InvalidRequest
-from journal.offers import Delete, Offer, Put, prefix_range
+from journal.offers import Delete, Mutation, Offer, Put, prefix_range
 from journal.security.identity import Role
 from journal.security.records import TOKENS, issued_key, read_token, revoked_key, token_key
 from journal.security.tokens import JoinToken
 from schedulers.pools.provider_program import ProviderFailed
+
+_DELETED_MAX = 500
+"""An offer's size is limited. The other tokens follow in the next round."""
 
 
 async def require_grant(journal: Journal) -> None:
@@ -58,7 +61,7 @@ async def revoke(journal: Journal, cluster: str, pool: str, machine: str) -> Non
     if record is None or record.value != PERMANENTLY:
         at = await journal.revision()
         tokens = await _tokens(journal, {instance})
-        mutations = Put(key, PERMANENTLY), *map(Delete, tokens)
+        mutations: tuple[Mutation, ...] = Put(key, PERMANENTLY), *map(Delete, tokens)
         label = label_of(f"revoke machine {machine}")
         await journal.offer(Offer(mutations, ranges=(prefix_range(TOKENS),), at=at, label=label))
 
@@ -66,7 +69,9 @@ async def revoke(journal: Journal, cluster: str, pool: str, machine: str) -> Non
 async def delete_tokens(journal: Journal, instances: Set[str]) -> None:
     """Delete the tokens of machines that have joined. After a takeover a machine may have a spare one."""
     if instances and (tokens := await _tokens(journal, instances)):
-        await journal.offer(Offer(tuple(map(Delete, tokens)), label="delete machines' join tokens"))
+        await journal.offer(
+            Offer(tuple(map(Delete, tokens[:_DELETED_MAX])), label="delete machines' join tokens")
+        )
 
 
 async def _tokens(journal: Journal, instances: Set[str]) -> list[bytes]:

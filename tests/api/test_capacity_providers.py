@@ -22,6 +22,7 @@ from journal.offers import Offer, Put
 from synod.jobs.file import read_job
 from tests.agent.world import CLUSTER, memory_runtime
 from tests.support.api.tenants import Refused, shared_cluster
+from tests.synod.cli.test_up_fargate import DEFINITION, SERVICE
 
 GROUP = {"autoScalingGroupArn": "arn:group", "managedScaling": {"status": "ENABLED", "targetCapacity": 50}}
 CLUSTER_ARN = f"arn:aws:ecs:us-east-1:123456789012:cluster/{CLUSTER}"
@@ -288,3 +289,18 @@ async def test_a_task_waits_as_provisioning_for_a_pool_that_can_grow(tmp_path, a
         assert not it.state.queue(CLUSTER) and not it.state.invalid
         assert len((await it.command("data", "ListTasks", include_stopped=True))["tasks"]) == 5
         assert len([*outlived(it.state, CLUSTER, now + 99, token_keep_s=1e6, stopped_keep_s=1)]) == 3
+
+
+async def test_a_fargate_task_in_a_new_cluster_waits_for_a_provider_that_is_late(tmp_path, autojump_clock):
+    async def announce():
+        await trio.sleep(0.5)
+        await put(it, Kind.PROVIDER.key("FARGATE", "s"), Provider())
+
+    async with pooled(tmp_path) as it:
+        await it.aws("admin", "CreateCluster", clusterName="own")
+        await it.aws("admin", "RegisterTaskDefinition", **DEFINITION)
+        params = {name: SERVICE[name] for name in ("taskDefinition", "launchType", "networkConfiguration")}
+        assert (await it.aws("admin", "RunTask", cluster="own", **params))["failures"]
+        it.here.nursery.start_soon(announce)
+        [task] = (await it.aws("admin", "RunTask", cluster="own", **params))["tasks"]
+        assert task["lastStatus"] == "PROVISIONING"

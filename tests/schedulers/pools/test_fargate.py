@@ -59,6 +59,7 @@ def test_a_cluster_with_other_machines_does_not_have_it() -> None:
     ("provider", "said"),
     [
         (None, f"`synod join TOKEN --cluster-name {C} --pool FARGATE` (docs/pools.md)."),
+        (Provider(), "pool FARGATE has no room and can grow"),
         (Provider(error="describe exited with code 1"), "its provider fails: describe exited with code 1."),
         (
             Provider(cpu=1, memory=MEMORY),

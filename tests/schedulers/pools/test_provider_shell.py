@@ -96,7 +96,7 @@ async def test_two_copies_start_and_stop_each_machine_once_and_few_at_a_time(
     names = [f"m{number}" for number in range(20)]
     async with clouded(tmp_path, monkeypatch) as cloud:
         cloud.scheduler("one"), cloud.scheduler("two")
-        await cloud.here.until(lambda state: len(providers_of(state, "p")) == 2)
+        await cloud.here.until(lambda state: sum(it.is_described for it in providers_of(state, "p")) == 2)
         for name in names:
             await cloud.put(name)
         await cloud.until(lambda it: it.started_at, names)
@@ -165,12 +165,12 @@ async def test_a_copy_whose_program_fails_says_why_and_yields(tmp_path, monkeypa
 
         monkeypatch.setattr(provider_shell, "call", call)
         cloud.scheduler("bad")
-        state = await cloud.here.until(lambda state: providers_of(state, "p"))
+        state = await cloud.here.until(lambda state: any(it.error for it in providers_of(state, "p")))
         assert "expected cpu" in providers_of(state, "p")[0].error and provider_of(state, "p") is None
         good = cloud.scheduler("good")
         await cloud.here.until(lambda state: provider_of(state, "p"))
         cloud.scheduler("bad")
-        await cloud.here.until(lambda state: len(providers_of(state, "p")) == 3)
+        await cloud.here.until(lambda state: sum(bool(it.error) for it in providers_of(state, "p")) == 2)
         await cloud.put("m")
         await cloud.until(lambda it: it.started_at)
         assert cloud.machines == {"m"}

@@ -49,8 +49,8 @@ def test_it_just_starts_and_its_machine_goes_with_the_cluster(synod: Synod, tmp_
             [own] = ecs.describe_clusters(clusters=["own"])["clusters"]
             return own["runningTasksCount"], own["pendingTasksCount"]
 
-        ecs.create_cluster(clusterName="own")
         ecs.register_task_definition(**DEFINITION)
+        ecs.create_cluster(clusterName="own")
         ecs.create_service(cluster="own", **SERVICE)
         until(lambda: counts() == (1, 0))
         [plan] = cluster.pool_agents
