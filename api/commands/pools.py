@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+import trio
+
 from api.auth.policy.needs import Need
 from api.commands.session import Failed, Json, Misused, Rejected, Session, validating
 from cluster import offers
@@ -14,6 +16,7 @@ from cluster.keys import DEFAULT_CLUSTER, Kind, check_name
 from cluster.offers.common import delete_if, put_if
 from cluster.ops import find_cluster, near
 from cluster.pools import POOLS_MAX, RESERVED_PREFIXES, listed_pools, pool_names
+from cluster.providers import providers_of
 from cluster.records import CapacityProviderStrategyItem, Cluster, ClusterStatus, ServiceStatus
 from cluster.records.pools import AutoScalingGroupProvider, CapacityProvider, ManagedScaling, Switch
 from cluster.state import At, ClusterState
@@ -25,6 +28,8 @@ from schedulers.pools.explain import obstacles, why_there
 from schedulers.pools.members import Census
 from schedulers.pools.outlook import Forecast, Outlook
 
+PROVIDER_WAIT_S = 3.0
+"""A provider for all pools describes a new one first. Until then a warning that it has none is wrong."""
 Settings = Mapping[str, Any]
 """Some of ``_PLACES``; the others stay."""
 _GROUP, _SCALING = "autoScalingGroupProvider", "managedScaling"
@@ -101,7 +106,11 @@ async def create_pool(
 
     feed = await session.feed()
     await change(session.journal, feed, decide)
-    await session.warn_no_scheduler()
+    if why := await session.no_scheduler():
+        session.note(f"synod: {why}")
+    else:
+        with trio.move_on_after(PROVIDER_WAIT_S):
+            await feed.until(lambda state: bool(providers_of(state, name)))
     return _described(feed.state, cluster, name, session.wall())
 
 

@@ -105,7 +105,7 @@ class Forecast:
                 outlook.removable.append(member)
             else:
                 outlook.stays[member.name] = (
-                    f"runs {counted(len(tasks), 'task')} that the others have no room for"
+                    f"runs {counted(len(tasks), 'task')} that no other machine in use has room for"
                 )
 
     def _load(self, member: Member) -> tuple[float, int, str]:

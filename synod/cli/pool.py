@@ -188,10 +188,10 @@ def _some(names: list[str]) -> str:
 
 
 def _heading(row: Json) -> str:
-    settings, name = row["settings"], row["name"]
+    settings, name, target = row["settings"], row["name"], row["settings"]["target_percent"]
     bounds = f"{settings['minimum']} to {settings['maximum']} machines"
     how = {
-        "automatic": f"follows demand: {bounds}, target {settings['target_percent']}%, idle {settings['idle_s']:g} s",
+        "automatic": f"follows demand: {bounds}, target {target}%, idle {settings['idle_s']:g} s",
         "fixed": f"has its size set to {row['size']}; `synod pool scale {name} {AUTOMATIC}` undoes that",
         "bounded": f"keeps {bounds}, and does not follow demand",
         "deleted": "was deleted",

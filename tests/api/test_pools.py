@@ -6,6 +6,7 @@ import json
 from math import inf
 
 import pytest
+import trio
 
 from api.commands.session import Failed, Misused, Rejected, Session
 from api.ecs.arns import EcsArns
@@ -23,7 +24,7 @@ from tests.support.schedulers.pools import BOOT_S, IDLE_S, JOIN_S, PoolWorld, it
 
 
 @pytest.fixture
-def w(monkeypatch):
+def w(monkeypatch, autojump_clock):
     """A world with ``command``, which runs an operation on its journal."""
     world = PoolWorld(maximum=3)
 
@@ -32,6 +33,9 @@ def w(monkeypatch):
         if offer is not None:
             world.must(offer)
         return result
+
+    async def until(condition):
+        await trio.sleep(0 if condition(world.state) else inf)
 
     class Here(Session):
         journal = None
@@ -42,8 +46,8 @@ def w(monkeypatch):
         async def feed(self):
             return world
 
-        async def warn_no_scheduler(self):
-            pass
+        async def no_scheduler(self, for_jobs=False):
+            return ""
 
         def note(self, text):
             world.notes.append(text)
@@ -53,7 +57,7 @@ def w(monkeypatch):
 
     Here.__abstractmethods__ = frozenset()
     monkeypatch.setattr("api.commands.pools.change", change)
-    world.command, world.notes = command, []
+    world.command, world.notes, world.until = command, [], until
     return world
 
 

@@ -112,7 +112,7 @@ def test_the_emptiest_machines_are_drained_if_their_tasks_fit_elsewhere_and_daem
     w.run(IDLE_S + 60)
     assert spread(w) == [4, 4] and emptiest.isdisjoint(w.machines())
     assert [it.task.service for it in w.stopped] == ["web", "web", "logs", "logs"]
-    assert all("that the others have no room for" in why for why in w.outlook().stays.values())
+    assert all("that no other machine in use has room for" in why for why in w.outlook().stays.values())
 
 
 @pytest.mark.parametrize(
