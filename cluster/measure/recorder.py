@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus
@@ -142,18 +143,23 @@ class Recorder:
             del parts
 
     def _append(self, parts: list[bytes]) -> None:
-        with self._file.open("ab") as file:
+        with open(self._file, "ab", opener=_open_privately) as file:
             file.writelines(parts)
 
     def _rewrite(self, parts: list[bytes]) -> None:
         fresh = self._file.with_suffix(".new")
         try:
-            with fresh.open("wb") as file:
+            with open(fresh, "wb", opener=_open_privately) as file:
                 file.writelines(parts)
             fresh.replace(self._file)
         finally:
             with suppress(OSError):
                 fresh.unlink()
+
+
+def _open_privately(path: str, flags: int) -> int:
+    """A history names every team's tasks, and tenants' processes can reach its directory."""
+    return os.open(path, flags, 0o600)
 
 
 def _query_of(given: dict[str, str]) -> Query:
