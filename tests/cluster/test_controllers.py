@@ -18,6 +18,7 @@ from cluster.controller.metrics import metrics_of
 from cluster.controller.runtime import SHELL_AGAIN_S, SHELL_RECOVERED_S, Shelled
 from cluster.controller.work import BACKOFF_MAX_S, RETRY_MAX_S, YIELD_S, Failure, WorkQueue
 from cluster.keys import Kind
+from cluster.measure.buckets import TIERS, Buckets, Chunk, StoredMetric, series_key
 from cluster.messages import offers as messages
 from cluster.messages.records import Message, Queue, Sent, sent_key
 from cluster.records import (
@@ -46,6 +47,7 @@ from cluster.records.events import Rule, rule_key
 from cluster.records.frameworks import Framework
 from cluster.records.logs import LogGroupDeletion
 from cluster.records.marathon import AppDeployment
+from cluster.records.metrics import Metric
 from cluster.records.names import Namespace, Registry
 from cluster.records.pools import PoolStatus
 from cluster.records.scaling import Scaling
@@ -133,6 +135,8 @@ def work_for_all(name):
         keys.Kind.FRAMEWORK.key(name, "f"): Framework(name="f", info="{}"),
         keys.schedule(name, "s"): Schedule(expression="rate(1 day)", changed_at=LONG_AGO, run=RUN),
         Kind.ALARM.key(name): alarm(name, treat_missing_data=MissingData.BREACHING),
+        series_key(name): StoredMetric(metric=Metric(namespace=name, name="m"), written_at=LONG_AGO),
+        Chunk(name, TIERS[0], int(LONG_AGO)).key: Buckets(),
         keys.token(name, "t"): Token(request="r", created_at=LONG_AGO),
         keys.secret(name): StoredSecret(name=name, goes_at=LONG_AGO),
         Kind.JOB_DEFINITION.key(definition_id(name, 1)): JobDefinition(
@@ -210,7 +214,7 @@ WITHIN_S = {
     "alarms": 0.3,
     "absences": 3.1,
     **dict.fromkeys(("messages", "deduplication", "sweep", "erasure", "signatures"), SWEEP_S + 0.1),
-    **dict.fromkeys(("log-deletions", "job-definitions"), SWEEP_S + 0.1),
+    **dict.fromkeys(("log-deletions", "job-definitions", "metrics", "metric-buckets"), SWEEP_S + 0.1),
 }
 """Every controller, and how long it may take when nothing is wrong."""
 
@@ -237,7 +241,13 @@ async def test_a_failing_key_delays_no_other_is_listed_and_recovers(
     name, fault, tmp_path, autojump_clock, monkeypatch
 ):
     monkeypatch.setattr("cluster.controller.scan.PAGE_KEYS_MAX", 1 if name != "erasure" else 10)
-    for interval in ("auth.replays.SWEEP_INTERVAL_S", "sqs.upkeep.SWEEP_S", "sqs.upkeep.Upkeep.resync_s"):
+    for interval in (
+        "auth.replays.SWEEP_INTERVAL_S",
+        "sqs.upkeep.SWEEP_S",
+        "sqs.upkeep.Upkeep.resync_s",
+        "cloudwatch.store.SWEEP_S",
+        "cloudwatch.store.RENEW_S",
+    ):
         monkeypatch.setattr(f"api.{interval}", SWEEP_S)
     async with every_controller(tmp_path) as (here, every):
         assert every.keys() == WITHIN_S.keys()
